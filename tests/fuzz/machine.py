@@ -36,7 +36,8 @@ class Machine:
         self._shared = set(shared)
         self._waits: deque[tuple[float, float, dict[int, float]]] = deque()
         """For each interval: begin, end, and how long each process has waited for a processor, in seconds."""
-        self._lock = threading.Lock()
+        self._lock = threading.Condition()
+        self._measured_until = 0.0  # the end of the last measurement of the processors
         self._closed = threading.Event()
         self._threads = [
             threading.Thread(target=run, daemon=True) for run in (self._watch_cpu, self._watch_disk)
@@ -51,6 +52,8 @@ class Machine:
         """
         totals: dict[int, float] = {}
         with self._lock:
+            # A busy machine delays the measurements too. The first one after the operation contains its waits.
+            self._lock.wait_for(lambda: self._measured_until >= end, KEPT_S)
             for first, last, waits in self._waits:
                 if (overlap := min(end, last) - max(begin, first)) > 0:
                     for pid, wait in waits.items():
@@ -86,6 +89,13 @@ class Machine:
             if before and seen:
                 self._note(before, now, {pid: sum(sorted(w)[-THREADS:]) for pid, w in of_threads.items()})
             seen, before = waits, now
+            self._set_measured(now)
+        self._set_measured(float("inf"))
+
+    def _set_measured(self, until: float) -> None:
+        with self._lock:
+            self._measured_until = until
+            self._lock.notify_all()
 
     def _watch_disk(self) -> None:
         with tempfile.TemporaryFile() as file:
