@@ -7,7 +7,8 @@
 Each round runs the same work on each system, one after another, and measures the limits of the machine with floor.py.
 Each system runs in a new process. The program prints the medians of all rounds as Markdown tables.
 `pip install -e .[bench]` installs Ray and Dask. Other systems need their own Python with the option --python: Monarch
-(torchmonarch), Dragon (dragonhpc), and "compiled", a clone of this folder after `./install.sh --compiled`.
+(torchmonarch), Dragon (dragonhpc), "compiled" (a clone of this folder after `./install.sh --compiled`), and "earlier"
+(a clone of an earlier commit after `./install.sh`).
 """
 
 from __future__ import annotations

@@ -14,6 +14,7 @@ Medians = dict[str, dict[str, float]]
 TITLES = {
     "rustray": "RustRay",
     "compiled": "RustRay, compiled",
+    "earlier": "RustRay, earlier",
     "ray": "Ray",
     "dask": "Dask",
     "pool": "process pool",
