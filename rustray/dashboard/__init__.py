@@ -39,7 +39,7 @@ def show(*panels: str) -> Dashboard:
     except ImportError as error:
         raise SessionError(
             f"The dashboard needs the package {error.name}. "
-            "Run: pip install 'rustray[jupyter]', then restart the kernel."
+            "Run pip install '.[jupyter]' in RustRay's folder, then restart the kernel."
         ) from error
     return widget.show(list(dict.fromkeys(panels or DEFAULT)))
 
