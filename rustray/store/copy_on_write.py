@@ -18,7 +18,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from functools import cache
-from typing import Any
+from typing import Any, Final
 
 COPY_BYTES = 1 << 20
 """A smaller range is copied if MAPPINGS mappings already show it."""
@@ -42,6 +42,7 @@ _munmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t]
 madvise = _libc.madvise
 madvise.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int]
 _MAP_FAILED = ctypes.c_void_p(-1).value
+_usage: Final = resource.getrusage
 
 
 class PrivateViews:
@@ -69,9 +70,8 @@ class PrivateViews:
             on_release()
             return copy
         window = _window_type(size.bit_length()).from_address(mapping.address + offset)
-        window.mapping, window.on_release = mapping, on_release
         # Store the number of page faults before the first write. An outdated number only causes a needless check.
-        window.range = offset, size, mapping.faults or _page_faults()
+        window.use = _Use(mapping, offset, size, mapping.faults or _page_faults(), on_release)
         mapping.faults = 0
         return memoryview(window).cast("B")[:size]
 
@@ -119,16 +119,18 @@ class Pages:
 
     def __init__(self, fd: int, size: int, flags: int) -> None:
         self.size = 0  # nothing to unmap yet
+        # `__del__` needs these functions, and the module's globals may be gone at exit.
+        self._unmap: Callable[[int, int], int] = _munmap
+        self.is_exiting: Callable[[], bool] = sys.is_finalizing
         address: int = _mmap(None, size, mmap.PROT_READ | mmap.PROT_WRITE, flags, fd, 0)
         if address == _MAP_FAILED:
             error = ctypes.get_errno()
             raise OSError(error, f"cannot map {size:,} bytes: {os.strerror(error)}")
         self.address, self.size = address, size
 
-    # `munmap` and `ending` are parameters, because the module's globals may be gone at exit.
-    def __del__(self, munmap: Any = _munmap, ending: Callable[[], bool] = sys.is_finalizing) -> None:
-        if self.size and not ending():
-            munmap(self.address, self.size)
+    def __del__(self) -> None:
+        if self.size and not self.is_exiting():
+            self._unmap(self.address, self.size)
 
 
 class _Mapping(Pages):
@@ -160,17 +162,26 @@ class _Mapping(Pages):
             self.used.discard(offset)
 
 
-class _Watched:
-    """The object behind a view. It keeps the mapping, and reports when the view is gone."""
+class _Use:
+    """Exists as long as a view does. It keeps the mapping, and reports when the view is gone."""
 
-    mapping: _Mapping
-    range: tuple[int, int, int]
-    on_release: Callable[[], object] | None = None
+    __slots__ = ("_mapping", "_on_release", "_range")
 
-    def __del__(self, ending: Callable[[], bool] = sys.is_finalizing) -> None:
-        if self.on_release is not None and not ending():
-            self.mapping.released.append(self.range)
-            self.on_release()
+    def __init__(
+        self, mapping: _Mapping, offset: int, size: int, faults: int, on_release: Callable[[], object]
+    ) -> None:
+        self._mapping = mapping
+        self._range = offset, size, faults
+        self._on_release = on_release
+
+    def __del__(self) -> None:
+        try:
+            on_release = self._on_release
+        except AttributeError:
+            return  # __init__ was interrupted
+        if not self._mapping.is_exiting():
+            self._mapping.released.append(self._range)
+            on_release()
 
 
 @cache
@@ -179,11 +190,11 @@ def _window_type(bits: int) -> Any:
 
     The view is cut to the right size, so the end of the array is never accessed.
     """
-    return type(f"_Window{bits}", (_Watched, ctypes.c_ubyte * (1 << bits)), {})
+    return type(f"_Window{bits}", (ctypes.c_ubyte * (1 << bits),), {"__slots__": ("use",)})
 
 
 def _page_faults() -> int:
-    return resource.getrusage(resource.RUSAGE_SELF).ru_minflt
+    return _usage(resource.RUSAGE_SELF).ru_minflt
 
 
 def _is_written(address: int, size: int) -> bool:

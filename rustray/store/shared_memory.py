@@ -19,11 +19,11 @@ import sys
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from rustray.store.copy_on_write import Pages, PrivateViews, madvise
 
-_PAGE = 4096
+_PAGE: Final = 4096
 _MAX_VIEWS = 1024  # the limit of one call of pwritev
 _NO_ROOM = {errno.ENOSPC, errno.ENOMEM, errno.EDQUOT, errno.EFBIG}
 
@@ -113,8 +113,8 @@ def _allocate(fd: int, size: int) -> None:
 # Mappings
 
 _MADV_POPULATE_WRITE = 23  # since Linux 5.14; on other systems madvise fails, and page faults map the pages
-_CHUNK_BITS = 18  # the use of a segment is recorded in chunks of 256 KiB
-_BIG = 1 << 20  # larger copies release the interpreter lock
+_CHUNK_BITS: Final = 18  # the use of a segment is recorded in chunks of 256 KiB
+_BIG: Final = 1 << 20  # larger copies release the interpreter lock
 _PARALLEL = 16 << 20
 _PIECE = 64 << 20
 
@@ -129,6 +129,7 @@ class Mapping(PrivateViews):
     def __init__(self, fd: int, size: int) -> None:
         super().__init__(fd, size)
         self._file = fd
+        self._is_exiting: Callable[[], bool] = sys.is_finalizing  # the module's globals may be gone at exit
         self._write: tuple[Pages, memoryview] | None = None
         self._uses = bytearray(-(-size >> _CHUNK_BITS))
 
@@ -181,9 +182,8 @@ class Mapping(PrivateViews):
         super().close()
         self._write = None
 
-    # `ending` is a parameter, because the module's globals may be gone at exit.
-    def __del__(self, ending: Callable[[], bool] = sys.is_finalizing) -> None:
-        if not ending():
+    def __del__(self) -> None:
+        if not self._is_exiting():
             os.close(self._file)
 
 
@@ -197,22 +197,8 @@ def _write_file(fd: int, offset: int, views: list[memoryview]) -> None:
             views[0] = views[0][written:]
 
 
-class _PyBuffer(ctypes.Structure):
-    """The structure Py_buffer of CPython, which has the address of a read-only buffer."""
-
-    _fields_ = [
-        ("buf", ctypes.c_void_p),
-        ("obj", ctypes.py_object),
-        ("len", ctypes.c_ssize_t),
-        ("itemsize", ctypes.c_ssize_t),
-        ("readonly", ctypes.c_int),
-        ("ndim", ctypes.c_int),
-        ("format", ctypes.c_char_p),
-        ("shape", ctypes.c_void_p),
-        ("strides", ctypes.c_void_p),
-        ("suboffsets", ctypes.c_void_p),
-        ("internal", ctypes.c_void_p),
-    ]
+_PyBuffer = ctypes.c_size_t * 12
+"""Room for the structure Py_buffer of CPython. Its first field is the address of a buffer, also of a read-only one."""
 
 
 def _copy(address: int, part: memoryview) -> None:
@@ -221,7 +207,7 @@ def _copy(address: int, part: memoryview) -> None:
     ctypes.pythonapi.PyObject_GetBuffer(ctypes.py_object(part), ctypes.byref(buffer), 0)
     try:
         copy = _copy_range if len(part) < _PARALLEL else _copy_in_two_threads
-        copy(address, buffer.buf, len(part))
+        copy(address, buffer[0], len(part))
     finally:
         ctypes.pythonapi.PyBuffer_Release(ctypes.byref(buffer))
 
@@ -278,27 +264,31 @@ def _copy_in_two_threads(address: int, source: int, size: int) -> None:
 Part: TypeAlias = bytes | bytearray | memoryview
 """A contiguous buffer. Use `.raw()` of a `pickle.PickleBuffer`."""
 
-_ALIGN = 64
-_MAGIC = b"RRV1"
-_HEADER = struct.Struct("<4sIQ")
+_ALIGN: Final = 64
+_MAGIC: Final = b"RRV1"
+_HEADER: Final = struct.Struct("<4sIQ")
+_HEADER_BYTES: Final = 16
+_SIZE: Final = struct.Struct("<Q")
 _PADDING = bytes(_PAGE)
 
 
 def size_of(pickle: Part, buffers: Sequence[Part]) -> int:
     """Return how many bytes the value needs in a block."""
-    end = _HEADER.size + 8 * len(buffers) + _bytes(pickle)
+    end = _HEADER_BYTES + 8 * len(buffers) + _bytes(pickle)
     for buffer in buffers:
-        end = _aligned(end, _bytes(buffer)) + _bytes(buffer)
+        size = _bytes(buffer)
+        end = _aligned(end, size) + size
     return end
 
 
 def block_parts(pickle: Part, buffers: Sequence[Part]) -> list[Part]:
     """Return the parts to write one after the other. No buffer is copied."""
-    sizes = [_bytes(buffer) for buffer in buffers]
-    table = _HEADER.pack(_MAGIC, len(buffers), _bytes(pickle)) + struct.pack(f"<{len(sizes)}Q", *sizes)
-    end = len(table) + _bytes(pickle)
+    table = bytearray(_HEADER.pack(_MAGIC, len(buffers), _bytes(pickle)))
+    end = _HEADER_BYTES + 8 * len(buffers) + _bytes(pickle)
     parts: list[Part] = [table, pickle]
-    for buffer, size in zip(buffers, sizes, strict=True):
+    for buffer in buffers:
+        size = _bytes(buffer)
+        table.extend(_SIZE.pack(size))
         if padding := _aligned(end, size) - end:
             parts.append(_PADDING[:padding])
         parts.append(buffer)
@@ -308,19 +298,21 @@ def block_parts(pickle: Part, buffers: Sequence[Part]) -> list[Part]:
 
 def read_block(view: memoryview) -> tuple[memoryview, list[memoryview]]:
     """Return the pickle and the buffers of a value as views of the block. Raises StoreError if it is not complete."""
+    buffers = []
     try:
         magic, count, size = _HEADER.unpack_from(view)
-        sizes = struct.unpack_from(f"<{count}Q", view, _HEADER.size)
+        table_end: int = _HEADER_BYTES + 8 * count
+        end: int = table_end + size
+        pickle = view[table_end:end]
+        for position in range(_HEADER_BYTES, table_end, 8):
+            size = _SIZE.unpack_from(view, position)[0]
+            start = _aligned(end, size)
+            end = start + size
+            buffers.append(view[start:end])
+            if end > len(view):
+                break
     except struct.error as error:
         raise StoreError(f"the block of {len(view)} bytes has no valid value: {error}") from error
-    start = _HEADER.size + 8 * count
-    end = start + size
-    pickle = view[start:end]
-    buffers = []
-    for size in sizes:
-        start = _aligned(end, size)
-        end = start + size
-        buffers.append(view[start:end])
     if magic != _MAGIC or end > len(view):
         raise StoreError(f"the block of {len(view)} bytes has no valid value of {end} bytes")
     return pickle, buffers

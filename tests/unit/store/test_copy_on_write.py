@@ -72,10 +72,7 @@ def test_many_small_views_of_one_range_are_copies(views: PrivateViews) -> None:
 def test_views_are_copies_where_memory_cannot_be_mapped(
     views: PrivateViews, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def refuse(*_arguments: object) -> None:
-        raise OSError(12, "Cannot allocate memory")
-
-    monkeypatch.setattr(copy_on_write, "_Mapping", refuse)
+    monkeypatch.setattr(copy_on_write, "_mmap", lambda *_arguments: copy_on_write._MAP_FAILED)
     view = views.view(4096, BIG, nothing)
     view[0] = 0
     assert bytes(view[1:]) == b"a" * (BIG - 1) and views.view(4096, BIG, nothing)[0] == ord("a")
