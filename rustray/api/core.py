@@ -141,9 +141,10 @@ def get(
     session = current()
     if type(refs) is ObjectRef:
         entry = refs._entry
-        if entry.state == VALUE and refs._table is session.objects:
+        if refs._table is not session.objects:
+            raise SessionError.shut_down("get()")
+        if entry.state == VALUE:
             return session.reader.value_of(entry)
-        _check_refs((refs,), session, "get")
         if entry.state == BLOCK and (parts := session.reader.block_parts(entry)) is not None:
             session.objects.settle_drops()
             return session.reader.read(*parts)

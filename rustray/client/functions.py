@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import hashlib
 import inspect
 import math
 import os
@@ -17,7 +16,7 @@ import warnings
 from collections.abc import Callable
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple, Protocol
-from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 import cloudpickle
 
@@ -208,8 +207,6 @@ class CodePacker:
 
     def __init__(self, store: Callable[[serialization.Packed], ObjectRef]) -> None:
         self._store = store
-        self._stored: WeakValueDictionary[bytes, ObjectRef] = WeakValueDictionary()
-        """References to stored code, by its hash."""
         self._packed: WeakSet[Expiring] = WeakSet()
         self._shared: WeakKeyDictionary[Any, serialization.Packed] = WeakKeyDictionary()
         """The code that a function shares with its copies from `options()`."""
@@ -275,11 +272,7 @@ class CodePacker:
                 "with put(), and pass the refs as arguments.",
                 stacklevel=stacklevel + 1,
             )
-        key = hashlib.sha1(code.pickle, usedforsecurity=False).digest()
-        ref = self._stored.get(key)
-        if ref is None:
-            ref = self._stored[key] = self._store(code)
-        return self._with_loggers(serialization.serialize_code(StoredCode(ref), name))
+        return self._with_loggers(serialization.serialize_code(StoredCode(self._store(code)), name))
 
     def _with_loggers(self, code: serialization.Packed) -> serialization.Packed:
         settings = read_loggers()

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from rustray import serialization
 from rustray.client.node_link import NodeLink
-from rustray.client.records import BLOCK, ERROR, PENDING, Entry, Task, interpreted
+from rustray.client.records import BLOCK, ERROR, PENDING, VALUE, Entry, Task
 from rustray.model import ids
 
 if TYPE_CHECKING:
@@ -106,7 +106,11 @@ class ObjectTable:
                     except IndexError:
                         break  # another thread has taken the last entry
                     entry.count -= 1
-                    if entry.count == 0:
+                    if entry.count != 0:
+                        continue
+                    if entry.state == VALUE and not entry.known and not entry.contains and entry.owned:
+                        entry.payload = None  # the most frequent case: the object has never left this process
+                    else:
                         self.forget(entry)
         if len(self.view_dropped) >= SETTLE_VIEWS:
             with self.lock:
@@ -332,7 +336,6 @@ def published(entry: Entry) -> tuple[Any, ...]:
     return "publish", entry.id, entry.state, payload, [inner.id for inner in entry.contains]
 
 
-@interpreted
 class ObjectRef:
     """A reference to an object that a task creates or that `put` has stored.
 
@@ -340,14 +343,16 @@ class ObjectRef:
     exists as long as any process of the cluster has a reference to it.
     """
 
-    __slots__ = ("__weakref__", "_dropped", "_entry", "_table")
+    __slots__ = ("_dropped", "_entry", "_table")
 
     def __init__(self, table: ObjectTable, entry: Entry) -> None:
         self._table = table
         self._entry = entry
         self._dropped: deque[Entry] = table.dropped
 
-    __class_getitem__: Any = classmethod(types.GenericAlias)  # for annotations such as ObjectRef[int]
+    @classmethod
+    def __class_getitem__(cls, item: Any) -> Any:
+        return types.GenericAlias(cls, item)  # for annotations such as ObjectRef[int]
 
     def __del__(self) -> None:
         # This may run in any thread, even inside the garbage collector. `append` is atomic and needs no lock.

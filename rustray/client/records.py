@@ -20,13 +20,16 @@ BLOCK: Final = 2
 ERROR: Final = 3
 """The states of an `Entry`. Messages contain them as numbers."""
 
+_now: Final = monotonic
+
 Class = TypeVar("Class", bound=type)
 
 
 def interpreted(cls: Class) -> Class:
     """Keep a class as an ordinary Python class in the compiled build. Its methods are compiled.
 
-    Other compiled classes do not support weak references, and interpreted classes cannot inherit from them.
+    Other compiled classes do not support weak references, and interpreted classes cannot inherit from them. Do not get
+    weak references through a base class: mypyc 2.4 does not clear them when the object is deleted.
     """
     return cls
 
@@ -132,7 +135,8 @@ class Task:
     number: identifies the task at this client, and is part of the ids of its results.
     target: the `Target`: a scheduling class or an actor.
     function: key of the function's code, or name of the actor's method.
-    args: the packed (args, kwargs), b"" for none, or (BLOCK, id) of an object that contains them.
+    args: the packed (args, kwargs), b"" for none, or (BLOCK, id) of an object that contains them. A list contains
+        positional arguments that need no pickle: see `plain_size`.
     returns: the number of results, or `STREAM` or `GATHERED`.
     retries: how often the task may still be retried; -1 for no limit.
     retry_exceptions: False, True, or a tuple of exception types.
@@ -188,7 +192,7 @@ class Task:
         self.weight = 256  # approximate size of its message in bytes
         self.sent_to: Any = None  # the lease or actor channel; None while the task is waiting in this process
         self.bound = 0  # the number of the node to which its large arguments are being copied
-        self.submitted = monotonic()
+        self.submitted = _now()
         self.parent: tuple[int, int] | None = None
         """Lease and number of the task in this worker that submitted this one."""
         self.cancelled = False
@@ -313,7 +317,7 @@ class Target(Protocol):
     def metrics_of(self, task: Task) -> TaskMetrics: ...
 
 
-INLINE_LIMIT = 100 * 1024
+INLINE_LIMIT: Final = 100 * 1024
 """Values of this size in bytes or more are stored in shared memory. Ray has the same limit."""
 Packed = bytes | tuple[bytes, tuple[bytes, ...]]
 """A pickle, or a pickle with its out-of-band buffers."""
@@ -323,6 +327,30 @@ def inline(packed: serialization.Packed) -> Packed:
     if packed.buffers:
         return packed.pickle, tuple(bytes(buffer) for buffer in packed.buffers)
     return packed.pickle
+
+
+NUMBERS: Final = frozenset({int, float, bool, type(None)})
+"""The types of the most frequent small values. They are pickled directly."""
+MAX_PLAIN: Final = 256
+"""Maximum length of a plain text, and maximum number of plain arguments."""
+
+
+def plain_size(values: tuple[Any, ...]) -> int:
+    """Return the approximate bytes of `values` in a message, or -1 if they must be pickled.
+
+    Messages can contain numbers and short texts themselves. These values cannot change while their task waits.
+    """
+    size = 0
+    for value in values:
+        kind = type(value)
+        if kind is str:
+            if len(value) > MAX_PLAIN:
+                return -1
+            size += len(value)
+        elif kind not in NUMBERS or kind is int and value.bit_length() > 64:
+            return -1
+        size += 8
+    return size if len(values) <= MAX_PLAIN else -1
 
 
 def packed_size(packed: serialization.Packed) -> int:

@@ -12,7 +12,7 @@ from collections import Counter, deque
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from rustray.client.functions import Code
 from rustray.client.records import BLOCK, CLOSED, OPEN, REVOKED, Entry, Task, TaskMetrics, interpreted
@@ -26,10 +26,10 @@ WORK_AHEAD_S = 0.005
 """Seconds of expected work that a worker may have."""
 MAX_DEPTH = 1024
 """Maximum number of tasks that a worker may have."""
-BATCH = 64
+BATCH: Final = 256
 """Number of new tasks after which the submitting thread tries to send them to busy workers."""
-MAX_FRAME_BYTES = 1 << 18
-MAX_DEMAND = 4096
+MAX_FRAME_BYTES: Final = 1 << 18
+MAX_DEMAND: Final = 4096
 
 
 @interpreted
@@ -211,7 +211,7 @@ class SchedulingClass:
             if task.cancelled:
                 self._cancelled -= 1
                 continue
-            if starts_later and task.bound != lease.node and has_big(task):
+            if task.pins and starts_later and task.bound != lease.node and has_big(task):
                 prefetch += missing_arguments(task, lease.node)
             starts_later = True
             tasks.append(task)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from time import monotonic
-from typing import Any
+from typing import Any, Final
 
 from rustray import error_packing, serialization
 from rustray.client.borrowing import Sharing
@@ -28,6 +28,7 @@ from rustray.client.records import (
     Task,
     inline,
     packed_size,
+    plain_size,
     wake_all,
 )
 from rustray.client.streams import ObjectRefGenerator, Stream
@@ -36,8 +37,8 @@ from rustray.client.values import Writer
 from rustray.errors import SessionError
 from rustray.model import ids
 
-_SETTLE_DROPS_EVERY = 256
-VISIT_EVERY = 64
+_SETTLE_DROPS_EVERY: Final = 256
+VISIT_EVERY: Final = 256
 """Number of submitted tasks after which the submitting thread handles results that have arrived."""
 COUNT_EVERY_S = 0.1
 """Seconds between two reports of ended tasks. `node.monitor` measures less often, so its rates are smooth."""
@@ -102,7 +103,10 @@ class Tasks:
         if not number % VISIT_EVERY:
             self._visit()
         task = Task(number, target, function, b"", returns, retries, retry_exceptions, present.number)
-        if args or kwargs:
+        if args and not kwargs and (size := plain_size(args)) >= 0:
+            task.args = list(args)
+            task.weight += size
+        elif args or kwargs:
             self.arguments.pack(task, args, kwargs, signature)
         prefix = self._link.id_prefix
         if returns == 1:

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 import sys
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
 
 from rustray import error_packing, serialization
 from rustray.client.losses import failures_text
@@ -30,8 +32,10 @@ if TYPE_CHECKING:
 
 Waitable = ObjectRef | ObjectRefGenerator
 
-MANY_REFS_BYTES = 512
+MANY_REFS_BYTES: Final = 512
 """For a pickle of at least this size, the holds of all its references are sent in one message."""
+
+_deserialize: Final = serialization.deserialize
 
 
 @dataclass(eq=False, repr=False)
@@ -123,7 +127,9 @@ class Reader:
         while True:
             state, payload = entry.state, entry.payload
             if state == VALUE:
-                return self.read(*payload) if type(payload) is tuple else self.read(payload)
+                if type(payload) is tuple:
+                    return self.read(*payload)
+                return _deserialize(payload) if len(payload) < MANY_REFS_BYTES else self.read(payload)
             if state == ERROR:
                 raise error_packing.unpack_error(payload)
             parts = self.block_parts(entry)
@@ -137,9 +143,9 @@ class Reader:
     def read(self, data: bytes | memoryview, buffers: Iterable[Any] = ()) -> Any:
         """Unpickle a value, and hold the objects that it refers to."""
         if len(data) < MANY_REFS_BYTES:
-            return serialization.deserialize(data, buffers)
+            return _deserialize(data, buffers)
         with self._sharing.reading():
-            return serialization.deserialize(data, buffers)
+            return _deserialize(data, buffers)
 
     def block_parts(self, entry: Entry) -> tuple[memoryview, list[memoryview]] | None:
         """Return (pickle, buffers) of an object in shared memory, or None if the block is not there."""
@@ -149,7 +155,7 @@ class Reader:
             entry.views += 1
             entry.count += 1
             location = entry.payload
-        return self._blocks.read(location, lambda: self._table.view_dropped.append(entry))
+        return self._blocks.read(location, partial(self._table.view_dropped.append, entry))
 
     def wait(
         self, refs: Sequence[Waitable], num_returns: int, timeout: float | None
@@ -281,7 +287,7 @@ class _UntilFailure(Waiters):
     def __enter__(self) -> _UntilFailure:
         with self._table.lock:
             self._table.on_failure.append(self._on_failure)
-            self.has_failed = any(entry.state == ERROR for entry in self._entries)
+            self.has_failed = ERROR in [entry.state for entry in self._entries]
         return self
 
     def __exit__(self, *_error: object) -> None:
@@ -333,6 +339,7 @@ class Writer:
     _sharing: Sharing
     _blocks: Blocks
     _shield: Shield
+    _code: dict[bytes, Entry] = field(default_factory=dict)  # the stored code that is in use, by its hash
 
     def put(self, value: Any) -> ObjectRef:
         """Store `value`. A small value stays in this process until a reference to it leaves the process."""
@@ -364,9 +371,20 @@ class Writer:
         return ObjectRef(self._table, entry)
 
     def put_code(self, code: serialization.Packed) -> ObjectRef:
+        """Store a large pickled function or class, unless the same code is still stored."""
+        key, table = hashlib.sha1(code.pickle, usedforsecurity=False).digest(), self._table
+        with table.lock:
+            if key in self._code:
+                return table.new_ref(self._code[key])
         entry = self.put_packed(code, self._sharing.share(code.refs) if code.refs else (), "code")
-        entry.count = 1
-        return ObjectRef(self._table, entry)
+        with table.lock:
+            ref = table.new_ref(entry)
+            table.on_forgotten[entry.id] = partial(self._forget_code, key)
+            self._code[key] = entry
+        return ref
+
+    def _forget_code(self, key: bytes) -> None:
+        self._code.pop(key, None)
 
     def put_packed(
         self, packed: serialization.Packed, contained: tuple[Entry, ...], origin: str = ""
@@ -401,10 +419,10 @@ def _call_site() -> str:
     return f"{os.path.basename(file)}:{line}" if cell is None else f"cell {cell}, line {line}"
 
 
-MAX_AHEAD = 8 << 20
+MAX_AHEAD = 16 << 20
 """Total size of the blocks that are requested in advance, in bytes. For larger values, a request takes little time
 compared with the copy."""
-BLOCKS_AHEAD = 8
+BLOCKS_AHEAD = 16
 """Maximum number of these blocks. With one block, each value would wait for an answer of the node."""
 STEADY_S = 0.05
 """If two values are stored within this many seconds, a block for a third one is requested in advance."""

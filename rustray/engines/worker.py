@@ -243,7 +243,7 @@ class EngineWorker:
             with objects.lock:
                 self.session.sharing.entry_of(oid)
                 objects.on_status(oid, status, index, value)
-        task = Running(channel, message[0], name)  # type: ignore[arg-type]
+        task = Running(channel, message[0], name)
         if self.engine.runs_one_task:
             self.interruption.current = task
         self.run_task(channel, message, task, lambda _function: _load(code))
@@ -255,14 +255,14 @@ class EngineWorker:
         """Run a task or a call, as `Worker._run_task` does on RustRay's own nodes."""
         token = running.set(task)
 
-        def call(*args: Any, **kwargs: Any) -> Any:
+        def invoke(_task: Running, function: Any, args: Sequence[Any], kwargs: dict[str, Any]) -> Any:
             try:
-                return find(message[1])(*args, **kwargs)
+                return find(function)(*args, **kwargs)
             finally:
                 self.output.show_figures(task)  # before packing, because the result may contain a figure
 
         try:
-            answer, spent = self.executor.run(channel, message, call, task.name)
+            answer, spent = self.executor.run(channel, message, task, invoke)
         except Exit as end:
             if end.answer is None:
                 raise
@@ -353,12 +353,12 @@ class HostedActor:
             worker.executor,
             worker.output,
             worker.interruption,
-            worker.run_task,
+            lambda channel, message, task: worker.run_task(channel, message, task, self._host.method),
             self._leave,
             lambda _code: None,
         )
         host.creation_channel = channel
-        host.background = Running(channel, 0, host.name)  # type: ignore[arg-type]
+        host.background = Running(channel, 0, host.name)
         if worker.engine.runs_one_task:  # otherwise the process also runs tasks and other actors
             worker.hooks.hosted_actor = actor, dict(spec)
         self.is_concurrent = host._calls is not None

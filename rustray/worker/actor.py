@@ -9,7 +9,7 @@ import os
 import threading
 import traceback
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, NoReturn
 
@@ -101,7 +101,7 @@ class ActorHost:
         executor: Executor,
         output: TaskOutput,
         interruption: Interruption,
-        run_task: Callable[..., None],
+        run_task: Callable[[Channel, Call, Running], None],
         leave: Callable[[int], NoReturn],
         exit_soon: Callable[[int], None],
     ) -> None:
@@ -144,7 +144,7 @@ class ActorHost:
         number, method = message[0], message[1]
         channel.page.begin(number)
         task = Running(channel, number, call_name(self.name, method))
-        self._run_task(channel, message, task, self.method)
+        self._run_task(channel, message, task)
 
     def _construct(self, message: Call) -> None:
         lent: list[Entry] = []
@@ -370,6 +370,11 @@ class Threads(ConcurrentCalls):
     def drop_waiting(self) -> int:
         return sum(future.cancel() for future, _call in list(self._futures.values()))
 
+    def _call_method(self, task: Running, method: str, args: Sequence[Any], kwargs: dict[str, Any]) -> Any:
+        value = self.host.method(method)(*args, **kwargs)
+        self.host.executor.check_not_cancelled(task.channel.client, task.number, task.name)
+        return value
+
     def _run(self, channel: Channel, call: Call) -> None:
         host = self.host
         if host.phase >= Phase.ENDED:
@@ -379,14 +384,8 @@ class Threads(ConcurrentCalls):
         task = Running(channel, number, call_name(host.name, method))
         token = running.set(task)
         self.running[channel.lease, number] = task
-
-        def bound(*args: Any, **kwargs: Any) -> Any:
-            value = host.method(method)(*args, **kwargs)
-            host.executor.check_not_cancelled(channel.client, number, task.name)
-            return value
-
         try:
-            answer, spent = host.executor.run(channel, call, bound, task.name)
+            answer, spent = host.executor.run(channel, call, task, self._call_method)
         except Exit as end:
             self.end_by(end, task)
             return

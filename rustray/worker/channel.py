@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import Any, Final, Protocol
 
 from rustray.client.reactor import Waiters
 from rustray.client.records import WorkerHooks
@@ -19,9 +19,9 @@ from rustray.model import ids
 from rustray.wire.frames import Connection, Message
 from rustray.wire.page import LeasePage
 
-FLUSH_S = 0.001
+FLUSH_S: Final = 0.001
 """Maximum delay of results that are sent in batches."""
-MAX_BATCH = 64
+MAX_BATCH: Final = 256
 """Maximum number of results in a batch. If the process dies, unsent results are lost."""
 MAX_OUTPUT_CHARS = 1 << 16
 """Maximum number of characters of output that are held back."""
@@ -48,9 +48,11 @@ class Channel:
     taken: dict[int, int] = field(default_factory=dict)
     """How many values of each generator were taken, by the number of its task."""
     _lock: threading.Lock = field(default_factory=threading.Lock)
+    # Any thread appends to these two lists without the lock: first a run time, then its result.
+    _run_times: list[float] = field(default_factory=list)
     _results: list[Any] = field(default_factory=list)
-    _spent: float = 0.0
-    _since: float = 0.0
+    _delay: float = 0.0
+    """The approximate seconds that tasks have run since the last `flush`."""
     _output: list[tuple[str, int, int, list[str]]] = field(default_factory=list)
     _output_chars: int = 0
     _output_time: float = 0.0
@@ -61,15 +63,11 @@ class Channel:
 
     def answer(self, result: tuple[Any, ...], spent: float) -> None:
         """Queue the result of a task that took `spent` seconds. It is sent soon, or with the next `flush`."""
-        now = time.monotonic()
-        with self._lock:
-            if not self._results:
-                self._since = now
-            self._results.append(result)
-            self._spent += spent
-            if now - self._since < FLUSH_S and spent < FLUSH_S and len(self._results) < MAX_BATCH:
-                return
-        self.flush()
+        self._run_times.append(spent)
+        self._results.append(result)
+        self._delay += spent
+        if self._delay >= FLUSH_S or len(self._results) >= MAX_BATCH:
+            self.flush()
 
     def must_wait(self, number: int, count: int, ahead: int) -> bool:
         """Return whether a generator must wait after `count` values, because its submitter is slow."""
@@ -104,10 +102,11 @@ class Channel:
             messages: list[Message] = [
                 ("log", kind, "".join(texts), number, pid or own) for kind, number, pid, texts in self._output
             ]
-            if self._results:
+            if count := len(self._results):
                 self.before_results()
-                messages.append(("done", self._results, self._spent))
-            self._results, self._output, self._output_chars, self._spent = [], [], 0, 0.0
+                messages.append(("done", self._results[:count], sum(self._run_times[:count])))
+                del self._results[:count], self._run_times[:count]
+            self._output, self._output_chars, self._delay = [], 0, 0.0
             # Sent under the lock, so that a later result cannot overtake this one.
             self.connection.send(messages)
 
@@ -142,15 +141,30 @@ class OwnerChannel:
         """Do nothing, because output is sent immediately."""
 
 
-class Running(NamedTuple):
+class OutputChannel(Protocol):
+    """Receives the output of a task: a `Channel`, an `OwnerChannel`, or the channel of another engine."""
+
+    client: int
+    lease: int
+
+    def log(self, kind: str, text: str, number: int, pid: int = 0) -> None: ...
+    def flush(self) -> None: ...
+
+
+class Running:
     """A running task, and the channel to its submitter."""
 
-    channel: Channel | OwnerChannel
-    number: int
-    name: str
+    __slots__ = ("channel", "name", "number")
+
+    def __init__(self, channel: OutputChannel, number: int, name: str) -> None:
+        self.channel = channel
+        self.number = number
+        self.name = name
 
 
-running: contextvars.ContextVar[Running | None] = contextvars.ContextVar("rustray_running", default=None)
+running: Final[contextvars.ContextVar[Running | None]] = contextvars.ContextVar(
+    "rustray_running", default=None
+)
 """The task that the current thread or coroutine runs."""
 
 

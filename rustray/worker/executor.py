@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import os
+import pickle
 import sys
 import time
 import traceback
 from collections.abc import Callable, Iterator, Sequence
 from types import GeneratorType
-from typing import Any, NoReturn
+from typing import Any, Final, NoReturn
 
 from rustray import error_packing, serialization
 from rustray.actor import ActorExit
@@ -22,6 +23,7 @@ from rustray.client.records import (
     ERROR,
     INLINE_LIMIT,
     LIMIT,
+    NUMBERS,
     VALUE,
     Entry,
     WorkerHooks,
@@ -34,12 +36,17 @@ from rustray.error_packing import pack_error
 from rustray.errors import GetTimeoutError, OptionError, RustRayError, TaskCancelledError, WorkerExitedError
 from rustray.model import ids
 from rustray.model.option_checks import type_text
-from rustray.worker.channel import Channel
+from rustray.worker.channel import Channel, Running
 from rustray.worker.interruption import Interruption, WorkerStopped
 from rustray.worker.metrics import RunMetrics
 
 Answer = tuple[Any, ...]
 """(number, kind, payload[, contains[, borrowed]]): see `Tasks.take_result` and `Sharing.borrowed`."""
+Invoke = Callable[[Running, Any, Sequence[Any], dict[str, Any]], Any]
+"""Calls the user's code. Receives the task, the key of its function, and the positional and keyword arguments."""
+
+_dumps: Final = pickle.dumps
+_clock: Final = time.perf_counter
 
 KEEP_SLOT_S = 0.1
 """Seconds for which a task keeps its slot while an existing argument is copied to its node."""
@@ -128,15 +135,17 @@ class Executor:
         self._yielded: dict[tuple[Channel, int], int] = {}
 
     def run(
-        self, channel: Channel, message: tuple[Any, ...], call: Callable[..., Any], name: str
+        self, channel: Channel, message: tuple[Any, ...], task: Running, invoke: Invoke
     ) -> tuple[Answer, float]:
+        """Run a task. Return its answer, and its run time in seconds."""
         lent: list[Entry] = []
-        metrics, cancelled, partial = self.metrics, False, None
+        metrics, name = self.metrics, task.name
+        cancelled, partial = False, None
         if name != metrics.name:
             metrics.begin(name)
-        start = time.perf_counter()
+        start = _clock()
         try:
-            answer = self._attempt(channel, message, call, name, lent)
+            answer = self._attempt(channel, message, task, invoke, lent)
         except BaseException as error:
             if self.forked:
                 _exit_child(error)
@@ -147,8 +156,8 @@ class Executor:
             answer = self.failure(error, channel, message[0], name)
         if self.forked:
             _exit_child()
-        spent = time.perf_counter() - start
-        metrics.end(name, spent, answer[1] == ERROR, cancelled, channel.client, message[0])
+        spent = _clock() - start
+        metrics.end(name, spent, answer[1] == ERROR, cancelled, channel.client, task.number)
         if partial:
             answer = self._with_values(answer, partial, channel.client, message[4], name)
         if lent:
@@ -156,18 +165,13 @@ class Executor:
         return answer, spent
 
     def _attempt(
-        self,
-        channel: Channel,
-        message: tuple[Any, ...],
-        call: Callable[..., Any],
-        name: str,
-        lent: list[Entry],
+        self, channel: Channel, message: tuple[Any, ...], task: Running, invoke: Invoke, lent: list[Entry]
     ) -> Answer:
         # The return of this function releases arguments and value. Only then can `run` check which refs are in use.
-        number, _function, args, deps, returns, _once = message
-        positional, kwargs = self.arguments(args, deps, lent)
+        number, name, returns = task.number, task.name, message[4]
+        positional, kwargs = self.arguments(message[2], message[3], lent)
         try:
-            value = call(*positional, **kwargs)
+            value = invoke(task, message[1], positional, kwargs)
         except LastCall as last:
             if last.error is not None:
                 answer = self.failure(last.error, channel, number, name)
@@ -180,6 +184,8 @@ class Executor:
         del positional, kwargs
         if self.forked:
             _exit_child()
+        if returns == 1 and type(value) in NUMBERS:
+            return message[0], VALUE, _dumps(value, 5)
         return self.results(value, channel, number, returns, name)
 
     def check_not_cancelled(self, client: int, number: int, name: str) -> None:
@@ -191,10 +197,10 @@ class Executor:
             error.of_task = number  # type: ignore[attr-defined]
             raise error
 
-    def arguments(self, args: Any, deps: Any, lent: list[Entry]) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    def arguments(self, args: Any, deps: Any, lent: list[Entry]) -> tuple[Sequence[Any], dict[str, Any]]:
         """Read the arguments. Add the references in them to `lent`. The submitter holds these references."""
-        if not args and not deps:
-            return (), {}
+        if not deps and (not args or type(args) is list):
+            return args or (), {}
         with self._sharing.lending(lent):
             positional, kwargs = self._read(args, lent) if args else ((), {})
             if deps:
@@ -501,7 +507,8 @@ class FunctionCache:
 
     def name_of(self, function: Any) -> str:
         """Return the name of a function by its key. The key of an actor's method is its name."""
-        return self._code[function][1] if function in self._code else str(function)
+        code = self._code.get(function)
+        return str(function) if code is None else code[1]
 
     def named(self, name: str) -> Callable[..., Any]:
         """Return the newest function with this name."""

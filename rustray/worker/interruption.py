@@ -20,7 +20,7 @@ class WorkerStopped(SystemExit):
     """Raised in the running task when its worker must end, so that its `finally` and `with` blocks run."""
 
 
-@dataclass(eq=False, repr=False)
+@dataclass(slots=True, eq=False, repr=False)
 class Interruption:
     """Tracks the task in the main thread, and interrupts it."""
 

@@ -136,6 +136,7 @@ class TaskOutput:
         self._updates: dict[str, tuple[str, dict[str, Any], Running]] = {}
         """The latest update of each display and widget, as type, content and task. `tick` sends them about ten times a
         second."""
+        self._had_displays = False
         self._updates_lock = threading.RLock()  # a signal handler may publish a display
         self._log = log = log or WorkerLog(os.dup(1))  # the user's code may redirect its own output
         self._streams = TaskStream("stdout", 1, log, main_task), TaskStream("stderr", 2, log, main_task)
@@ -167,6 +168,7 @@ class TaskOutput:
         task = task or running.get() or self._main_task()
         if task is None:
             return
+        self._had_displays = True
         if kind == "update_display_data":
             display = content["transient"].get("display_id", "")
             self._updates.pop(display, None)  # the new update moves to the end
@@ -210,7 +212,8 @@ class TaskOutput:
             task.channel.log("stderr", traceback.format_exc(), task.number)
 
     def end_of(self, task: Running) -> None:
-        self._send_updates()
+        if self._had_displays:  # otherwise the lock is not needed
+            self._send_updates()
         if text := self._log.read_new():
             self._streams[0].write_for(task, text)
         if "rustray.worker.plots" in sys.modules:

@@ -15,8 +15,8 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Callable, Sequence
-from typing import Any, NoReturn
+from collections.abc import Sequence
+from typing import Any, Final, NoReturn
 
 from rustray import error_packing
 from rustray.client.cancellation import awaits_results
@@ -32,7 +32,7 @@ from rustray.wire.page import LeasePage
 from rustray.worker import main_module
 from rustray.worker.actor import ActorHost
 from rustray.worker.channel import FLUSH_S, Channel, Inbox, Running, SlotLending, running
-from rustray.worker.executor import FUNCTIONS_KEPT, Executor, Exit, FunctionCache
+from rustray.worker.executor import FUNCTIONS_KEPT, Executor, Exit, FunctionCache, Invoke
 from rustray.worker.interruption import Interruption
 from rustray.worker.output import TaskOutput
 from rustray.worker.process_state import ProcessState
@@ -41,8 +41,10 @@ NO_THREAD = 75
 """Exit status of a worker that could not start its thread and has read nothing from its sockets (EX_TEMPFAIL)."""
 LAST_SEND_S = 2.0
 """Seconds within which the sockets must take the last messages of a worker that ends."""
-SHORT_QUEUE = 16
+SHORT_QUEUE: Final = 16
 """If fewer calls than this wait for an actor, each result is sent immediately. Otherwise, results are sent together."""
+
+_modules: Final = sys.modules
 
 
 class Worker:
@@ -54,6 +56,7 @@ class Worker:
         self._functions = FunctionCache()
         self._durations: dict[Any, float] = {}
         """How long each function ran the last time, in seconds."""
+        self._invoke: Invoke = self._call_function
         self._inbox = Inbox()
         self._output = TaskOutput(self._main_task, self._channels)
         hooks = self._hooks = WorkerHooks(
@@ -174,37 +177,33 @@ class Worker:
             else:
                 channel.page.begin(message[0])
                 self._hooks.placement_group = channel.group
-                self._run_task(channel, message, task, self._functions.load)
+                self._run_task(channel, message, task)
                 state.restore()
 
-    def _run_task(
-        self,
-        channel: Channel,
-        message: tuple[Any, ...],
-        task: Running,
-        find: Callable[[Any], Callable[..., Any]],
-    ) -> None:
+    def _call_function(
+        self, task: Running, function: Any, args: Sequence[Any], kwargs: dict[str, Any]
+    ) -> Any:
+        actor, interruption = self._actor, self._interruption
+        target = self._functions.load(function) if actor is None else actor.method(function)
+        try:
+            interruption.allowed = True
+            if interruption.cancelled is not None:  # cancelled while the arguments were read
+                interruption.tick()
+            value = target(*args, **kwargs) if kwargs else target(*args)
+        finally:
+            interruption.allowed = False
+            if "rustray.worker.plots" in _modules:
+                self._output.show_figures(task)  # before packing, because the result may contain a figure
+        if actor is not None:
+            self._executor.check_not_cancelled(task.channel.client, task.number, task.name)
+        return value
+
+    def _run_task(self, channel: Channel, message: tuple[Any, ...], task: Running) -> None:
         token = running.set(task)
         interruption = self._interruption
-        function = message[1]
-
-        def call(*args: Any, **kwargs: Any) -> Any:
-            target = find(function)
-            try:
-                interruption.allowed = True
-                if interruption.cancelled is not None:  # cancelled while the arguments were read
-                    interruption.tick()
-                value = target(*args, **kwargs)
-            finally:
-                interruption.allowed = False
-                if "rustray.worker.plots" in sys.modules:
-                    self._output.show_figures(task)  # before packing, because the result may contain a figure
-            self._executor.check_not_cancelled(channel.client, message[0], task.name)
-            return value
-
         end: Exit | None = None
         try:
-            answer, spent = self._executor.run(channel, message, call, task.name)
+            answer, spent = self._executor.run(channel, message, task, self._invoke)
         except Exit as requested:
             end = requested.without_traceback()
         finally:
@@ -217,7 +216,7 @@ class Worker:
         if self._lending.waits and self._actor is None:
             self._lending.end_all()
         self._output.end_of(task)
-        self._durations[function] = spent
+        self._durations[message[1]] = spent
         channel.answer(answer, spent)
         if len(self._inbox.queue) < SHORT_QUEUE if self._actor is not None else message[5]:
             # Send the result now. If this process died first, a task that may run only once would fail.

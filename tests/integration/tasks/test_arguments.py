@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from http import HTTPStatus
+
 import numpy as np
 import pytest
 
@@ -14,6 +16,34 @@ class TestArguments:
     def test_positional_and_keyword_arguments(self):
         assert rustray.get(echo.remote(1, "two", three=3.0)) == ((1, "two"), {"three": 3.0})
         assert rustray.get(add.remote(1, b=2)) == 3
+
+    @pytest.mark.parametrize(
+        "value",
+        [
+            None,
+            True,
+            -0.0,
+            float("nan"),
+            2**63,
+            7**99,
+            "\udc80",
+            "x" * 999,
+            b"x",
+            HTTPStatus.OK,
+            np.float64(1),
+        ],
+        ids=lambda value: ascii(value)[:20],
+    )
+    def test_numbers_and_texts_keep_their_type_and_value(self, value):
+        result = rustray.get(echo.remote(value))
+        assert (type(result), repr(result)) == (type(value), repr(value))
+
+    def test_a_task_gets_its_arguments_as_they_were_at_the_call(self):
+        values, refs = [], []
+        for number in range(1000):  # most of these tasks wait in the queue
+            values[:] = [number]
+            refs.append(echo.remote(number, values))
+        assert rustray.get(refs) == [(number, [number]) for number in range(1000)]
 
     def test_wrong_arguments_are_an_error_at_the_call(self):
         for args, kwargs in (((), {}), ((1, 2, 3), {}), ((1,), {"c": 2})):

@@ -108,7 +108,7 @@ def test_results_are_reported_in_one_message_with_the_request_for_the_next_block
     assert sent == []
     blocks.flush()
     seals = [("seal", bytes([number]), 1, 4096 * number, size, [], 7, "f()") for number in range(2)]
-    assert sent == [(*seals, ("alloc", 1, size, 8))]
+    assert sent == [(*seals, ("alloc", 1, size, values.BLOCKS_AHEAD))]
     places = [blocks.write(Packed(b"value", [], [])) for _ in range(3)]
     assert [place[1] // 4096 for place in places] == [10, 11, 2], (
         "the node has granted only two blocks in advance"

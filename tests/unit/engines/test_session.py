@@ -90,7 +90,7 @@ class InProcessEngine:
 
 def status(function: Any, payload: Any, seconds: float = 1e-5) -> Any:
     number, _key, args, *_others = payload[4]
-    positional, by_name = serialization.deserialize(args)
+    positional, by_name = (args, {}) if isinstance(args, list) else serialization.deserialize(args)
     value = serialization.serialize(function(*positional, **by_name)).pickle
     return (
         (number, VALUE, value),
