@@ -249,8 +249,8 @@ class Reactor:
     def _wake_next(self) -> None:
         """Wake one thread that waits for the turn, because the turn may be free now.
 
-        Every thread that stops waiting does this, even without the turn. It may have been woken to take the turn, but
-        its value was ready.
+        Every thread that stops waiting does this, even without the turn. A thread can be woken to take the turn and
+        find its value ready. It must then wake the next thread.
         """
         if self._sleepers and not self._turn.locked():
             try:

@@ -42,7 +42,7 @@ class Session:
     Parameters
     ----------
     hello: ("driver", {...}) for a driver; None for a worker, which the node knows already.
-    hooks: the additions of a worker process; None in a driver.
+    hooks: the callbacks and message handlers that only a worker has; None in a driver.
     exit_reason: a function that returns how the server of this process has ended, or "". The parameter is None if this
         process has not started a server.
     """

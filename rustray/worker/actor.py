@@ -181,7 +181,7 @@ class ActorHost:
         self._calls.serve()
 
     def _create_instance(self, message: Call, lent: list[Entry]) -> None:
-        # The return of this function releases the arguments. Only then can `with_borrowed` check which refs are in use.
+        # This is a separate function, so that the arguments are released before `with_borrowed` checks refs.
         cls = serialization.deserialize(self.spec["code"])
         positional, kwargs = self.executor.arguments(message[2], message[3], lent)
         if not self.spec["asynchronous"]:

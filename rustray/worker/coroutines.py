@@ -176,7 +176,7 @@ class _Group:
         host.on_finished()
 
     async def _attempt(self, channel: Channel, call: Call, name: str, lent: list[Entry]) -> Answer:
-        # The return of this function releases arguments and value. Only then can `with_borrowed` check the refs in use.
+        # This is a separate function, so that arguments and result are released before `with_borrowed` checks refs.
         executor = self._host.executor
         number, method, args, deps, returns, _once = call
         if deps or type(args) is tuple and args and args[0] == BLOCK:

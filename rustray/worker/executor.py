@@ -167,7 +167,7 @@ class Executor:
     def _attempt(
         self, channel: Channel, message: tuple[Any, ...], task: Running, invoke: Invoke, lent: list[Entry]
     ) -> Answer:
-        # The return of this function releases arguments and value. Only then can `run` check which refs are in use.
+        # This is a separate function, so that arguments and result are released before `run` checks the refs in use.
         number, name, returns = task.number, task.name, message[4]
         positional, kwargs = self.arguments(message[2], message[3], lent)
         try:
