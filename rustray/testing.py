@@ -88,7 +88,7 @@ class Cluster:
         if heads not in (1, 3, 5) or nodes < 0 or len(hosts) != heads + nodes:
             raise OptionError(
                 f"Cluster(heads={heads}, nodes={nodes}) with {len(hosts)} hosts is not allowed. Use 1, 3 or 5 heads, 0 "
-                "or more nodes, and one host for each of them."
+                "or more nodes, and one host for each head and each node."
             )
         self.heads: list[Head] = []
         self.nodes: list[Node] = []

@@ -109,7 +109,10 @@ class Ticks:
             self.start()
 
     def wake_at(self, time: float) -> None:
-        """Call `on_wake` at this time. If an earlier call is planned, a tick does the later work."""
+        """Call `on_wake` at this time. If an earlier call is already planned, keep only that call.
+
+        In both cases, ticks come every `TICK_S` until `time`, so they do the work that is due then.
+        """
         self._busy_until = max(self._busy_until, time)
         self.on_event()
         if self._wake is not None:
@@ -223,7 +226,7 @@ class Daemon:
         try:
             sys.stdout.flush()
         except BrokenPipeError:
-            pass  # the starting program has ended, which alone does not stop this process
+            pass  # the starting program has ended, but this process can continue
         null = os.open(os.devnull, os.O_WRONLY)
         os.dup2(null, 1)
         os.close(null)

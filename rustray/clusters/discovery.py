@@ -29,9 +29,13 @@ CONNECT_TIMEOUT_S = 1.0
 def find_node(address: str) -> str | None:
     """Return the socket of a node on this machine that belongs to the cluster. None if a gateway is needed.
 
-    The address is the name of a cluster; "auto" for `registry.default_cluster`; a session folder or the path of a
-    socket; "host:port" of a node; or "host:port,..." of heads. Raises OptionError for a URL, and ClusterStartError if
-    there is no such cluster.
+    The address is one of these:
+
+    - the name of a cluster, or "auto" for `registry.default_cluster`
+    - a session folder, or the path of a socket
+    - "host:port" of a node, or "host:port,..." of heads
+
+    Raises OptionError for a URL, and ClusterStartError if there is no such cluster.
     """
     if "://" in address:
         raise OptionError(

@@ -99,7 +99,7 @@ class Target:
 
 
 def label(text: str) -> str:
-    """Return a text with characters that the names of jobs, pods and labels may contain."""
+    """Return `text` as a valid name of a job, pod or label. Other characters are replaced by "-"."""
     return re.sub(r"[^a-zA-Z0-9.-]+", "-", text).strip("-.")
 
 
@@ -108,7 +108,7 @@ class Launcher:
 
     kind = ""
     hosts: Set[str] = frozenset()
-    """The ids of its nodes, if it starts one node on each host. No other launcher can use these hosts."""
+    """The hosts of a launcher that starts one node on each host, as ids of nodes. Other launchers cannot use them."""
 
     def __init__(self, target: Target, membership: Membership) -> None:
         self._target = target

@@ -145,8 +145,12 @@ class WaitWarnings:
 def needs_warning(details: Mapping[str, Any], job: int) -> bool:
     """Return whether a task of `job` may wait forever. `details` is the head's description of the task.
 
-    Tasks of the same process end by themselves, and other tasks of the job end or lend their CPUs. Actors keep their
-    resources. A task that holds resources other than CPUs may itself wait for this task.
+    The wait may never end if every holder of the missing resources is one of these:
+
+    - an actor, because it keeps its resources
+    - a task of another job
+    - a task that another process of this job has submitted, if more than CPUs are missing. That task may be waiting
+      for this task, and a waiting task lends only its CPUs.
     """
     lease: Mapping[str, Any] = details.get("lease", {})
     only_cpus = not lease.get("missing", {}).keys() - {"CPU"}

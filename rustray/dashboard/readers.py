@@ -257,7 +257,7 @@ class _Function:
     start_counters: dict[str, int] = field(default_factory=lambda: dict.fromkeys(ENDS, 0))
     """The counters when the present count started."""
     start_ahead: int = 0
-    """The value of "ahead" when the present count started. Owners that died leave a permanent difference."""
+    """The value of "ahead" when the present count started. It may not be 0, because dead owners report nothing."""
     points: deque[tuple[float, int]] = field(default_factory=deque)
     """(time, finished and failed tasks of this count)"""
 

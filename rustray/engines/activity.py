@@ -1,4 +1,4 @@
-"""The activity of one session on another engine, as the dashboard and `rustray.status` request it from a head.
+"""Answers the queries of the dashboard and of `rustray.status` on another engine, where there is no head.
 
 An engine reports its nodes and their use. Only this process knows its own tasks.
 """
@@ -31,7 +31,13 @@ class _Function(Protocol):
 
 @dataclass
 class Activity:
-    """`usage` returns the entry "usage" of `Engine.nodes` by node. `functions` returns the functions of the session."""
+    """The tasks of one session, and the load of the nodes.
+
+    Attributes
+    ----------
+    usage: returns {node: usage}. Each value is the entry "usage" of a row of `Engine.nodes`.
+    functions: returns the functions of the session.
+    """
 
     usage: Callable[[], dict[str, dict[str, Any]]]
     functions: Callable[[], Iterable[_Function]]

@@ -48,10 +48,10 @@ _HOST_NAME = socket.gethostname()
 
 
 class EngineChannel:
-    """The way from a running task to its submitter. It has the attributes of `worker.channel.Channel`.
+    """The connection from a running task to its submitter. It has the attributes of `worker.channel.Channel`.
 
-    `origin` is the destination of the output: the address of a process, the number of a task that it has submitted, and
-    whether the running task is nested in that task.
+    `origin` is (address, number, nested). Output goes to the process at `address`, as output of its task `number`.
+    `nested` is true if the running task is not that task, but is nested in it.
     """
 
     connection = SimpleNamespace(congested=False, closed=False)

@@ -235,7 +235,7 @@ class NamedObjects(Part):
         self._own_tokens = itertools.count(1)
         self._draining: set[int] = set()
         self._backups: dict[int, set[bytes]] = {}
-        """For each node, the objects without a name that it keeps if their owner node is lost."""
+        """For each node, its copies of unnamed objects. The node keeps them even if their owner node is lost."""
         self._next_check = 0.0
 
     def ask_version_copy(
@@ -244,7 +244,7 @@ class NamedObjects(Part):
         self._copy(oid, nodes, replicas, lambda nodes: answer(True, nodes), preferred=preferred)
 
     def on_replicate(self, _node: str, oid: bytes, nodes: list[int], replicas: int) -> None:
-        """An object without a name needs more copies, or other nodes than before have them.
+        """An object without a name needs more copies, or the list of nodes with a copy has changed.
 
         Its owner node counts the copies. The nodes with a copy also keep it if the owner node is lost.
         """

@@ -60,7 +60,7 @@ class Version:
 
     @property
     def origins(self) -> list[str]:
-        """The namespaces of all jobs that have stored this value, the first one first."""
+        """The namespaces of all jobs that have stored this value, in the order of storing."""
         return [self.info.get("origin", ""), *self.info.get("later_origins", ())]
 
     def exists(self, at: int) -> bool:
@@ -118,9 +118,9 @@ class VersionIndex:
     deleted: the last version number of each deleted name, because version numbers are never used again.
     snapshots: the commit and the client of each open snapshot.
     replaced: objects that were replaced by other objects with the same bytes, as (commit of the change, object, nodes).
-    Programs with an older snapshot may still read them.
+        Programs with an older snapshot may still read them.
     released: objects that the versions no longer need, with the nodes that keep them. `ClusterState.apply` adds them to
-    the result.
+        the result.
     """
 
     def __init__(self) -> None:
@@ -493,7 +493,7 @@ def restore_versions(
 ) -> Result:
     """Add the durable versions that a node has found on its disk.
 
-    A row with "object" was written before its commit. It is needed if the log has this commit.
+    A row with the key "object" was written to disk before its commit. Keep this object only if the commit has happened.
 
     -> {"unneeded": the objects whose versions were removed while the node was away, "unsaved": the names of versions
     that were written before their commit}.

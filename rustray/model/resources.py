@@ -66,7 +66,7 @@ class Resources(dict[str, int]):
     def missing(self, available: Mapping[str, int]) -> Resources:
         """Return the units that `available` lacks for this request. The result is empty if the request fits.
 
-        If an available amount is negative, the units up to zero are missing too.
+        An available amount can be negative. If 1 unit is requested and -2 are available, 3 are missing.
         """
         return Resources(
             {
@@ -123,7 +123,9 @@ _PREFIX = r"[a-zA-Z0-9](?:[a-zA-Z0-9.-]{0,251}[a-zA-Z0-9])?"
 _KEY = re.compile(rf"(?:{_PREFIX}/)?{_WORD}")
 _VALUE = re.compile(_WORD)
 _CONDITION = re.compile(rf"(!?)(?:(in)?\(({_WORD}(?:, ?{_WORD})*)\)|({_WORD})?)")
-_WORD_RULE = "up to 63 letters, digits, '-', '_' and '.', and start and end with a letter or digit"
+_WORD_RULE = (
+    "at most 63 characters (letters, digits, '-', '_', '.') and must start and end with a letter or digit"
+)
 
 
 def check_key(key: object) -> None:

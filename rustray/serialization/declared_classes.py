@@ -18,7 +18,10 @@ from weakref import WeakKeyDictionary
 
 
 class _Statement(NamedTuple):
-    """A `class` statement, and the global variables that it uses: when it is executed, and later in its functions."""
+    """A `class` statement, and the global variables that it uses.
+
+    The variables in `at_once` are needed to execute the statement. Only its functions need the variables in `later`.
+    """
 
     source: str
     at_once: tuple[str, ...]

@@ -1,7 +1,8 @@
 """The lifecycle of the objects on one node: values arrive, are delivered to clients, are lost, and are freed.
 
 `Lifecycle`, `Copies`, `Pulls` and `Room` are one state machine. They change the same entries and
-call each other, so each of them has the `Lifecycle`. They do no I/O, but append actions to `ObjectTable.out`.
+call each other, so each of them has a reference to the `Lifecycle`. They do no I/O, but append actions to
+`ObjectTable.out`.
 """
 
 from __future__ import annotations
@@ -236,7 +237,7 @@ class Lifecycle:
 MAX_PREFETCHES = 2
 """Maximum number of objects that are prefetched at the same time.
 
-All objects from one node share a channel, and the tasks need the first object first.
+All objects from one node share a channel. More transfers at once would delay the object that is needed first.
 """
 MAX_HINTS = 256
 """Maximum number of waiting hints. Further hints replace the oldest ones."""
@@ -246,8 +247,8 @@ class Prefetch:
     """Brings the arguments of tasks to this node before the tasks start.
 
     The client that submits the tasks sends *hints*. A hint is handled as if an internal client waited for the
-    value. This client reads nothing, so the value becomes a secondary copy. `client` is the number of the internal
-    client, or 0 outside of a cluster.
+    value. This client reads nothing, so the value becomes a *secondary copy*: it can be dropped, because another node
+    keeps the object. `client` is the number of the internal client, or 0 outside of a cluster.
 
     - A hint only uses free memory, and memory of other secondary copies. If there is no room, the hint is dropped.
     - A hint does not hold the object. The client that sent it holds the object until the task has ended.

@@ -305,9 +305,9 @@ class Room:
         if nodes:
             users.append(f"{sum(nodes) / MIB:,.1f} MiB by {counted(len(nodes), 'other node')}")
         return (
-            f"The object store has no room for {request.size:,} bytes. Its memory has "
-            f"{self._memory.capacity / MIB:,.1f} MiB and is in use, and the disk is full: {self._error}."
-            + (f" Objects are held: {', '.join(users)}." if users else "")
+            f"The object store has no room for {request.size:,} bytes. Its memory "
+            f"({self._memory.capacity / MIB:,.1f} MiB) is in use, and the disk is full: {self._error}."
+            + (f" Objects in use: {', '.join(users)}." if users else "")
             + f" {_ADVICE}"
         )
 

@@ -397,12 +397,12 @@ def _refusal(address: str, code: grpc.StatusCode, details: str, security: Securi
     if security.tls and any(word in lowered for word in ("ssl", "tls", "handshake", "certificate")):
         return ChannelRefused(
             f"No TLS connection to {address}: {plain_reason(details)}. Give the TLS folder of the cluster with "
-            "--tls-dir (programs: RUSTRAY_TLS_DIR). Give none if the cluster was started without TLS."
+            "--tls-dir, or in RUSTRAY_TLS_DIR for rustray.init(). Give none if the cluster was started without TLS."
         )
     if not security.tls and "socket closed" in lowered:
         return ChannelRefused(
             f"{address} closed the connection immediately: it probably uses TLS. Give the TLS folder of the cluster "
-            "with --tls-dir (programs: RUSTRAY_TLS_DIR)."
+            "with --tls-dir, or in RUSTRAY_TLS_DIR for rustray.init()."
         )
     return ChannelUnavailable(f"No head or node answers at {address}: {plain_reason(details) or code.name}.")
 

@@ -139,8 +139,8 @@ CLIENT_TO_NODE: dict[str, Fields] = {
         count=COUNT,
     ),
     "seal": Fields(
-        "The client has written an object into a reserved block. `holder` receives a hold of it. `origin` is the code "
-        "that has created it.",
+        "The client has written an object into a reserved block. The node counts a hold for `holder`. `origin` is the "
+        "code that has created the object.",
         object=OBJECT,
         segment=COUNT,
         offset=COUNT,
@@ -317,7 +317,9 @@ _KEPT: dict[str, Fields] = {
     "restored": Fields(
         "Durable values from earlier clusters, as new objects.", rows=ListOf(Row(OBJECT, DictOf(TEXT, ANY)))
     ),
-    "kept": Fields("Does a named value need these objects? Their clients have ended.", objects=OBJECTS),
+    "kept": Fields(
+        "Ask which of these objects named values still need. The answer is `unkeep`.", objects=OBJECTS
+    ),
     **_SHARED,
 }
 _REPORTED: dict[str, Fields] = {
@@ -563,7 +565,8 @@ QUESTIONS: dict[str, Fields] = {
         namespace=TEXT,
     ),
     "snapshot_find": Fields(
-        "A list with one version of a name at a commit. If `version` is None, the next names are also in the list.",
+        "Find a version of a name, as of a commit. Returns a list. If `version` is None, the list also has the names "
+        "that follow in sorted order.",
         namespace=TEXT,
         name=TEXT,
         version=SELECTOR,

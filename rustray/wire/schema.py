@@ -178,7 +178,7 @@ class MessageOf(Type):
 # -- messages whose handling failed ----------------------------------------------------------------------
 
 TEXT_CHARACTERS = 1_000
-"""Characters of an exception that are sent to the sender."""
+"""The maximum length of the exception text that the sender of a failed message receives."""
 KINDS_COUNTED = 1_000
 
 

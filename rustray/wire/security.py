@@ -233,6 +233,7 @@ def check_bind(host: str, security: Security, insecure: bool) -> None:
     if missing:
         raise ClusterStartError(
             f"Refused to listen at {host} without {' and '.join(missing)}: anyone who can read or forge this traffic "
-            "can run programs as you. Run 'rustray certs DIR' and give --tls-dir DIR (programs: RUSTRAY_TLS_DIR), or "
-            "listen at 127.0.0.1. If nobody else uses the network, give --insecure (programs: RUSTRAY_INSECURE=1)."
+            "can run programs as you. Run 'rustray certs DIR' and give --tls-dir DIR, or listen at 127.0.0.1. If "
+            "nobody else uses the network, give --insecure. For rustray.init(), set the environment variable "
+            "RUSTRAY_TLS_DIR=DIR or RUSTRAY_INSECURE=1 instead."
         )

@@ -99,7 +99,7 @@ def describe(kind: Type, named: bool = True) -> str:
     if isinstance(kind, Record):
         fields = [f"`{name}` {describe(item)}" for name, item in kind.required.items()]
         fields += [f"[`{name}`] {describe(item)}" for name, item in kind.optional.items()]
-        return f"dict: {', '.join(fields)}"
+        return f"dict {{{', '.join(fields)}}}"
     if isinstance(kind, MessageOf):
         return "message"
     return kind.text.replace("|", "\\|")
