@@ -73,6 +73,15 @@ def _open_own(path: str) -> int:
     return folder
 
 
+def sync_folder(folder: str | os.PathLike[str]) -> None:
+    """Make the names of the files in a folder durable."""
+    file = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        os.fsync(file)
+    finally:
+        os.close(file)
+
+
 def is_in_memory(path: str) -> bool:
     """Return whether the files of a folder are in memory (tmpfs). Always False on systems without /proc."""
     device = os.stat(path).st_dev

@@ -24,6 +24,7 @@ from typing import Any, NamedTuple
 from zlib import crc32
 
 from rustray.errors import ClusterStateError
+from rustray.os_files import sync_folder
 
 SEGMENT_BYTES = 4 << 20
 
@@ -309,15 +310,6 @@ class Journal:
 
     def _destroy(self) -> None:
         self.close()
-
-
-def sync_folder(folder: Path) -> None:
-    """Make the names of the files in a folder durable."""
-    file = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(file)
-    finally:
-        os.close(file)
 
 
 # The format of a segment: a header, records, then zeros. Segments have a fixed size.

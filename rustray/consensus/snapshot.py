@@ -30,9 +30,10 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import IO, Any, NamedTuple
 
-from rustray.consensus.journal import Entry, Journal, JournalFull, sync_folder
+from rustray.consensus.journal import Entry, Journal, JournalFull
 from rustray.consensus.membership import BLANK, Membership
 from rustray.errors import ClusterStartError, ClusterStateError
+from rustray.os_files import sync_folder
 
 MAGIC = b"RRAYSNP1"
 SNAPSHOT = "snapshot"

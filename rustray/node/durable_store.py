@@ -24,6 +24,7 @@ from functools import partial
 from typing import Any
 
 from rustray.node.transfer import Place
+from rustray.os_files import sync_folder
 from rustray.store.shared_memory import StoreError, create_segment
 
 log = logging.getLogger(__name__)
@@ -108,7 +109,7 @@ class DurableStore:
         try:
             packed = {key: self._pack(key, record, *place) for key, (record, place) in rows.items()}
             if any(place[2] > MAX_IN_DATABASE for _record, place in new):
-                _sync_folder(self._files)
+                sync_folder(self._files)
             for key, record in changed.items():
                 packed[key] = marshal.dumps((record, *marshal.loads(self._database[key])[1:]))
             batch = self._new_batch()
@@ -191,7 +192,7 @@ class DurableStore:
                 with contextlib.suppress(FileNotFoundError, FileExistsError):
                     os.link(os.path.join(other._files, key.hex()), os.path.join(self._files, key.hex()))
                 batch.put(key, data)
-            _sync_folder(self._files)
+            sync_folder(self._files)
             self._database.write(batch)
         except Exception as error:  # rocksdict raises `Exception` itself
             raise StoreError(f"cannot move the values of {other._files}: {error}") from error
@@ -215,14 +216,6 @@ def _pieces(source: int, offset: int, size: int) -> Iterator[bytes]:
             raise StoreError("a file of the object store is shorter than expected")
         offset += len(piece)
         yield piece
-
-
-def _sync_folder(path: str) -> None:
-    folder = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(folder)
-    finally:
-        os.close(folder)
 
 
 def open_existing(folder: str) -> DurableStore | None:
