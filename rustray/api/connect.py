@@ -6,7 +6,6 @@ import atexit
 import importlib
 import inspect
 import os
-import socket
 import threading
 import warnings
 from collections.abc import Callable
@@ -21,7 +20,7 @@ from rustray.clusters.registry import ADDRESS_VARIABLE, socket_path
 from rustray.console import cells, wait_warnings
 from rustray.console.cells import program_name
 from rustray.console.output import Output, terminal
-from rustray.errors import ClusterStartError, OptionError, SessionError
+from rustray.errors import OptionError, SessionError
 from rustray.log_settings import LoggingConfig
 from rustray.model import option_checks
 from rustray.model.option_checks import plain
@@ -315,14 +314,7 @@ def _connect(
     terms: dict[str, Any],
 ) -> Session:
     os_files.raise_file_limit()  # not earlier, because the workers of a new server need the original limit
-    sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-    try:
-        sock.connect(path)
-    except OSError as error:
-        sock.close()
-        raise ClusterStartError(
-            f"Cannot connect to the node at {path}: {error}. Check with `rustray list` whether the cluster is running."
-        ) from error
+    sock = discovery.connect_to_node(path)
     hello: dict[str, Any] = {
         "pid": os.getpid(),
         "namespace": namespace,

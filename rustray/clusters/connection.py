@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import os
-import socket
 from typing import Any
 
 from rustray.client.session import Session
 from rustray.clusters import discovery, processes
-from rustray.errors import ClusterStartError
 
 CONNECT_TIMEOUT_S = 10.0
 
@@ -38,13 +36,7 @@ class Contact:
         self._gateway = gateway
         self._session: Session | None = None
         try:
-            sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-            try:
-                sock.connect(path)
-            except OSError as error:
-                sock.close()
-                raise ClusterStartError(f"Cannot connect to the node at {path}: {error}.") from error
-            self._session = Session(sock, ("asker", {"pid": os.getpid()}))
+            self._session = Session(discovery.connect_to_node(path), ("asker", {"pid": os.getpid()}))
             self._session.start(CONNECT_TIMEOUT_S)
         except BaseException:
             self.close()

@@ -154,3 +154,16 @@ def _path_in(variable: str) -> str | None:
     """Return the absolute path in an environment variable, because the gateway has another working folder."""
     path = os.environ.get(variable)
     return os.path.abspath(path) if path else None
+
+
+def connect_to_node(path: str) -> socket.socket:
+    """Connect to the Unix socket of a node on this machine. Raises ClusterStartError."""
+    sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    try:
+        sock.connect(path)
+    except OSError as error:
+        sock.close()
+        raise ClusterStartError(
+            f"Cannot connect to the node at {path}: {error}. Check with `rustray list` whether the cluster is running."
+        ) from error
+    return sock
