@@ -276,10 +276,9 @@ class ScriptHandler(JupyterHandler):
 
 
 def _bokehjs() -> bytes:
-    from bokeh.resources import Resources
+    from rustray.dashboard import plots
 
-    (path,) = Resources(mode="absolute", components=["bokeh"]).js_files
-    return Path(path).read_bytes()
+    return plots.bokehjs()
 
 
 def parse_panels(text: str, known: Collection[str]) -> list[str]:

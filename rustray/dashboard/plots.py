@@ -6,6 +6,7 @@ The page sets the colour of texts, because only the page knows whether it is lig
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import Any, Literal
 
 from bokeh.core.properties import value
@@ -22,6 +23,7 @@ from bokeh.models import (
 )
 from bokeh.models.annotations import Title
 from bokeh.plotting import figure, row
+from bokeh.resources import Resources
 from bokeh.transform import dodge
 
 from rustray.console.bars import BLUE, FAILED, GREEN, GREY, LEVELS, ORANGE, PURPLE, SKY, SUSPENDED
@@ -396,3 +398,9 @@ def items(names: list[str]) -> list[dict[str, Any]]:
         }
         for name in names
     ]
+
+
+def bokehjs() -> bytes:
+    """Return the script that draws the plots in a browser."""
+    (path,) = Resources(mode="absolute", components=["bokeh"]).js_files
+    return Path(path).read_bytes()

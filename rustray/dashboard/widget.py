@@ -19,14 +19,13 @@ from typing import Any
 import anywidget
 import bokeh
 import traitlets
-from bokeh.resources import Resources
 from IPython.display import display
 
 from rustray.client.session import Session, current
 from rustray.clusters import registry
 from rustray.console.cells import kernel_shell
 from rustray.dashboard.feed import Feed
-from rustray.dashboard.plots import items
+from rustray.dashboard.plots import bokehjs, items
 from rustray.errors import RustRayError, UnsupportedError
 from rustray.model.text import clock
 
@@ -248,5 +247,4 @@ def show(panels: list[str]) -> Dashboard:
 
 @cache
 def _bokehjs() -> bytes:
-    (path,) = Resources(mode="absolute", components=["bokeh"]).js_files
-    return gzip.compress(Path(path).read_bytes(), mtime=0)
+    return gzip.compress(bokehjs(), mtime=0)
