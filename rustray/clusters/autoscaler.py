@@ -64,10 +64,9 @@ class Changes(NamedTuple):
 class Autoscaler:
     """Keeps the number of nodes between `minimum` and `maximum`. Both can be changed at any time."""
 
-    def __init__(self, minimum: int, maximum: int, idle_s: float = IDLE_S) -> None:
+    def __init__(self, minimum: int, maximum: int) -> None:
         self.minimum = minimum
         self.maximum = maximum
-        self._idle_s = idle_s
         self._joined: dict[str, bool] = {}  # whether each known node has joined the cluster
         self._draining: set[str] = set()
         self._idle_since: dict[str, float] = {}
@@ -148,5 +147,5 @@ class Autoscaler:
         newest_first = active[::-1]
         order = sorted(newest_first, key=lambda node: -1 if node.leases is None else node.leases)
         above = max(0, len(active) - self.maximum)
-        idle = [node.id for node in order[above:] if now - self._idle_since.get(node.id, now) >= self._idle_s]
+        idle = [node.id for node in order[above:] if now - self._idle_since.get(node.id, now) >= IDLE_S]
         return [node.id for node in order[:above]] + idle[: max(0, len(active) - above - self.minimum)]

@@ -69,7 +69,6 @@ class Group:
     id: bytes
     job: int
     strategy: str
-    domain: Domain
     bundles: list[Bundle] = field(default_factory=list)
 
     @property
@@ -100,7 +99,7 @@ class Groups:
         if event.group in self._groups or event.group in nodes.removed_groups:
             return
         domain = nodes.groups.setdefault(event.group, Domain())
-        group = self._groups[event.group] = Group(event.group, event.job, event.strategy, domain)
+        group = self._groups[event.group] = Group(event.group, event.job, event.strategy)
         for index, request in enumerate(event.bundles):
             total = capacity(request)
             none = dict.fromkeys(total, 0)

@@ -222,10 +222,10 @@ class Federation:
         for oid in oids:
             entry = self._table.entries.get(oid)
             if entry is not None and entry.remote is not None and node in entry.remote.copies:
-                self._take_over(entry, entry.remote, node)
+                self._take_over(entry, entry.remote)
 
-    def _take_over(self, entry: Entry, remote: RemoteInfo, node: int) -> None:
-        """`node` is leaving. Make sure that this node, or another node that stays, has a copy."""
+    def _take_over(self, entry: Entry, remote: RemoteInfo) -> None:
+        """A node with a copy is leaving. Make sure that this node, or another node that stays, has a copy."""
         copies, nodes = self._lifecycle.copies, self._table.nodes
         staying = [other for other in remote.copies if not nodes.get(other).is_leaving]
         if entry.state in LOCAL:
