@@ -201,9 +201,13 @@ def _excludes(value: Any) -> list[str]:
 def _packages(tool: str, value: Any) -> dict[str, list[str]]:
     """Check the packages for pip or uv. Return them in Ray's form {"packages": [...]}."""
     if isinstance(value, Mapping):
-        known = ("packages", f"{tool}_check", f"{tool}_version")  # the last two do not change what tasks see
-        for name in value.keys() - set(known):
-            raise unknown_name(f"entry of runtime_env[{tool!r}]", name, known)
+        entries = (
+            "packages",
+            f"{tool}_check",
+            f"{tool}_version",
+        )  # the last two do not change what tasks see
+        for name in value.keys() - set(entries):
+            raise unknown_name(f"entry of runtime_env[{tool!r}]", name, entries)
         value = value.get("packages", [])
     if isinstance(value, (str, os.PathLike)):
         with open(_path(tool, value)) as file:

@@ -311,11 +311,11 @@ class Node(ClusterProcess):
 
 def family(pids: Iterable[int]) -> set[int]:
     """Return the pids of these processes and of their descendants, if they are running."""
-    found = set()
+    members = set()
     for pid in pids:
         with contextlib.suppress(psutil.NoSuchProcess):
-            found |= {pid, *(child.pid for child in psutil.Process(pid).children(recursive=True))}
-    return {pid for pid in found if create_time(pid) is not None}  # without zombies
+            members |= {pid, *(child.pid for child in psutil.Process(pid).children(recursive=True))}
+    return {pid for pid in members if create_time(pid) is not None}  # without zombies
 
 
 def wait_until_gone(pids: Iterable[int]) -> None:

@@ -442,10 +442,10 @@ class ActorHandle:
         if method is None:
             if name.startswith("__"):
                 raise AttributeError(name)
-            known = ", ".join(sorted(m for m in handle["methods"] if not m.startswith("_")))
+            method_names = ", ".join(sorted(m for m in handle["methods"] if not m.startswith("_")))
             raise AttributeError(
-                f"Actor {handle['name']} has no method {name!r}. Its methods: {known or 'none'}. To read an attribute, "
-                "add a method that returns it."
+                f"Actor {handle['name']} has no method {name!r}. Its methods: {method_names or 'none'}. "
+                "To read an attribute, add a method that returns it."
             )
         return ActorMethod(self, name, method)
 

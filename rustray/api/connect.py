@@ -243,13 +243,13 @@ def _default_address(address: str | None, needs_new_cluster: bool) -> str | None
         return wanted
     if address is None and needs_new_cluster:
         return None
-    found = registry.default_cluster()
-    if found and found != wanted:
+    newest = registry.default_cluster()
+    if newest and newest != wanted:
         warnings.warn(
-            f"The cluster {wanted!r} in {ADDRESS_VARIABLE} is not running. Using {found!r}, the newest cluster.",
+            f"The cluster {wanted!r} in {ADDRESS_VARIABLE} is not running. Using {newest!r}, the newest cluster.",
             stacklevel=3,
         )
-    return found or wanted  # if no cluster is running, the error contains the wanted name
+    return newest or wanted  # if no cluster is running, the error contains the wanted name
 
 
 def init_again(
@@ -279,7 +279,7 @@ def init_again(
         server: processes.StartedProcess | processes.AdoptedServer | None = (
             None if new else discovery.find_remaining_server(notebook)
         )
-        found = server is not None
+        was_running = server is not None
         if server is None:
             offered = processes.count_resources(num_cpus, None, None)
             server = processes.start(
@@ -292,7 +292,7 @@ def init_again(
             _server = None
             server.stop()
             raise
-        return found
+        return was_running
 
 
 def _checked_labels(given: dict[str, str] | None) -> dict[str, str]:

@@ -170,10 +170,10 @@ class Functions:
         for name, row in self._now():
             running[name] += sum(count for _node, count in (*row.running, *row.suspended))
             waiting[name] += row.waiting
-        known = [*reversed(self._metrics.items())]
+        functions = [*reversed(self._metrics.items())]
         if self._other.last:
-            known.append((OTHER, self._other))
-        return [metrics.row(name, running[name], waiting[name], histograms) for name, metrics in known]
+            functions.append((OTHER, self._other))
+        return [metrics.row(name, running[name], waiting[name], histograms) for name, metrics in functions]
 
     def tasks(self, names: dict[int, str]) -> list[dict[str, Any]]:
         """Return the number of tasks by function, state and node. `names` are the nodes by number."""

@@ -98,9 +98,9 @@ def _histogram(
 ) -> list[str]:
     lines, seen = [], 0
     bounds = (*histogram["bounds"], float("inf"))
-    for at, (bound, count) in enumerate(zip(bounds, histogram["counts"], strict=True)):
+    for index, (bound, count) in enumerate(zip(bounds, histogram["counts"], strict=True)):
         seen += count
-        if at % every == 0 or at == len(bounds) - 1:
+        if index % every == 0 or index == len(bounds) - 1:
             lines.append(f"{name}_bucket{_labels({**labels, 'le': _number(bound)})} {seen}")
     lines.append(f"{name}_sum{_labels(labels)} {_number(histogram['sum'])}")
     lines.append(f"{name}_count{_labels(labels)} {seen}")

@@ -213,14 +213,14 @@ def known_clients(session: Session) -> list[CellClient]:
 
 def earlier_clients(session: Session) -> list[CellClient]:
     """Attach the earlier kernels of this notebook, and return the clients for their cells."""
-    known = {client.server: client for client in known_clients(session)}
+    by_server = {client.server: client for client in known_clients(session)}
     clients = []
     namespace = connect.notebook_path() or session.info["namespace"]
     for _namespace, name in session.requests.query("actor_names", namespace):
         if is_internal_name(name):
             with contextlib.suppress(ActorError):  # the cell server has just stopped
                 server = rustray.get_actor(name, namespace)
-                client = known.get(server) or CellClient(session, server)
+                client = by_server.get(server) or CellClient(session, server)
                 if client is not _own:
                     clients.append(client)
     _earlier[:] = clients

@@ -57,16 +57,16 @@ def variable(text: str) -> str:
 
 def amounts(text: str) -> dict[str, float]:
     """Convert "disk=1,licence=0.5" to {"disk": 1.0, "licence": 0.5}."""
-    found = {}
+    resources = {}
     for part in text.split(","):
         name, _equals, amount = part.partition("=")
         try:
-            found[name.strip()] = float(amount)
+            resources[name.strip()] = float(amount)
         except ValueError:
-            found[""] = 0.0
-    if "" in found:
+            resources[""] = 0.0
+    if "" in resources:
         raise ArgumentTypeError(f"{text!r} is not of the form NAME=AMOUNT,NAME=AMOUNT")
-    return found
+    return resources
 
 
 def seconds(text: str) -> float:

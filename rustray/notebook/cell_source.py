@@ -234,7 +234,7 @@ def _targets(target: ast.expr) -> set[str]:
 
 
 def _imports(tree: ast.Module) -> dict[str, str]:
-    found = {}
+    statements = {}
     for node in ast.walk(tree):
         if isinstance(node, ast.Import | ast.ImportFrom):
             for alias in node.names:
@@ -243,8 +243,8 @@ def _imports(tree: ast.Module) -> dict[str, str]:
                     if isinstance(node, ast.Import)
                     else ast.ImportFrom(node.module, [alias], node.level)
                 )
-                found[alias.asname or alias.name.partition(".")[0]] = ast.unparse(one)
-    return found
+                statements[alias.asname or alias.name.partition(".")[0]] = ast.unparse(one)
+    return statements
 
 
 def _only_defines(tree: ast.Module) -> bool:

@@ -248,8 +248,8 @@ def _session() -> Session | None:
 def _actors() -> list[str]:
     if (session := _session()) is None:
         return []
-    found = session.requests.query_within(QUERY_TIMEOUT_S, "actor_names", session.info["namespace"])
-    return sorted(name for _namespace, name in found if not is_internal_name(name))
+    actor_names = session.requests.query_within(QUERY_TIMEOUT_S, "actor_names", session.info["namespace"])
+    return sorted(name for _namespace, name in actor_names if not is_internal_name(name))
 
 
 def _variables(space: Space, *types: type) -> list[str]:

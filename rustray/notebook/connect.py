@@ -149,8 +149,8 @@ def already_connected(address: str, has_options: bool = False) -> str:
     else:
         connected = f"the cluster at {','.join(heads)}" if heads else "its own cluster"
     message = f"RustRay is already connected to {connected}"
-    known = {"", "auto", *heads, *([cluster.name] if cluster is not None else ())}
-    if known.isdisjoint(address.split(",")):
+    own_addresses = {"", "auto", *heads, *([cluster.name] if cluster is not None else ())}
+    if own_addresses.isdisjoint(address.split(",")):
         return f"{message}, not to {address}. To change the cluster, run %rustray shutdown first."
     if has_options:
         return f"{message}. The options were ignored. To use them, run %rustray shutdown first."

@@ -42,12 +42,12 @@ def unload(ipython: Any) -> None:
     """Remove the magics from this shell. The connection to the cluster stays."""
     detach_completer(ipython)
     _unregister(ipython)
-    known = ipython.magics_manager
+    manager = ipython.magics_manager
     for magics in MAGICS:
-        if known.registry.pop(magics.__name__, None) is not None:
+        if manager.registry.pop(magics.__name__, None) is not None:
             for kind, functions in magics.magics.items():
                 for name in functions:
-                    known.magics[kind].pop(name, None)
+                    manager.magics[kind].pop(name, None)
 
 
 def _unregister(ipython: Any) -> None:
@@ -105,9 +105,9 @@ def _arguments(parser: Parser, words: Sequence[str], last: str, names: Names) ->
         kind = parser.live_names.get(previous.dest)
         return _starting_with(last, names(kind)) if kind else []
     used = {options[flag].dest for word in words if (flag := word.partition("=")[0]) in options}
-    found = _starting_with(last, (flag for flag, action in options.items() if action.dest not in used))
+    completions = _starting_with(last, (flag for flag, action in options.items() if action.dest not in used))
     if last.startswith("-"):
-        return found
+        return completions
     values = [
         word
         for before, word in pairwise(("", *words))
@@ -116,8 +116,8 @@ def _arguments(parser: Parser, words: Sequence[str], last: str, names: Names) ->
     for argument in parser.positionals:
         kind = parser.live_names.get(argument.dest)
         if kind and (argument.nargs == "*" or not values):
-            found += [name for name in _starting_with(last, names(kind)) if name not in values]
-    return found
+            completions += [name for name in _starting_with(last, names(kind)) if name not in values]
+    return completions
 
 
 def _starting_with(typed: str, names: Iterable[str]) -> list[str]:

@@ -414,10 +414,10 @@ def _units(identity: str, definitions: frozenset[str], number_format: str) -> An
     registry = pint.application_registry.get()
     registry.formatter.default_format = number_format
     cloudpickle.cloudpickle._lookup_class_or_track(identity, registry)
-    known = _received_units.setdefault(identity, set())
-    for definition in definitions - known:
+    defined = _received_units.setdefault(identity, set())
+    for definition in definitions - defined:
         registry.define(definition)
-    known |= definitions
+    defined |= definitions
     return registry
 
 
