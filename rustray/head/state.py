@@ -98,6 +98,10 @@ class ClusterState:
                 del self._results[next(iter(self._results))]
         return result
 
+    def member_numbers(self) -> set[int]:
+        """Return the numbers of the nodes that have not left the cluster."""
+        return {node.number for node in self.nodes.values() if node.removed is None}
+
     def actor_named(self, namespace: str, name: str) -> Actor | None:
         actor = self.names.get((namespace, name))
         return self.actors[actor] if actor is not None else None

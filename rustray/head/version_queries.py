@@ -173,7 +173,7 @@ class VersionQueries(Part):
         self, named: Iterable[tuple[str, Version]], values_bytes: float = math.inf
     ) -> list[dict[str, Any]]:
         """Describe versions for a client. If their small values are larger than `values_bytes` together, omit some."""
-        members = {node.number for node in self._state.nodes.values() if node.removed is None}
+        members = self._state.member_numbers()
         rows = []
         for name, version in named:
             nodes = [node for node in version.nodes if node in members]
@@ -333,7 +333,7 @@ class NamedObjects(Part):
     ) -> None:
         """After a commit, let nodes write the list of durable versions of these names to their disks."""
         index = self._state.versions
-        members = {node.number for node in self._state.nodes.values() if node.removed is None}
+        members = self._state.member_numbers()
         rows: dict[int, list[tuple[bytes, dict[str, Any]]]] = {}
         error = ""
         for namespace, name in names:
@@ -412,9 +412,7 @@ class NamedObjects(Part):
         connected = set(self._nodes.by_number)
         for token, saving in list(self._saving.items()):
             for node in saving.missing - connected:
-                if not any(
-                    each.number == node and each.removed is None for each in self._state.nodes.values()
-                ):
+                if node not in self._state.member_numbers():
                     self._end_saving(token, saving, node, "the node has left the cluster")
         for oid, copying in list(self._copying.items()):
             if not copying.missing <= connected:

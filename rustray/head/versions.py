@@ -236,16 +236,19 @@ class VersionIndex:
             insort(self._sorted, key)
         return self.names[key]
 
-    def put(self, namespace: str, name: str, keep: int, time: float, fields: Mapping[str, Any]) -> int:
+    def put(
+        self, namespace: str, name: str, keep: int, time: float, fields: Mapping[str, Any], members: set[int]
+    ) -> int:
         """Add a version, unless the newest one has the same bytes. Return its number.
 
         keep: how many versions to keep from now on. 0: as before, or the default for a new name.
+        members: the nodes of the cluster.
         """
         record = self._record(namespace, name)
         newest = record.find(None)
         record.keep = keep or (record.keep if newest is not None else KEPT_VERSIONS)
         if newest is not None and newest.digest == fields["digest"]:
-            self._keep_better(newest, fields)
+            self._keep_better(newest, fields, members)
             if (origin := fields["info"].get("origin", "")) not in newest.origins:
                 newest.info = {**newest.info, "later_origins": [*newest.origins[1:], origin]}
             return newest.number
@@ -255,11 +258,17 @@ class VersionIndex:
         record.versions.append(Version(record.last, self.commit, time, **fields))
         return record.last
 
-    def _keep_better(self, version: Version, fields: Mapping[str, Any]) -> None:
-        """Keep one of two equal values: the new one if it is durable or has more replicas."""
-        if (fields["durable"], fields["replicas"]) > (version.durable, version.replicas):
+    def _keep_better(self, version: Version, fields: Mapping[str, Any], members: set[int]) -> None:
+        """Keep one of two equal values: the new one if the old one is lost, is not durable, or has fewer replicas."""
+
+        def rank(oid: bytes, nodes: list[int], durable: bool, replicas: int) -> tuple[bool, bool, int]:
+            return not oid or not members.isdisjoint(nodes), durable, replicas
+
+        old = rank(version.object, version.nodes, version.durable, version.replicas)
+        if rank(fields["object"], fields["nodes"], fields["durable"], fields["replicas"]) > old:
             self.replace_object(version, fields["object"], fields["nodes"])
-            version.value, version.durable, version.replicas = None, fields["durable"], fields["replicas"]
+            version.value = fields["value"]
+            version.durable, version.replicas = fields["durable"], fields["replicas"]
         elif fields["object"]:
             self.released.append((fields["object"], fields["nodes"]))
 
@@ -462,16 +471,19 @@ def commit_versions(
             raise Refused("unknown_version", text, name=name)
     index.commit += 1
     index.born = index.born or time
-    for name, number in deletes:
-        index.delete(namespace, name, number)
-    versions = {name: index.put(namespace, name, keep, time, fields) for name, keep, fields in puts}
-    for name, alias, number in aliases:
-        index.set_alias(namespace, name, alias, number)
     changes: list[tuple[Any, ...]] = [*deletes, *puts, *aliases]
     names = dict.fromkeys(change[0] for change in changes)
-    is_durable = any(version.durable for name in names for version in index.names[namespace, name].versions)
+    is_durable = any(fields["durable"] for _name, _keep, fields in puts) or any(
+        version.durable for name in names for version in index.names.get((namespace, name), Name()).versions
+    )
     commits = (index.commit - 1, index.commit) if is_durable else ()
-    snapshots = [index.open_snapshot(client, commit) for commit in commits]
+    snapshots = [index.open_snapshot(client, commit) for commit in commits]  # before `put` replaces an object
+    for name, number in deletes:
+        index.delete(namespace, name, number)
+    members = state.member_numbers()
+    versions = {name: index.put(namespace, name, keep, time, fields, members) for name, keep, fields in puts}
+    for name, alias, number in aliases:
+        index.set_alias(namespace, name, alias, number)
     for name in names:
         index.prune(namespace, name)
     return {"commit": index.commit, "versions": versions, "snapshots": snapshots}

@@ -58,6 +58,8 @@ def test_copies_survive_nodes_and_are_replaced(cluster: Cluster) -> None:
     eventually(lambda: copies("pair") == 2 and copies("single") == 0)
     with pytest.raises(ObjectLostError, match="'single' is lost"):
         rustray.get("single")
+    rustray.put(np.full(300_000, 1), name="single")  # the same bytes replace the lost ones
+    assert rustray.get("single", version=1).sum() == 300_000
     # Nodes without a copy ask the head, because the owner node is lost.
     for name in "bc":
         assert rustray.get(read.options(resources={name: 1}).remote("pair")) == 300_000

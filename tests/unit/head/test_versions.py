@@ -120,6 +120,15 @@ def test_a_snapshot_keeps_an_object_that_was_replaced_by_an_equal_one() -> None:
     assert cluster.released == [b"1"]
 
 
+def test_a_durable_object_is_kept_until_the_equal_one_that_replaces_it_is_on_disk() -> None:
+    cluster = Cluster()
+    cluster.apply(*put_object("a", 1, b"old", durable=True))
+    result = cluster.state.apply(*put_object("a", 1, b"new", durable=True, replicas=2))
+    assert "released" not in result
+    cluster.apply("close_snapshots", snapshots=result["snapshots"])
+    assert cluster.released == [b"old"]
+
+
 def put_object(name: str, value: Any, oid: bytes, **fields: Any) -> Command:
     puts = [(name, 0, {**version(value, **fields), "object": oid})]
     return commit_versions(1, "", 0, [], [], puts, [], [], 1.0)
