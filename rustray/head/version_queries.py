@@ -324,6 +324,15 @@ class NamedObjects(Part):
         self.release(objects)
         answer(True, None)
 
+    def _save_objects(self, oids: set[bytes], then: Callable[[str], None] = lambda _error: None) -> None:
+        """Let nodes write the names that have durable versions with these objects to their disks."""
+        names = [
+            key
+            for key, record in self._state.versions.names.items()
+            if any(version.durable and version.object in oids for version in record.versions)
+        ]
+        self._save_names(names, self._state.versions.commit, then)
+
     def _save_names(
         self,
         names: Iterable[tuple[str, str]],
@@ -425,6 +434,7 @@ class NamedObjects(Part):
         self._next_check = now + CHECK_S
         self._draining &= connected
         usable = self._usable_nodes()
+        staying = self._state.member_numbers() - self._draining
         if not usable:
             for node in self._draining:  # no other node can copy its objects, so it does not wait
                 objects = self._state.versions.objects().items()
@@ -435,13 +445,22 @@ class NamedObjects(Part):
                 break
             nodes = [node for node in version.nodes if node in usable]
             is_missing = len(nodes) < min(version.replicas, len(usable))
+            is_missing |= version.durable and version.nodes[0] not in staying  # the first node has the file
             if is_missing and not connected.isdisjoint(version.nodes) and oid not in self._copying:
                 self._copy(oid, nodes, version.replicas, partial(self._place, oid, list(version.nodes)))
 
     def _place(self, oid: bytes, before: list[int], nodes: list[int]) -> None:
+        """Other nodes keep an object now. The earlier nodes delete its file after a new node has written one."""
+
+        def placed(result: dict[str, Any]) -> None:
+            if "error" not in result:
+                self._save_objects({oid}, saved)
+
+        def saved(error: str) -> None:
+            self.release([(oid, [node for node in before if node not in nodes])], is_removed=not error)
+
         if nodes and set(nodes) != set(before):
-            self._commits.submit_own(versions.place_object(oid, nodes))
-            self.release([(oid, [node for node in before if node not in nodes])], is_removed=False)
+            self._commits.submit_own(versions.place_object(oid, nodes), placed)
 
     def release(self, objects: Iterable[tuple[bytes, list[int]]], is_removed: bool = True) -> None:
         """Nodes can forget these objects: their versions were removed, or other nodes keep them now."""
@@ -455,17 +474,12 @@ class NamedObjects(Part):
     def on_kept(self, node: str, objects: list[bytes]) -> None:
         """A node asks which objects it must keep. All earlier changes from this node are committed."""
         needed, number = self._state.versions.nodes_of_objects(), self._nodes.by_name[node].number
-        removed = [oid for oid in objects if oid not in needed and oid not in self._copying]
-        elsewhere = [oid for oid in objects if oid in needed and number not in needed[oid]]
+        settled = [oid for oid in objects if oid not in self._copying]
+        removed = [oid for oid in settled if oid not in needed]
+        elsewhere = [oid for oid in settled if oid in needed and number not in needed[oid]]
         self._nodes.to_node(node, ("unkeep", removed, True))
         self._nodes.to_node(node, ("unkeep", elsewhere, False))
-        # The client or the head may have failed before a commit was written to disk.
-        names = {
-            key: None
-            for key, record in self._state.versions.names.items()
-            if any(version.durable and version.object in objects for version in record.versions)
-        }
-        self._save_names(names, self._state.versions.commit)
+        self._save_objects(set(objects))  # the client or the head may have failed before a commit was on disk
 
     def on_backups(self, node: str, oids: list[bytes], exist: bool) -> None:
         backups = self._backups.setdefault(self._nodes.by_name[node].number, set())

@@ -177,12 +177,23 @@ def test_memory_is_summed_up_by_code(cluster: Cluster) -> None:
     del held
 
 
-def test_a_draining_node_passes_its_values_on(cluster: Cluster) -> None:
+@pytest.fixture
+def data_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The folder for the durable values of the nodes that start from now on."""
+    monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path))
+    return tmp_path
+
+
+def test_a_draining_node_passes_its_values_on(data_folder: Path, cluster: Cluster) -> None:
     node = add_node(cluster, "a")
     rustray.get(store.options(resources={"a": 1}).remote("moved", 2))
+    rustray.get(store.options(resources={"a": 1}).remote("durable", 2, durable=True))
+    (old_file,) = data_folder.glob("*/files/*")
     cluster.remove_node(node)
     assert copies("moved") == 1
     assert rustray.get("moved").sum() == 600_000
+    # The old file would bring the value back after it was deleted.
+    assert not old_file.exists() and len(list(data_folder.glob("*/files/*"))) == 1
 
 
 @pytest.mark.parametrize("stop", [signal.SIGTERM, signal.SIGKILL])
@@ -232,21 +243,21 @@ def test_durable_values_survive_the_cluster(
             rustray.shutdown()
 
 
-def test_a_restarted_node_brings_its_durable_values_back(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cluster: Cluster
-) -> None:
-    monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path))
+def test_a_restarted_node_brings_its_durable_values_back(data_folder: Path, cluster: Cluster) -> None:
     node = add_node(cluster, "a")
     rustray.get(store.options(resources={"a": 1}).remote("back", 3, durable=True))
     rustray.get(store.options(resources={"a": 1}).remote("removed", 3, durable=True))
+    rustray.get(store.options(resources={"a": 1}).remote("pair", 3, durable=True, replicas=2))
     cluster.kill_node(node)
     eventually(lambda: copies("back") == 0)
+    eventually(lambda: len(list(data_folder.glob("*/files/*"))) == 4, timeout=10)  # the other copy of "pair"
+    rustray.delete("pair")
     rustray.delete("removed")
     add_node(cluster, "a")
     eventually(lambda: copies("back") == 1)
     assert rustray.get("back").sum() == 900_000
     assert rustray.names() == ["back"]
-    eventually(lambda: len(list(tmp_path.glob("*/files/*"))) == 1)
+    eventually(lambda: len(list(data_folder.glob("*/files/*"))) == 1)
 
 
 COUNT = """
