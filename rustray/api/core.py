@@ -10,6 +10,7 @@ import time
 from collections.abc import Sequence
 from typing import Any, TypeVar, overload
 
+from rustray import serialization
 from rustray.api import named_values
 from rustray.api.actors import ActorClass, ActorHandle
 from rustray.api.functions import RemoteFunction
@@ -228,15 +229,20 @@ def put(
         raise TypeError("put() takes a value, not an ObjectRef. Pass the ObjectRef itself to tasks.")
     if name is not None:
         return named_values.put(value, name, namespace, keep, expect, durable, replicas)
-    if durable or keep is not None or expect is not None:
+    if durable or keep is not None or expect is not None or namespace is not None:
         raise OptionError(
-            "put(): durable=, keep= and expect= need name=, for example put(value, name='model')."
+            "put(): durable=, keep=, expect= and namespace= need name=, for example put(value, name='model')."
         )
     session = auto_init()
     session.check_open()
-    ref = session.writer.put(value)
-    if replicas is not None and replicas > 1:
-        session.objects.replicate(ref, replicas)
+    if replicas is None or (replicas := option_checks.count(least=1)("replicas", replicas)) == 1:
+        return session.writer.put(value)
+    ref = session.writer.put_pickled(
+        serialization.serialize(value, "the value given to put()"), in_store=True
+    )
+    nodes = [ids.node_of(session.client)]
+    session.requests.query_until_answered("version_copy", ref.binary(), nodes, replicas, [], False)
+    session.objects.replicate(ref, replicas)  # replaces lost copies
     return ref
 
 

@@ -39,8 +39,6 @@ T = TypeVar("T")
 
 MAX_INLINE = 4 << 10
 """The largest pickled value that the heads store themselves, in bytes. Larger values are in the object store."""
-WAIT_S = 3.0
-"""Seconds after which a query for new versions is repeated, because its head may have failed."""
 
 _COLUMNS = {
     "version": Column("version"),
@@ -403,7 +401,9 @@ class Watch(Iterator[ObjectRef]):
 
     def _fetch(self) -> None:
         """Ask for new versions. The answer comes within a few seconds, even if there are no new versions."""
-        last, rows = _ask(self._session, "version_wait", self._namespace, self._name, self._after)
+        last, rows = self._session.requests.query_until_answered(
+            "version_wait", self._namespace, self._name, self._after
+        )
         oldest = rows[0]["version"] if rows else last + 1
         if oldest > self._after + 1:
             after, self._after = self._after, oldest - 1
@@ -453,7 +453,7 @@ def _checked_namespace(namespace: str | None) -> str:
 def _write(session: Session, versions: list[dict[str, Any]]) -> None:
     """Write the values of new durable versions to disk. Call this before the versions are committed."""
     durable = [(fields["object"], fields["nodes"]) for fields in versions if fields["durable"]]
-    if durable and (error := _ask(session, "version_write", durable)):
+    if durable and (error := session.requests.query_until_answered("version_write", durable)):
         raise NotCommittedError(
             f"Nothing was changed, because a node cannot write the durable values to its disk: {error}. Free space on "
             "this disk, and repeat the change."
@@ -477,21 +477,14 @@ def _commit(
     )
     if result["snapshots"]:
         names = list(dict.fromkeys(change[0] for change in (*puts, *deletes, *aliases)))
-        if error := _ask(session, "version_save", namespace, names, result["commit"], result["snapshots"]):
+        if error := session.requests.query_until_answered(
+            "version_save", namespace, names, result["commit"], result["snapshots"]
+        ):
             raise NotCommittedError(
                 f"The change was committed, but it is not durable: {error}. Check the disks of the nodes, and repeat "
                 "the change."
             )
     return result
-
-
-def _ask(session: Session, question: str, *arguments: Any) -> Any:
-    """Repeat a query until it is answered. If the head fails in the meantime, the next head answers."""
-    while True:
-        try:
-            return session.requests.query_within(WAIT_S, question, *arguments)
-        except SessionError:
-            session.check_open()
 
 
 def _store(
@@ -532,7 +525,9 @@ def _store(
     oid = fields["object"] = stored.binary()
     nodes = session.requests.ask("keep", oid).fields[1]
     if len(nodes) < replicas:
-        nodes = _ask(session, "version_copy", oid, nodes, replicas, list(preferred))
+        nodes = session.requests.query_until_answered(
+            "version_copy", oid, nodes, replicas, list(preferred), True
+        )
         if not nodes:
             raise SessionError(f"No node can keep the value for {name!r}. Add a node: rustray scale 1.")
     fields["nodes"] = nodes

@@ -141,6 +141,7 @@ QUERIES = {
     "version_find": ("get()", False),
     "version_names": ("names()", False),
     "version_list": ("versions()", False),
+    "version_copy": ("The option replicas", False),
     "version_copies": ("put()", False),
     "snapshot_open": ("snapshot()", False),
     "snapshot_find": ("snapshot()", False),
@@ -156,6 +157,8 @@ QUERIES = {
     "explain_task": ("explain()", False),
 }
 """For each query, the function that users call, and whether it changes the state of the cluster."""
+REPEAT_QUERY_S = 3.0
+"""Seconds after which `query_until_answered` repeats a query, because its head may have failed."""
 
 
 class Reply(Waiters):
@@ -251,6 +254,14 @@ class Requests:
             reason = self.head.text(time.monotonic()) or "no head has answered"
             raise SessionError(f"The query {question!r} was not answered within {timeout:g} s: {reason}.")
         return _value(reply)
+
+    def query_until_answered(self, question: str, *args: Any) -> Any:
+        """Repeat a query until it is answered. If the head fails in the meantime, the next head answers."""
+        while True:
+            try:
+                return self.query_within(REPEAT_QUERY_S, question, *args)
+            except SessionError:
+                self._link.check_open()
 
     def ask_driver(self, timeout: float | None, question: str, *arguments: Any) -> Any:
         """Ask the program that has submitted the work of this process: see `Session.questions`.

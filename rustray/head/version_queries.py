@@ -239,9 +239,9 @@ class NamedObjects(Part):
         self._next_check = 0.0
 
     def ask_version_copy(
-        self, answer: Answer, oid: bytes, nodes: list[int], replicas: int, preferred: list[int]
+        self, answer: Answer, oid: bytes, nodes: list[int], replicas: int, preferred: list[int], keep: bool
     ) -> None:
-        self._copy(oid, nodes, replicas, lambda nodes: answer(True, nodes), preferred=preferred)
+        self._copy(oid, nodes, replicas, lambda nodes: answer(True, nodes), keep, preferred)
 
     def on_replicate(self, _node: str, oid: bytes, nodes: list[int], replicas: int) -> None:
         """An object without a name needs more copies, or the list of nodes with a copy has changed.

@@ -523,11 +523,12 @@ QUESTIONS: dict[str, Fields] = {
         aliases=ListOf(Row(TEXT, TEXT, COUNT)),
     ),
     "version_copy": Fields(
-        "Copy an object to this many nodes. Returns the nodes that keep it.",
+        "Copy an object to this many nodes. Returns the nodes that keep it. With `keep`, it is for a named value.",
         object=OBJECT,
         nodes=ListOf(NODE),
         replicas=COUNT,
         preferred=ListOf(NODE),
+        keep=BOOL,
     ),
     "version_write": Fields(
         "Write the objects of a commit to disk, before the commit. Returns an error, or an empty text.",

@@ -132,6 +132,9 @@ class Owner:
         box = [rustray.put(np.full(300_000, 2)), np.zeros(300_000)]
         return rustray.put(np.ones(300_000), replicas=2), rustray.put(box, replicas=2)
 
+    def store_small(self):
+        return [rustray.put("small", replicas=2)]
+
 
 @rustray.remote
 def add_up(refs):
@@ -147,14 +150,16 @@ def test_copies_survive_the_node_of_their_owner(cluster: Cluster) -> None:
     owner = Owner.remote()
     pairs = [rustray.get(owner.store.remote()) for _ in range(6)]
     eventually(lambda: all(count_copies(ref) == 2 for pair in pairs for ref in pair))
+    (small,) = rustray.get(owner.store_small.remote())  # its copy exists when `put` returns
     cluster.kill_node(node)
+    assert rustray.get(small) == "small"
     for name in "bc":
         tasks = [add_up.options(resources={name: 1}).remote(list(pair)) for pair in pairs]
         assert rustray.get(tasks) == [3] * 6
     time.sleep(7)  # the nodes keep the copies as long as there are refs
     assert [rustray.get(large).sum() for large, _box in pairs] == [300_000] * 6
     pairs.clear()
-    del tasks
+    del tasks, small
     eventually(lambda: not state.list_objects())
 
 

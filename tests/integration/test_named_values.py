@@ -121,6 +121,10 @@ def test_errors_name_what_exists(cluster: Cluster) -> None:
         rustray.put(3, name="few", expect=2)
     with pytest.raises(OptionError, match="replicas=0"):
         rustray.put(3, name="few", replicas=0)
+    with pytest.raises(OptionError, match="replicas=0"):
+        rustray.put(3, replicas=0)
+    with pytest.raises(OptionError, match="namespace= need name="):
+        rustray.put(3, namespace="mine")
 
 
 def test_an_error_names_the_packages_that_have_another_version(cluster: Cluster, tmp_path: Path) -> None:
