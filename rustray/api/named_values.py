@@ -387,7 +387,7 @@ class Watch(Iterator[ObjectRef]):
 
     def __next__(self) -> ObjectRef:
         while not self._ready:
-            self._fetch()
+            self._accept(*self._fetch())
         return self._ready.popleft()
 
     __aiter__ = Iterator.__iter__
@@ -396,14 +396,16 @@ class Watch(Iterator[ObjectRef]):
         import asyncio
 
         while not self._ready:
-            await asyncio.get_running_loop().run_in_executor(None, self._fetch)
+            # The thread changes nothing, so a cancelled call loses neither a version nor an error.
+            self._accept(*await asyncio.get_running_loop().run_in_executor(None, self._fetch))
         return self._ready.popleft()
 
-    def _fetch(self) -> None:
+    def _fetch(self) -> Any:
         """Ask for new versions. The answer comes within a few seconds, even if there are no new versions."""
-        last, rows = self._session.requests.query_until_answered(
-            "version_wait", self._namespace, self._name, self._after
-        )
+        question = self._namespace, self._name, self._after + 1
+        return self._session.requests.query_until_answered("version_wait", *question)
+
+    def _accept(self, last: int, rows: list[Found]) -> None:
         oldest = rows[0]["version"] if rows else last + 1
         if oldest > self._after + 1:
             after, self._after = self._after, oldest - 1
@@ -433,8 +435,8 @@ def watch(name: str, *, after: int | None = None, namespace: str | None = None) 
     """
     session, space, name = current(), _checked_namespace(namespace), _name(name)
     if after is None:
-        newest = session.requests.query("version_find", space, name, None)
-        after = newest["version"] - 1 if newest is not None else 0
+        last, rows = session.requests.query("version_wait", space, name, 0)
+        after = rows[-1]["version"] - 1 if rows else last
     return Watch(session, space, name, option_checks.count(least=0)("after", after))
 
 

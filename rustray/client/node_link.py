@@ -141,6 +141,7 @@ QUERIES = {
     "version_find": ("get()", False),
     "version_names": ("names()", False),
     "version_list": ("versions()", False),
+    "version_wait": ("watch()", False),
     "version_copy": ("The option replicas", False),
     "version_copies": ("put()", False),
     "snapshot_open": ("snapshot()", False),

@@ -146,13 +146,13 @@ class VersionQueries(Part):
 
         self._read(answer, find)
 
-    def ask_version_wait(self, answer: Answer, namespace: str, name: str, after: int) -> None:
+    def ask_version_wait(self, answer: Answer, namespace: str, name: str, first: int) -> None:
         def look() -> bool:
             last = self._state.versions.last_number(namespace, name)
-            if last <= after:
+            if last < first:
                 return False
             record = self._state.versions.names.get((namespace, name), Name())
-            later = [each for each in record.versions if not each.ended and each.number > after]
+            later = [each for each in record.versions if not each.ended and each.number >= first]
             answer(True, (last, self._rows([(name, version) for version in later])))
             return True
 

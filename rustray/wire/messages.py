@@ -555,10 +555,10 @@ QUESTIONS: dict[str, Fields] = {
     ),
     "version_list": Fields("All versions of a name.", namespace=TEXT, name=TEXT),
     "version_wait": Fields(
-        "The versions after a number. Waits a few seconds if there is none.",
+        "The last version number, and the versions from `first` on. Waits a few seconds if `first` is not used yet.",
         namespace=TEXT,
         name=TEXT,
-        after=COUNT,
+        first=COUNT,
     ),
     "snapshot_open": Fields(
         "Open a snapshot of all named values. Returns its number, its commit, and its names if there are only a few.",

@@ -206,6 +206,25 @@ def test_watch_returns_every_version(cluster: Cluster) -> None:
     with pytest.raises(VersionGoneError, match="missed version 30"):
         next(watch)
     assert rustray.get(next(watch)) == 30
+    rustray.delete("watched")
+    watch = rustray.watch("watched")  # the deleted versions are not a gap
+    rustray.put("again", name="watched")
+    assert rustray.get(next(watch)) == "again"
+
+
+def test_a_cancelled_wait_does_not_hide_a_gap(cluster: Cluster) -> None:
+    async def cancel_wait() -> None:
+        waiting = asyncio.ensure_future(anext(watch))
+        await asyncio.sleep(0)
+        time.sleep(0.1)  # the answer arrives, but the loop does not run
+        waiting.cancel()
+
+    for value in range(2):
+        rustray.put(value, name="gap", keep=1)
+    watch = rustray.watch("gap", after=0)
+    asyncio.run(cancel_wait())
+    with pytest.raises(VersionGoneError, match="missed version 1"):
+        next(watch)
 
 
 def test_a_closed_client_has_no_snapshots(cluster: Cluster) -> None:
