@@ -303,6 +303,9 @@ class Transaction(Snapshot, MutableMapping[str, Any]):
             return self._changes[key]
         return super().__getitem__(key)
 
+    def ref(self, key: str | tuple[str, int | str]) -> ObjectRef:
+        return self._session.writer.put(self[key]) if key in self._changes else super().ref(key)
+
     def __setitem__(self, name: str, value: Any) -> None:
         self._check_open()
         self._changes[_name(name)] = value

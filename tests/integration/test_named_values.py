@@ -98,6 +98,7 @@ def test_a_committed_transaction_holds_no_objects(cluster: Cluster) -> None:
     time.sleep(0.3)  # until then, this process can read the value that it has stored
     with rustray.transaction() as values:
         values["changed"] = values["changed"] + 1
+        assert rustray.get(values.ref("changed"))[0] == 1
     assert rustray.get("changed")[0] == 1
     eventually(lambda: sum(2_400_008 < row["object_size"] < 2_410_000 for row in state.list_objects()) == 1)
     with pytest.raises(SessionError):
