@@ -445,7 +445,7 @@ class NamedObjects(Part):
                 break
             nodes = [node for node in version.nodes if node in usable]
             is_missing = len(nodes) < min(version.replicas, len(usable))
-            is_missing |= version.durable and version.nodes[0] not in staying  # the first node has the file
+            is_missing |= version.durable and staying.isdisjoint(version.nodes[:1])  # this node has the file
             if is_missing and not connected.isdisjoint(version.nodes) and oid not in self._copying:
                 self._copy(oid, nodes, version.replicas, partial(self._place, oid, list(version.nodes)))
 

@@ -555,10 +555,7 @@ QUESTIONS: dict[str, Fields] = {
     ),
     "version_list": Fields("All versions of a name.", namespace=TEXT, name=TEXT),
     "version_wait": Fields(
-        "The last version number, and the versions from `first` on. Waits a few seconds if `first` is not used yet.",
-        namespace=TEXT,
-        name=TEXT,
-        first=COUNT,
+        "The versions from `first` on, or nothing after a wait.", namespace=TEXT, name=TEXT, first=COUNT
     ),
     "snapshot_open": Fields(
         "Open a snapshot of all named values. Returns its number, its commit, and its names if there are only a few.",
