@@ -235,7 +235,7 @@ class NamedObjects(Part):
         self._own_tokens = itertools.count(1)
         self._draining: set[int] = set()
         self._backups: dict[int, set[bytes]] = {}
-        """For each node, its copies of unnamed objects. The node keeps them even if their owner node is lost."""
+        """For each node, the objects of other nodes that it keeps if their owner node is lost."""
         self._next_check = 0.0
 
     def ask_version_copy(

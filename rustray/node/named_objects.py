@@ -132,6 +132,8 @@ class NamedObjects:
             self._disk.submit(self._forget, oids, removed)
         for oid in oids:
             if oid in self._kept and oid not in self._unkeeping:
+                if removed and oid in self._backups and self._neighbours.is_down(owner_node_of(oid)):
+                    self._adopt(oid)  # refs to the removed version remain valid
                 self._unkeeping[oid] = self._loop.call_later(UNKEEP_AFTER_S, self._unkeep, oid)
 
     def _unkeep(self, oid: bytes) -> None:
@@ -167,7 +169,7 @@ class NamedObjects:
             self._loop.call_later(CHECK_COPY_S, self._ask, [oid])
 
         def copied(ok: bool) -> None:
-            if ok and not keep:
+            if ok:
                 self._add_backups(oid)
             self._head(("copied", oid, ok))
 

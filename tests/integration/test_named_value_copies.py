@@ -45,6 +45,13 @@ def read(name):
     return int(rustray.get(name).sum())
 
 
+@rustray.remote
+def delete_and_read(name):
+    ref = rustray.ref(name)
+    rustray.delete(name)
+    return int(rustray.get(ref).sum())
+
+
 def copies(name: str) -> int:
     return rustray.versions(name)[-1].copies
 
@@ -67,6 +74,9 @@ def test_copies_survive_nodes_and_are_replaced(cluster: Cluster) -> None:
     cluster.kill_node(nodes["b"])
     eventually(lambda: copies("pair") == 2)
     assert rustray.get(rustray.ref("pair")).sum() == 300_000
+    # A ref keeps a deleted version, although no owner node counts its refs.
+    add_node(cluster, "d")
+    assert rustray.get(delete_and_read.options(resources={"d": 1}).remote("pair")) == 300_000
 
 
 @rustray.remote
