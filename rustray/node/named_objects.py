@@ -170,7 +170,7 @@ class NamedObjects:
 
         def copied(ok: bool) -> None:
             if ok:
-                self._add_backups(oid)
+                self._add_backups(oid, with_contents=not keep)  # a named value keeps its contents itself
             self._head(("copied", oid, ok))
 
         self._copy_here(oid, copied)
@@ -242,12 +242,12 @@ class NamedObjects:
 
     # -- objects whose owner node is lost --------------------------------------------------------------
 
-    def _add_backups(self, oid: bytes) -> None:
+    def _add_backups(self, oid: bytes, with_contents: bool) -> None:
         """This node has a copy of an object, and copies of all objects whose refs it contains."""
         new, found = [], [oid]
         while found:
             inner = found.pop()
-            found += self._store.ledger.contents(inner)
+            found += self._store.ledger.contents(inner) if with_contents else ()
             if inner not in self._backups and owner_node_of(inner) != self._clients.node:
                 if not self._backups:
                     self._loop.call_later(CHECK_BACKUPS_S, self._check_backups)
