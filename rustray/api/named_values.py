@@ -109,11 +109,10 @@ def names(prefix: str = "", *, namespace: str | None = None) -> list[str]:
 
 
 def list_names(*, namespace: str | None = None) -> Table:
-    """Return a row for each name: name, version, time, size, and origin, the namespace of the job that stored it."""
+    """Return a row for each name: name, version, time, size, and origin, the notebook or namespace that stored it."""
     rows = current().requests.query("version_names", _checked_namespace(namespace), "")
-    return Table(
-        [{**row, "origin": row["info"]["origin"]} for row in rows], {"name": Column("name"), **_COLUMNS}
-    )
+    rows = [{**row, "origin": row["info"]["origin"]} for row in rows]
+    return Table(rows, {"name": Column("name"), **_COLUMNS})
 
 
 def versions(name: str, *, namespace: str | None = None) -> Table:
@@ -541,7 +540,8 @@ def _store(
 
 def _environment(session: Session, pickled: bytes) -> dict[str, Any]:
     """Describe the process that stores a value, for the process that will read it."""
-    info = serialization.versions_for(pickled) | {"origin": session.info["namespace"]}
+    origin = session.info.get("notebook") or session.info["namespace"]
+    info = serialization.versions_for(pickled) | {"origin": origin}
     if "cloudpickle" in sys.modules:
         from rustray.serialization.classes import class_digests
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Sequence
 from html import escape
 from typing import Any
@@ -29,7 +30,7 @@ from rustray.model.text import counted
 from rustray.notebook.cell_card import RUNNING
 from rustray.notebook.cell_client import known_clients
 from rustray.notebook.cell_run import CELLS
-from rustray.notebook.connect import connected_cluster, notebook_session
+from rustray.notebook.connect import connected_cluster, has_own_cluster, notebook_path, notebook_session
 from rustray.util import state
 
 LOG_LINES = 50
@@ -132,12 +133,19 @@ def store(names: Sequence[str] = (), restore: bool = False, list: bool = False) 
         if name not in variables:
             own = [key for key in variables if key[0] != "_" and key not in shell.user_ns_hidden]
             raise unknown_name("variable of this notebook", name, own)
-    notebook_session()
+    session = notebook_session()
+    notebook = session.info["notebook"] = notebook_path()
     for name in names:
         rustray.put(variables[name], name=name)
     print(
         f"Stored: {', '.join(names)}. Any notebook of this cluster can read them: rustray.get({names[0]!r})"
     )
+    if notebook and notebook != session.info["namespace"] and has_own_cluster(session):
+        print(
+            "These values will not survive a restart of the kernel, because rustray.init() has started this cluster. "
+            "To keep them, run %rustray shutdown and %rustray init, and store them again.",
+            file=sys.stderr,
+        )
     return None
 
 
@@ -146,7 +154,8 @@ def _restore(variables: dict[str, Any], names: Sequence[str]) -> None:
 
     If only other notebooks have stored a value for one of `names`, use the newest value and print its origin.
     """
-    notebook = notebook_session().info["namespace"]
+    session = notebook_session()
+    notebook = notebook_path() or session.info["namespace"]
     stored = {row.name: row for row in list_names()}
     own = {name: row.origins[notebook] for name, row in stored.items() if notebook in row.origins}
     names = names or [name for name in own if name.isidentifier()]

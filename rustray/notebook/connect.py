@@ -191,10 +191,7 @@ def shutdown() -> None:
     if not rustray.is_initialized():
         print("This notebook is not connected to a cluster.")
         return
-    session = current()
-    is_own = session.exit_reason is not None and not registry.heads_of(
-        os.path.dirname(session.info["socket"])
-    )
+    is_own = has_own_cluster(current())
     cluster = None if is_own else connected_cluster()
     rustray.shutdown()
     if is_own:
@@ -204,6 +201,11 @@ def shutdown() -> None:
 
 
 # -- the notebook's own cluster ----------------------------------------------------------------------------
+
+
+def has_own_cluster(session: Session) -> bool:
+    """Return whether the cluster was started only for this notebook or program."""
+    return session.exit_reason is not None and not registry.heads_of(os.path.dirname(session.info["socket"]))
 
 
 def _name_own_cluster(notebook: str) -> None:

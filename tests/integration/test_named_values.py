@@ -388,7 +388,7 @@ def test_variables_are_restored_although_other_notebooks_use_the_same_names(clus
     assert "'data': 'b.ipynb'" in other and "The value is from b.ipynb" in other
 
 
-def test_a_restarted_kernel_has_its_values_and_classes_back(tmp_path: Path) -> None:
+def test_a_restarted_kernel_has_its_values_and_classes_back(running: Cluster) -> None:
     model = (
         "class Model:\n    def __init__(self, x):\n        self.x = x\n"
         "    def twice(self):\n        return 2 * self.x if self.x not in {'a', 'b', 'c'} else 0"
@@ -398,7 +398,8 @@ def test_a_restarted_kernel_has_its_values_and_classes_back(tmp_path: Path) -> N
         notebook.run(OPEN)
         notebook.run(model)
         notebook.run("import numpy\nmodel, data, count = Model(4), numpy.arange(100_000), 3")
-        assert not notebook.run("%rustray store model data count").error
+        stored = notebook.run("%rustray store model data count")
+        assert not stored.error and not stored.text["stderr"]
         notebook.restart()
         notebook.run("%load_ext rustray\nimport rustray")
         notebook.run("# the same class at another line\n" + model)
@@ -409,5 +410,11 @@ def test_a_restarted_kernel_has_its_values_and_classes_back(tmp_path: Path) -> N
         )
         notebook.run(model)  # again
         assert notebook.run("isinstance(rustray.get('model'), Model)").value == "True"
+        # Each call of `init` has another namespace.
+        connect = f"rustray.shutdown()\nrustray.init({running.address!r})\n"
+        assert not notebook.run(connect + "%rustray store count").text["stderr"]
+        assert "Restored: count." in notebook.run(connect + "%rustray store -r").text["stdout"]
+        stored = notebook.run("rustray.shutdown()\nrustray.init(num_cpus=1)\n%rustray store count")
+        assert "will not survive a restart" in stored.text["stderr"]
     finally:
         notebook.close()
