@@ -406,7 +406,7 @@ class ActorHandle:
         self._handle = handle
         self._max_pending: int = handle["max_pending"]
         with session.objects.lock:
-            entry.count += 1
+            session.objects.pin((entry,))
             self._entry = entry
             self._channel: ActorChannel = session.actors.channel(entry, handle)
 

@@ -577,7 +577,7 @@ def _ref(session: Session, found: Found) -> ObjectRef:
 
         reuse_classes(classes)
     if not found["object"]:
-        return session.writer.put_inline(found["value"])
+        return session.objects.add_value(found["value"])
     if not found["copies"]:
         raise ObjectLostError(
             f"Version {found['version']} of {found['name']!r} is lost, because its node has left the cluster. Store it "

@@ -126,7 +126,7 @@ class ActorChannel:
             if self._pinned is not bool(self.in_flight or self.queue or self._interrupted or self.incomplete):
                 self._pinned = not self._pinned
                 if self._pinned:
-                    self._entry.count += 1
+                    self._actors.objects.pin((self._entry,))
                 else:
                     self._actors.objects.unpin((self._entry,))
 
@@ -212,7 +212,7 @@ class ActorChannel:
         """Replace the actor's entry. Unanswered calls keep the new one alive. The caller has the lock."""
         before, self._entry = self._entry, entry
         if self._pinned and before is not entry:
-            entry.count += 1
+            self._actors.objects.pin((entry,))
             self._actors.objects.unpin((before,))
 
     def method_name(self, function: str) -> str:
@@ -469,14 +469,12 @@ class Actors:
             return self.sharing.entry_of(actor)
         # Handles of an actor to itself are weak too. Otherwise the actor would never end.
         if actor not in self._weak:
-            entry = self._weak[actor] = Entry(actor, owned=False)
-            entry.known = True
+            self._weak[actor] = self.objects.actor_entry(actor, owned=False)
         return self._weak[actor]
 
     def new_entry(self, actor: bytes, arguments: tuple[Entry, ...]) -> Entry:
         """Create the entry of a new actor. It keeps the constructor's arguments for a restart."""
-        entry = Entry(actor, owned=True)
-        entry.state = VALUE
+        entry = self.objects.actor_entry(actor, owned=True)
         with self.lock:
             self._owned.add(actor)
             self.sharing.publish_new(entry, arguments)

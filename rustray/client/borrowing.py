@@ -87,7 +87,7 @@ class Sharing:
                 lent.append(entry)
                 return entry
             # The id is from a value that this process holds. The node gets the new hold before the value is released.
-            entry.held = 1
+            self._table.add_hold(entry)
             holds = getattr(self._local, "holds", None)
             if holds is None:
                 self._send(("hold", [oid]))
@@ -119,7 +119,7 @@ class Sharing:
             for entry in dict.fromkeys(lent):
                 if entry.count > 0 or entry.passed:
                     entry.passed = False
-                    entry.held += 1
+                    self._table.add_hold(entry)
                     kept.append(entry.id)
                 if entry.count == 0:
                     self._table.forget(entry)
@@ -159,15 +159,12 @@ class Sharing:
     def publish_new(self, entry: Entry, contains: tuple[Entry, ...]) -> None:
         """Announce a new object whose value is known. It keeps the objects in `contains` alive."""
         with self._table.lock:
-            self._table.pin(contains)
-            entry.contains = contains
+            self._table.set_contents(entry, contains)
             self._send(*self._announce(entry))
 
     def _announce(self, entry: Entry) -> list[tuple[Any, ...]]:
         """Return the messages that announce an object to the node. They must be sent in this order."""
-        entry.known = True
-        entry.held += 1
-        self._table.entries[entry.id] = entry
+        self._table.add_hold(entry)
         messages: list[tuple[Any, ...]] = [("hold", [entry.id]), ("declare", entry.id)]
         return messages if entry.state == PENDING else [*messages, published(entry)]
 
@@ -176,6 +173,5 @@ class Sharing:
         with self._table.lock:
             entry = self._table.entries.get(oid)
             if entry is not None and entry.contains:
-                contains, entry.contains = entry.contains, ()
+                self._table.set_contents(entry, ())  # the releases are sent later, after this message
                 self._send(published(entry))
-                self._table.unpin(contains)

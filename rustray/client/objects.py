@@ -1,7 +1,10 @@
-"""The objects that a client process owns or refers to: `ObjectRef`, reference counts and futures.
+"""The objects that a client process owns or refers to: `ObjectRef` and reference counts.
 
-docs/object-references.md contains the rules for references. A reference may be garbage-collected at any moment and in
-any thread. So `ObjectRef.__del__` only appends to `dropped`, and `ObjectTable.settle_drops` updates the counts later.
+Only `ObjectTable` changes the state and the counts of an `Entry`. docs/object-references.md contains the rules for
+references.
+
+A reference may be garbage-collected at any moment and in any thread. So `ObjectRef.__del__` only appends to `dropped`,
+and `ObjectTable.settle_drops` updates the counts later.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from collections.abc import Callable, Generator, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from rustray import serialization
+from rustray.client.futures import Futures
 from rustray.client.node_link import NodeLink
 from rustray.client.records import BLOCK, ERROR, PENDING, VALUE, Entry, Task
 from rustray.model import ids
@@ -67,6 +71,46 @@ class ObjectTable:
         with self.lock:
             entry.count += 1
         return ObjectRef(self, entry)
+
+    def add_value(self, payload: Any, contains: tuple[Entry, ...] = ()) -> ObjectRef:
+        """Create an object with a small value in the form of `records.inline`. The node does not know it yet."""
+        entry = Entry(self._link.new_object_id(), True, None, 1)
+        entry.state, entry.payload = VALUE, payload
+        if contains:
+            self.set_contents(entry, contains)
+        return ObjectRef(self, entry)
+
+    def add_block(self, oid: bytes, location: Any, contains: tuple[Entry, ...]) -> Entry:
+        """Create an object for a block that this process has sealed. The caller has the lock."""
+        entry = Entry(oid, owned=True)
+        entry.state, entry.payload, entry.reading = BLOCK, location, True
+        self.fresh.append(entry)
+        self.set_contents(entry, contains)
+        self.add_hold(entry)
+        return entry
+
+    def actor_entry(self, actor: bytes, owned: bool) -> Entry:
+        """Return a new entry for an actor of this process, or for handles that do not keep an actor alive."""
+        entry = Entry(actor, owned)
+        if owned:
+            entry.state = VALUE
+        else:
+            entry.known = True
+        return entry
+
+    def set_contents(self, entry: Entry, contains: tuple[Entry, ...]) -> None:
+        """Set the objects that the value of `entry` keeps alive, and release the earlier ones."""
+        with self.lock:
+            self.pin(contains)
+            before, entry.contains = entry.contains, contains
+            self.unpin(before)
+
+    def add_hold(self, entry: Entry) -> None:
+        """The node counts one more hold of this process on an object. The caller has the lock."""
+        entry.held += 1
+        if not entry.known:
+            entry.known = True
+            self.entries[entry.id] = entry
 
     def enter(self, oid: bytes) -> Entry:
         task = self.lineage.get(oid)
@@ -151,19 +195,56 @@ class ObjectTable:
                 if inner.count == 0:
                     unreferenced.append(inner)
 
-    def keep_repeated(self, entry: Entry) -> bool:
-        """Take over a reference to a large argument if an earlier task has also read it. Otherwise return False.
+    def unpin_argument(self, entry: Entry) -> None:
+        """Undo `pin` for a large argument of a task. `Sharing.borrowed` forgets the entry after the task.
 
-        The reference is kept until the tick after the next one, so that the next tasks need no messages. The caller has
-        the lock.
+        If an earlier task has also read the argument, it stays pinned until the tick after the next one. So the next
+        tasks need no messages.
         """
-        if entry.id in self._last_read:
-            self._repeated.append(entry)
-            return True
-        self._last_read[entry.id] = None
-        if len(self._last_read) > MAX_LAST_READ:
-            del self._last_read[next(iter(self._last_read))]
-        return False
+        with self.lock:
+            if entry.reading and entry.id in self._last_read:
+                self._repeated.append(entry)
+                return
+            entry.count -= 1
+            if entry.reading:
+                self._last_read[entry.id] = None
+                if len(self._last_read) > MAX_LAST_READ:
+                    del self._last_read[next(iter(self._last_read))]
+
+    def open_view(self, entry: Entry) -> Any:
+        """Count a new view of a block, and return its location. Return None if the block is not in memory.
+
+        The caller appends the entry to `view_dropped` when the view is gone.
+        """
+        with self.lock:
+            if entry.state != BLOCK or not entry.reading:
+                return None
+            entry.views += 1
+            entry.count += 1
+            return entry.payload
+
+    def take_no_room(self, entry: Entry) -> bytes | None:
+        """Return and forget the error of `on_no_room`, so that the next read requests the object again."""
+        error, entry.no_room = entry.no_room, None
+        return error
+
+    def await_again(self, entry: Entry, task: Task | None = None) -> None:
+        """An object is lost, and its owner creates it again. `task` creates it if this process is the owner."""
+        entry.state = PENDING
+        if task is not None:
+            entry.payload, entry.task = None, task
+            entry.reading = entry.asked = False
+
+    def settle_value(self, entry: Entry, payload: Any) -> None:
+        """Do the same as `settle` for a small value without references, but faster. The caller has the lock."""
+        if entry.known:
+            self.settle(entry, VALUE, payload)
+            return
+        entry.task = None
+        entry.payload = payload
+        entry.state = VALUE
+        if entry.waiters:
+            entry.settle(VALUE, payload)
 
     def settle(self, entry: Entry, state: int, payload: Any, contains: Sequence[bytes] = ()) -> None:
         """Set the value of an owned object.
@@ -434,91 +515,3 @@ class DelegatedTasks(Protocol):
     def submitted(self, ref: ObjectRef) -> bool: ...
     def cancel(self, ref: ObjectRef, force: bool, recursive: bool) -> None: ...
     def log(self, ref: ObjectRef) -> Any: ...
-
-
-CALLBACK_THREADS = 64
-"""Maximum number of callbacks of `ref.future()` that run at the same time. They may wait for each other."""
-
-
-class Futures:
-    def __init__(self, table: ObjectTable, link: NodeLink) -> None:
-        self._table = table
-        self._link = link
-        self._callbacks: concurrent.futures.ThreadPoolExecutor | None = None
-
-    def future_of(self, ref: ObjectRef) -> concurrent.futures.Future[Any]:
-        self._link.check_open()  # check first, because the lock may stay locked forever in a forked child
-        future: concurrent.futures.Future[Any] = concurrent.futures.Future()
-        with self._table.lock:
-            if self._callbacks is None:
-                self._callbacks = concurrent.futures.ThreadPoolExecutor(CALLBACK_THREADS, "rustray-futures")
-        callbacks = self._callbacks
-
-        def resolve() -> None:
-            if not future.set_running_or_notify_cancel():
-                return
-            try:
-                value = self._table.read(ref._entry)
-            except BaseException as error:  # the future reports every error
-                future.set_exception(error)
-            else:
-                future.set_result(value)
-
-        def settled() -> None:
-            # A separate thread, because the user's callbacks may wait for other objects.
-            try:
-                callbacks.submit(resolve)
-            except RuntimeError:  # the interpreter is exiting and cannot start threads
-                future.cancel()
-
-        self._table.when_ready(ref._entry, settled)
-        return future
-
-    def asyncio_future_of(self, ref: ObjectRef, loop: asyncio.AbstractEventLoop) -> asyncio.Future[Any]:
-        self._link.check_open()
-        future: asyncio.Future[Any] = loop.create_future()
-        ref._entry.no_room = None
-
-        def resolve() -> None:
-            # `await f.remote()` keeps no reference. This closure keeps `ref` until the value is here.
-            entry = ref._entry
-            # This runs in the event loop and must not block. So it first requests a block that is not in memory.
-            with self._table.lock:
-                in_store = entry.state == BLOCK
-                if in_store and not (entry.reading or entry.no_room) and self._link.ended is None:
-                    if not future.done():
-                        self._table.want([entry])
-                        entry.add_waiter(settled)
-                    return
-                in_store = in_store and entry.reading
-                if in_store:
-                    entry.views += 1  # keeps the block in memory until it is read
-                    entry.count += 1
-            try:
-                if not future.done():
-                    future.set_result(self._table.read(entry))
-            except StopIteration as error:
-                future.set_exception(RuntimeError(f"the task raised {error!r}"))
-            except BaseException as error:
-                future.set_exception(error)
-            finally:
-                if in_store:
-                    self._table.view_dropped.append(entry)
-
-        def settled() -> None:
-            try:
-                loop.call_soon_threadsafe(resolve)
-            except RuntimeError:
-                pass  # the loop is closed
-
-        def on_done(done: asyncio.Future[Any]) -> None:
-            if done.cancelled():
-                ref._entry.remove_waiter(settled)
-
-        future.add_done_callback(on_done)
-        self._table.when_ready(ref._entry, settled)
-        return future
-
-    def close(self) -> None:
-        if self._callbacks is not None:
-            self._callbacks.shutdown(wait=False)

@@ -142,8 +142,7 @@ class Stream(Waiters):
             self._refs = deque()
         packed = serialization.serialize(value)
         contains = self._sharing.share(packed.refs) if packed.refs else ()
-        objects.pin(contains)
-        entry.contains = contains
+        objects.set_contents(entry, contains)
         objects.settle(entry, VALUE, inline(packed))
 
     def abandon(self, task: Task) -> None:

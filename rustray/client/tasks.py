@@ -22,14 +22,12 @@ from rustray.client.records import (
     GATHERED,
     INLINE_LIMIT,
     PENDING,
-    VALUE,
     Entry,
     Target,
     Task,
     inline,
     packed_size,
     plain_size,
-    wake_all,
 )
 from rustray.client.streams import ObjectRefGenerator, Stream
 from rustray.client.threads import present
@@ -184,23 +182,13 @@ class Tasks:
             return
         for _position, entry in task.deps:
             if entry.id == oid and entry.state == BLOCK and not entry.owned and not entry.reading:
-                entry.state = PENDING  # the owner creates the object again
+                self._objects.await_again(entry)
         self.arguments.enqueue_when_ready(task)
 
     def take_value(self, task: Task, payload: Any) -> None:
         """Publish the only result, a small value. This is the most frequent case. The caller has the lock."""
         self.finished += 1
-        entry = task.entries[0]
-        entry.task = None
-        if entry.known:
-            self._objects.settle(entry, VALUE, payload)
-        else:
-            entry.payload = payload
-            entry.state = VALUE
-            waiters = entry.waiters
-            if waiters:
-                entry.waiters = None
-                wake_all(waiters)
+        self._objects.settle_value(task.entries[0], payload)
         if task.pins or task.parent:
             self._finish(task, False)
 
@@ -326,11 +314,15 @@ class Tasks:
             if task.stream is None or task.stream.ended:
                 self._enqueue_again(task)
             else:  # a running generator ends first
-                _await_again(task, [entry for entry in task.entries if entry.id == oid])
+                for entry in task.entries:
+                    if entry.id == oid:
+                        self._objects.await_again(entry, task)
         return True
 
     def _enqueue_again(self, task: Task) -> None:
-        _await_again(task, [entry for entry in task.entries if entry.state == BLOCK])
+        for entry in task.entries:
+            if entry.state == BLOCK:
+                self._objects.await_again(entry, task)
         task.sent_to = None
         task.submitted = monotonic()
         task.target.metrics_of(task).retried += 1
@@ -420,13 +412,6 @@ class Tasks:
                 for task in tasks[first : first + DROPPED_AT_ONCE]:
                     if not task.ended:
                         self.fail(task, cancelled(task))
-
-
-def _await_again(task: Task, entries: Iterable[Entry]) -> None:
-    """Wait for results of a task that will run again."""
-    for entry in entries:
-        entry.state, entry.payload, entry.task = PENDING, None, task
-        entry.reading = entry.asked = False
 
 
 class Arguments:

@@ -135,8 +135,7 @@ class Reader:
             parts = self.block_parts(entry)
             if parts is not None:
                 return self.read(*parts)
-            if entry.no_room:
-                no_room, entry.no_room = entry.no_room, None
+            if no_room := self._table.take_no_room(entry):
                 raise error_packing.unpack_error(no_room)
             self.wait_for([entry], None)
 
@@ -149,12 +148,9 @@ class Reader:
 
     def block_parts(self, entry: Entry) -> tuple[memoryview, list[memoryview]] | None:
         """Return (pickle, buffers) of an object in shared memory, or None if the block is not there."""
-        with self._table.lock:
-            if entry.state != BLOCK or not entry.reading:
-                return None
-            entry.views += 1
-            entry.count += 1
-            location = entry.payload
+        location = self._table.open_view(entry)
+        if location is None:
+            return None
         return self._blocks.read(location, partial(self._table.view_dropped.append, entry))
 
     def wait(
@@ -345,30 +341,15 @@ class Writer:
         """Store `value`. A small value stays in this process until a reference to it leaves the process."""
         self._table.settle_drops()
         if type(value) in _PRIMITIVES and (type(value) not in (str, bytes) or len(value) < INLINE_LIMIT // 4):
-            entry = Entry(self._link.new_object_id(), owned=True)
-            entry.state, entry.payload = VALUE, serialization.serialize(value).pickle
-            entry.count = 1
-            return ObjectRef(self._table, entry)
+            return self._table.add_value(serialization.serialize(value).pickle)
         return self.put_pickled(serialization.serialize(value, "the value given to put()"))
 
     def put_pickled(self, packed: serialization.Packed, in_store: bool = False) -> ObjectRef:
         """Store a value that is already pickled. With `in_store`, even a small value is put into the object store."""
         contained = self._sharing.share(packed.refs) if packed.refs else ()
         if packed_size(packed) < INLINE_LIMIT and not in_store:
-            return self.put_inline(inline(packed), contained)
-        entry = self.put_packed(packed, contained)
-        entry.count = 1
-        return ObjectRef(self._table, entry)
-
-    def put_inline(self, payload: Any, contained: tuple[Entry, ...] = ()) -> ObjectRef:
-        """Store a small pickled value in the form of `records.inline`."""
-        entry = Entry(self._link.new_object_id(), owned=True)
-        entry.state, entry.payload = VALUE, payload
-        if contained:
-            self._table.pin(contained)
-            entry.contains = contained
-        entry.count = 1
-        return ObjectRef(self._table, entry)
+            return self._table.add_value(inline(packed), contained)
+        return self._table.new_ref(self.put_packed(packed, contained))
 
     def put_code(self, code: serialization.Packed) -> ObjectRef:
         """Store a large pickled function or class, unless the same code is still stored."""
@@ -390,20 +371,11 @@ class Writer:
         self, packed: serialization.Packed, contained: tuple[Entry, ...], origin: str = ""
     ) -> Entry:
         """Store a large packed value in shared memory. The new entry has no local references yet."""
-        entry = Entry(self._link.new_object_id(), owned=True)
-        entry.payload = location = self._blocks.write(packed)
-        entry.known = True
-        entry.held = 1
-        entry.state = BLOCK
-        entry.reading = True
+        oid, location = self._link.new_object_id(), self._blocks.write(packed)
         origin, contains = origin or _call_site(), [inner.id for inner in contained]
         with self._shield, self._table.lock:
-            self._blocks.seal(entry.id, location, contains, self._link.client, origin)
-            self._table.fresh.append(entry)
-            self._table.pin(contained)
-            entry.contains = contained
-            self._table.entries[entry.id] = entry
-        return entry
+            self._blocks.seal(oid, location, contains, self._link.client, origin)
+            return self._table.add_block(oid, location, contained)
 
 
 def _call_site() -> str:

@@ -461,8 +461,7 @@ class LocalActor:
         session = self._session
         session.check_open()
         number = session.link.next_number()
-        entry = Entry(session.link.new_object_id(), owned=True)
-        entry.count = 1
+        entry = Entry(session.link.new_object_id(), owned=True, count=1)
         target: Any = SimpleNamespace(name=f"{self._name}.{name}")
         task = Task(number, target, name, b"", 1, 0, None)
         task.entries = (entry,)
@@ -481,8 +480,7 @@ class LocalActor:
                 contained = ()
                 state, payload = ERROR, pack_error(error, target.name)
             with session.objects.lock:
-                session.objects.pin(contained)
-                entry.contains = contained
+                session.objects.set_contents(entry, contained)
                 session.objects.settle(entry, state, payload)
             session.reactor.wake()
 

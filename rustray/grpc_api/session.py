@@ -25,7 +25,7 @@ from rustray.api.actors import ActorHandle, ActorMethod, ClassFacts, create_acto
 from rustray.api.functions import driver_environment, scheduling_class
 from rustray.client.functions import Method
 from rustray.client.objects import ObjectRef
-from rustray.client.records import BLOCK, ERROR, INLINE_LIMIT, PENDING, VALUE, Entry, inline, packed_size
+from rustray.client.records import BLOCK, ERROR, PENDING
 from rustray.client.session import Session
 from rustray.client.task_queue import SchedulingClass
 from rustray.error_packing import ErrorSummary, read_summary
@@ -259,13 +259,7 @@ class DriverSession:
     def put(self, pickle: bytes, buffers: Sequence[memoryview]) -> bytes:
         """Store a pickled value and return its id. Raises ObjectStoreFullError."""
         self._check_limit()
-        packed = serialization.Packed(pickle, buffers, ())
-        if packed_size(packed) >= INLINE_LIMIT:
-            entry = self._session.writer.put_packed(packed, ())
-        else:
-            entry = Entry(self._session.link.new_object_id(), owned=True)
-            entry.state, entry.payload = VALUE, inline(packed)
-        return self._keep([self._session.objects.new_ref(entry)])[0]
+        return self._keep([self._session.writer.put_pickled(serialization.Packed(pickle, buffers, ()))])[0]
 
     def put_json(self, text: bytes) -> bytes:
         """Store the value of a JSON text. A worker parses the text. If it is invalid, the object is an error."""

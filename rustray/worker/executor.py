@@ -227,14 +227,12 @@ class Executor:
         if packed[0] == BLOCK:
             with self._objects.lock:
                 entry = self._sharing.entry_of(packed[1])
-                entry.count += 1
+                self._objects.pin((entry,))
             try:
                 self._wait_for_argument(entry)
                 return self._reader.value_of(entry)
             finally:
-                with self._objects.lock:
-                    if not (entry.reading and self._objects.keep_repeated(entry)):
-                        entry.count -= 1  # `Sharing.borrowed` forgets the entry after the task
+                self._objects.unpin_argument(entry)
         return serialization.deserialize(packed[0], packed[1])
 
     def _wait_for_argument(self, entry: Entry) -> None:

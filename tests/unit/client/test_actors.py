@@ -46,7 +46,7 @@ class Bench:
             reactor=self.reactor,
             send=self.sent.append,
             tasks=SimpleNamespace(take_value=lambda task, _value: self.done.append(task.number)),
-            objects=SimpleNamespace(unpin=lambda _entries: None),
+            objects=SimpleNamespace(pin=lambda _entries: None, unpin=lambda _entries: None),
         )
         handle = {"name": "A", "concurrent": False, "out_of_order": False, "limits": {"": 1}, "methods": {}}
         self.channel = ActorChannel(actors, SimpleNamespace(id=ACTOR, count=1), handle)  # type: ignore[arg-type]

@@ -73,12 +73,11 @@ def test_an_argument_of_several_tasks_is_kept_between_them(
     def run_task() -> list[bytes]:
         with sharing.lending(lent := []), table.lock:
             entry = sharing.entry_of(b"array")
-            entry.count += 1
+            table.pin((entry,))
         if not entry.reading:
             table.want([entry])
             table.on_object(b"array", BLOCK, (1, 0, 100))
-        if not table.keep_repeated(entry):
-            entry.count -= 1
+        table.unpin_argument(entry)
         return sharing.borrowed(lent)
 
     assert [run_task() for _ in range(4)] == [[], [b"array"], [], []]
