@@ -56,8 +56,7 @@ class Kubernetes(Launcher):
             shlex.quote(self._target.python or "python3"), copy, "kubernetes-$POD"
         )
         lines = [
-            "umask 077",
-            f"folder=$(mktemp -d) && cp -rL {SECRETS}/* {copy} || exit",  # the copies have mode 0600
+            f"folder=$(mktemp -d) && (umask 077; cp -rL {SECRETS}/* {copy}) || exit",
             *filter(None, [self._target.setup]),
             f"exec {start} --block",
         ]

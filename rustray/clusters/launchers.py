@@ -305,9 +305,8 @@ class Ssh(Launcher):
     def _script(self, node_id: str) -> str:
         folder = '"$folder"'
         lines = [
-            "umask 077",
             f"folder=$HOME/.rustray/{self._membership.id}",
-            f"mkdir -p {folder} && tar -xf - -C {folder} || exit",
+            f"(umask 077; mkdir -p {folder} && tar -xf - -C {folder}) || exit",
             *filter(None, [self._target.setup]),
             f"exec {self._membership.command(self._python, folder, f'ssh-{node_id}')}",
         ]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -24,7 +25,8 @@ def test_hosts_become_nodes(cluster: Cluster, sshd: list[str], tmp_path: Path) -
     rustray.init("work")
     hosts = {node["Labels"].get("launched") for node in rustray.nodes()}
     assert hosts == {None, "ssh-127.0.0.1", "ssh-localhost"}
-    assert rustray.get(rustray.remote(lambda: 7).remote()) == 7
+    usual = subprocess.run(["ssh", *sshd, "127.0.0.1", "umask"], capture_output=True, check=True).stdout
+    assert rustray.get(rustray.remote(subprocess.check_output).remote("umask", shell=True)) == usual
     assert len(launched()) == 2
     cluster.scale(1, on="ssh:127.0.0.1,localhost", arguments=sshd)
     eventually(lambda: len(launched()) == 1)
