@@ -83,13 +83,15 @@ def scale(
             if missing > 0:
                 launcher.start(missing, present)
             launcher.stop(outdated, drain=False)
+            nodes = launcher.nodes(_joined(contact, launcher.kind))
         except BaseException:
             started = launcher.nodes(_joined(contact, launcher.kind))
             launcher.stop([node for node in started if node.id not in present], drain=False)
             raise
         settings[on] = {"minimum": minimum, "maximum": maximum, "arguments": arguments}
-        os_files.write_private(os.path.join(folder, "settings.json"), json.dumps(settings))
-        _start_process(name, folder)
+        _write(folder, "settings.json", settings)
+        _write(folder, "state.json", {**_read(folder, "state.json"), on: {"nodes": nodes, "problem": ""}})
+        _start_process(name, folder, group)
 
 
 def _replaced(hosts: Set[str], others: Mapping[str, Set[str]], settings: Mapping[str, Any]) -> list[str]:
@@ -174,11 +176,16 @@ def state_lines(name: str, group: Sequence[Process]) -> list[str]:
     lines = []
     for on, state in _read(_folder(_id(name, group)), "state.json").items():
         waiting: dict[str, list[str]] = {}
-        for node_id, reason in state["waiting"]:
-            waiting.setdefault(reason, []).append(node_id)
+        for node in _nodes(state):
+            if node.leases is None:
+                waiting.setdefault(node.reason, []).append(node.id)
         lines += [f"{on}: {', '.join(ids)}: {reason}" for reason, ids in waiting.items()]
         lines += [f"{on}: {state['problem']}"] if state["problem"] else []
     return lines
+
+
+def _nodes(state: Mapping[str, Any]) -> list[LaunchedNode]:
+    return [LaunchedNode(*fields) for fields in state.get("nodes", ())]
 
 
 def _folder(cluster_id: str) -> str:
@@ -194,6 +201,10 @@ def _read(folder: str, file: str) -> dict[str, Any]:
         return {}
 
 
+def _write(folder: str, file: str, content: Mapping[str, Any]) -> None:
+    os_files.write_private(os.path.join(folder, file), json.dumps(content))
+
+
 def _locked(name: str) -> contextlib.AbstractContextManager[None]:
     text = "Another program is changing the nodes of this cluster on other machines"
     return registry.locked(f"launch-{name}", LOCK_TIMEOUT_S, text)
@@ -202,8 +213,8 @@ def _locked(name: str) -> contextlib.AbstractContextManager[None]:
 # -- the process -------------------------------------------------------------------------------------------
 
 
-def _start_process(name: str, folder: str) -> None:
-    """Start the launcher process, if it is not running."""
+def _start_process(name: str, folder: str, group: Sequence[Process]) -> None:
+    """Start the launcher process, if it is not running. It receives `group`, because the cluster may stop at once."""
     with open(os.path.join(folder, LOG), "ab") as output:
         process = subprocess.Popen(
             processes.command(__name__),
@@ -214,14 +225,14 @@ def _start_process(name: str, folder: str) -> None:
             start_new_session=True,
         )
     assert process.stdin is not None
-    process.stdin.write(json.dumps([name, folder]).encode())
+    process.stdin.write(json.dumps([name, folder, group]).encode())
     process.stdin.close()
     # A thread waits for the end of the process, so that it does not become a zombie.
     threading.Thread(target=process.wait, name="rustray-reaper", daemon=True).start()
 
 
 def main() -> None:
-    name, folder = json.load(sys.stdin)
+    name, folder, group = json.load(sys.stdin)
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     os_files.set_process_name("rustray-launcher")
     # The lock ends with the process. It also protects the folder from programs that delete old files in /tmp.
@@ -230,16 +241,16 @@ def main() -> None:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         return  # another process serves this cluster
-    LauncherProcess(name, folder).run()
+    LauncherProcess(name, folder, [Process(*fields) for fields in group]).run()
 
 
 class LauncherProcess:
     """Carries out the decisions of one `Autoscaler` for each place."""
 
-    def __init__(self, name: str, folder: str) -> None:
+    def __init__(self, name: str, folder: str, group: Sequence[Process]) -> None:
         self._name = name
         self._folder = folder
-        self._group = registry.clusters().get(name, [])
+        self._group = group
         self._places: dict[str, _Place] = {}
         self._contact: Contact | None = None
 
@@ -259,15 +270,30 @@ class LauncherProcess:
             time.sleep(CHECK_S)
         else:
             log.info("the cluster has stopped")
-            for place in self._places.values():
-                place.attempt(lambda launcher, nodes: launcher.stop(nodes, drain=False))
+            self._stop_nodes()
             shutil.rmtree(self._folder, ignore_errors=True)
         if self._contact is not None:
             self._contact.close()
         for place in self._places.values():
-            place.attempt(lambda launcher, _nodes: launcher.close())
-        if self._group:
-            _remove_secrets(_id(self._name, self._group))
+            _attempt(place.launcher.close)
+        _remove_secrets(_id(self._name, self._group))
+
+    def _stop_nodes(self) -> None:
+        """Stop all nodes, including the nodes that `scale` has started since the last step."""
+        _attempt(self._configure)
+        state = _read(self._folder, "state.json")
+        for on, place in self._places.items():
+            _attempt(partial(place.launcher.stop, _nodes(state.get(on, {})), drain=False))
+
+    def _configure(self) -> None:
+        """Read the settings of all places. Raises ClusterStartError or OptionError."""
+        all_settings = _read(self._folder, "settings.json")
+        for on in self._places.keys() - all_settings.keys():
+            del self._places[on]  # another place has taken over its nodes
+        for on, settings in all_settings.items():
+            place = self._places.get(on) or _Place()
+            place.configure(settings, partial(create, self._name, self._group, on))
+            self._places[on] = place
 
     def _is_cluster_running(self) -> bool:
         """Return whether a head is running, or was killed recently and may start again."""
@@ -286,21 +312,22 @@ class LauncherProcess:
 
         Raises ClusterStartError or SessionError.
         """
-        all_settings = _read(self._folder, "settings.json")
-        for on in self._places.keys() - all_settings.keys():
-            del self._places[on]  # another place has taken over its nodes
-        for on, settings in all_settings.items():
-            place = self._places.setdefault(on, _Place())
-            place.configure(settings, partial(create, self._name, self._group, on))
+        self._configure()
         if self._contact is None or not self._contact.alive:
             self._contact = reach(self._name)
         rows = self._contact.query("waiting")
         waiting = [Request(row["wanted"] - row["held"], row["request"]) for row in rows]
         for place in self._places.values():
-            place.step(_joined(self._contact, place.launcher.kind), waiting)
-        state = {on: place.state() for on, place in self._places.items()}
-        os_files.write_private(os.path.join(self._folder, "state.json"), json.dumps(state))
+            place.step(partial(_joined, self._contact, place.launcher.kind), waiting)
+        _write(self._folder, "state.json", {on: place.state() for on, place in self._places.items()})
         return any(place.nodes or place.autoscaler.maximum for place in self._places.values())
+
+
+def _attempt(clean_up: Callable[[], None]) -> None:
+    try:
+        clean_up()
+    except RustRayError as error:
+        log.warning("cannot remove all nodes and secrets: %s", error)
 
 
 class _Place:
@@ -322,19 +349,22 @@ class _Place:
             self.autoscaler = Autoscaler(0, 0)
         self.autoscaler.minimum, self.autoscaler.maximum = settings["minimum"], settings["maximum"]
 
-    def step(self, joined: Mapping[str, Any], waiting: Sequence[Request]) -> None:
+    def step(self, joined: Callable[[], Mapping[str, Any]], waiting: Sequence[Request]) -> None:
         now = time.monotonic()
         if now >= self.autoscaler.retry_at:
             self._problem = ""
         try:
-            self.nodes = self.launcher.nodes(joined)
+            self.nodes = self.launcher.nodes(joined())
             changes = self.autoscaler.step(now, self.nodes, waiting)
             if changes.failed:
                 ended = f"{counted(changes.failed, 'node')} ended before joining the cluster"
                 self._report(f"{ended}. See {self.launcher.output}" if self.launcher.output else ended)
             if changes.start:
                 log.info("starting %d nodes", changes.start)
-                self.launcher.start(changes.start, [node.id for node in self.nodes])
+                try:
+                    self.launcher.start(changes.start, [node.id for node in self.nodes])
+                finally:  # the cluster may stop before the next step
+                    self.nodes = self.launcher.nodes(joined())
             if changes.drain:
                 log.info("draining %s", changes.drain)
                 self.launcher.stop([node for node in self.nodes if node.id in changes.drain], drain=True)
@@ -346,15 +376,8 @@ class _Place:
         log.warning("%s", problem)
         self._problem = problem
 
-    def attempt(self, end: Callable[[Launcher, Sequence[LaunchedNode]], None]) -> None:
-        try:
-            end(self.launcher, self.nodes)
-        except RustRayError as error:
-            log.warning("cannot remove all nodes and secrets: %s", error)
-
     def state(self) -> dict[str, Any]:
-        waiting = [(node.id, node.reason) for node in self.nodes if node.leases is None]
-        return {"waiting": waiting, "problem": self._problem}
+        return {"nodes": self.nodes, "problem": self._problem}
 
 
 if __name__ == "__main__":

@@ -73,6 +73,12 @@ def test_waiting_jobs_are_replaced_when_the_arguments_change(cluster: Cluster) -
     eventually(lambda: not cluster.launches)
 
 
+def test_jobs_end_with_a_cluster_that_stops_at_once(cluster: Cluster, tmp_path: Path) -> None:
+    cluster.scale(2, on="slurm", arguments=["--begin=now+1hour"])
+    cluster.stop()
+    eventually(lambda: not jobs() and not list(tmp_path.glob(".rustray/*/token")))
+
+
 def test_a_job_that_ends_at_once_is_reported(cluster: Cluster, tmp_path: Path) -> None:
     configuration = tmp_path / ".config/rustray/launchers.toml"
     configuration.parent.mkdir(parents=True)
