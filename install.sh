@@ -9,7 +9,7 @@
 #
 # It needs Python 3.11 or newer. pip downloads the packages from its configured index. If Python's venv module is missing,
 # apt-get installs it. `test` also installs Chromium; without it, the browser tests are skipped. `test all` also installs Slurm,
-# an SSH server, and with micromamba, Kubernetes. Only root can run their tests.
+# an SSH server, and with micromamba, Kubernetes and Helm. Only root can run their tests.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 
@@ -140,7 +140,7 @@ add_servers() {
     if ! command -v slurmctld >/dev/null; then add_packages slurmctld slurmd slurm-client; fi
     if ! command -v sshd >/dev/null; then add_packages openssh-server openssh-client; fi
     PATH=$PATH:$PWD/$venv/kubernetes/bin
-    if ! command -v kube-apiserver >/dev/null; then add_kubernetes; fi
+    if ! command -v kube-apiserver >/dev/null || ! command -v helm >/dev/null; then add_kubernetes; fi
 }
 
 # Debian has no package of the Kubernetes servers, but conda-forge has one.
@@ -148,7 +148,9 @@ add_kubernetes() {
     local folder="$venv/kubernetes"
     command -v micromamba >/dev/null || { say "micromamba is missing, so the tests with Kubernetes are skipped"; return; }
     say "Installing Kubernetes"
-    micromamba create -y -q -p "$folder" -c conda-forge etcd "kubernetes-server=1.34" "kubernetes-client=1.34" >/dev/null 2>&1 \
+    rm -rf "$folder"
+    micromamba create -y -q -p "$folder" -c conda-forge etcd "kubernetes-server=1.34" "kubernetes-client=1.34" \
+        "kubernetes-helm=4" >/dev/null 2>&1 \
         || { rm -rf "$folder"; say "Cannot install Kubernetes, so its tests are skipped"; }
 }
 

@@ -27,7 +27,7 @@ from typing import Any
 from tests.network import Network
 from tests.support import eventually
 
-PROGRAMS = ("etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubectl")
+PROGRAMS = ("etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubectl", "helm")
 ADMIN = "admin-token"
 IMAGE = "lab/rustray"
 NODE = "machine"
@@ -137,9 +137,16 @@ class KubernetesCluster:
 
     def kubectl(self, *arguments: str, text: str = "") -> str:
         """Run kubectl as the administrator, and return its output. Fail if kubectl fails."""
-        command = ["kubectl", f"--kubeconfig={self.kubeconfig}", *arguments]
+        return self._as_administrator("kubectl", arguments, text)
+
+    def helm(self, *arguments: str) -> str:
+        """Run Helm as the administrator, and return its output. Fail if Helm fails."""
+        return self._as_administrator("helm", arguments)
+
+    def _as_administrator(self, program: str, arguments: Sequence[str], text: str = "") -> str:
+        command = [program, f"--kubeconfig={self.kubeconfig}", *arguments]
         done = subprocess.run(command, input=text, capture_output=True, text=True, timeout=60)
-        assert done.returncode == 0, done.stderr
+        assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 
     def execute(self, pod: str, *command: str, status: int | None = 0) -> str:

@@ -22,7 +22,7 @@ pytest.importorskip("kubernetes")
 pytestmark = pytest.mark.timeout(600)  # the first test also starts the Kubernetes cluster
 
 ROOT = Path(__file__).parents[2]
-*ACCOUNT, POD = (ROOT / "docs/kubernetes.yaml").read_text().replace("IMAGE", IMAGE).split("---")
+CHART = (str(ROOT / "helm"), "--set", f"image={IMAGE}")
 LAB = "rustray-lab"
 ONE_CPU = ("--on", "kubernetes", "--", f"--image={IMAGE}", "--cpus=1", "--memory=1Gi")
 
@@ -40,11 +40,18 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KubernetesClust
 
 
 @pytest.fixture
-def namespace(server: KubernetesCluster, monkeypatch: pytest.MonkeyPatch) -> str:
-    """A new namespace with the service account of docs/kubernetes.yaml. This process has the rights of that account."""
+def empty_namespace(server: KubernetesCluster) -> str:
     name = json.loads(server.kubectl("create", "-f", "-", "-o", "json", text=NAMESPACE))["metadata"]["name"]
     eventually(lambda: "default" in server.kubectl("get", "serviceaccounts", "-n", name), pause=0.5)
-    server.kubectl("apply", "-n", name, "--validate=strict", "-f", "-", text="---".join(ACCOUNT))
+    return name
+
+
+@pytest.fixture
+def namespace(server: KubernetesCluster, empty_namespace: str, monkeypatch: pytest.MonkeyPatch) -> str:
+    """A namespace with the service account of the Helm chart. This process has the rights of that account."""
+    name = empty_namespace
+    account = server.helm("template", "rustray", *CHART, "--show-only=templates/account.yaml")
+    server.kubectl("apply", "-n", name, "-f", "-", text=account)
     token = server.kubectl("create", "token", "rustray", "-n", name).strip()
     monkeypatch.setenv("KUBECONFIG", str(server.write_kubeconfig(name, token, name)))
     return name
@@ -90,8 +97,21 @@ print(*rustray.get(results))
 """
 
 
-def test_the_documented_pod_starts_nodes(server: KubernetesCluster, namespace: str, tmp_path: Path) -> None:
-    server.kubectl("apply", "-n", namespace, "--validate=strict", "-f", "-", text=POD)
+def test_the_helm_chart_is_valid(server: KubernetesCluster, empty_namespace: str) -> None:
+    server.helm("lint", "--strict", *CHART)
+    objects = server.helm("template", "other", *CHART, "--set", "cpus=500m")
+    check = ("--validate=strict", "--dry-run=server", "-n", empty_namespace)
+    server.kubectl("create", "serviceaccount", "other", "-n", empty_namespace)  # a dry run does not create it
+    assert "pod/other-lab" in server.kubectl("apply", *check, "-f", "-", text=objects)
+    with pytest.raises(AssertionError, match="--set image=IMAGE"):
+        server.helm("template", CHART[0])
+
+
+def test_the_pod_of_the_chart_starts_nodes(
+    server: KubernetesCluster, empty_namespace: str, tmp_path: Path
+) -> None:
+    namespace = empty_namespace
+    server.helm("install", "rustray", *CHART, "-n", namespace)
     eventually(lambda: "/lab?token=" in server.log(LAB), 150)
     assert "2 nodes" in server.execute(LAB, "rustray", "scale", "2", *ONE_CPU)
     started = pods(server, namespace)
@@ -112,8 +132,9 @@ def test_the_documented_pod_starts_nodes(server: KubernetesCluster, namespace: s
     server.kubectl("delete", "pod", first, "-n", namespace, "--wait=false")
     eventually(lambda: pods(server, namespace).keys() - {first}, pause=0.5)
 
-    # When the documented pod is deleted, Kubernetes deletes all that it has started.
-    server.kubectl("delete", "pod", LAB, "-n", namespace, "--force")
+    # When the pod of the chart is deleted, Kubernetes deletes all that it has started.
+    server.helm("uninstall", "rustray", "-n", namespace)
+    server.kubectl("delete", "pod", LAB, "-n", namespace, "--force", "--ignore-not-found")  # saves 30 s
     eventually(lambda: not pods(server, namespace), pause=0.5)
     eventually(lambda: "rustray" not in server.kubectl("get", "secrets", "-n", namespace), pause=0.5)
 

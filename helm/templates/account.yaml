@@ -1,0 +1,17 @@
+# The rights that `rustray scale --on kubernetes` needs.
+apiVersion: v1
+kind: ServiceAccount
+metadata: {name: "{{ .Release.Name }}"}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {name: "{{ .Release.Name }}"}
+rules:
+  - {apiGroups: [""], resources: [pods], verbs: [create, get, list, delete]}
+  - {apiGroups: [""], resources: [secrets], verbs: [create, delete]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: "{{ .Release.Name }}"}
+subjects: [{kind: ServiceAccount, name: "{{ .Release.Name }}"}]
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: "{{ .Release.Name }}"}
