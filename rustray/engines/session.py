@@ -262,7 +262,7 @@ class _EngineRequests(Requests):
         session = self._session
         session.check_open()
         if what == "nodes":
-            return session.engine.nodes()
+            return [{**node, "number": number} for number, node in enumerate(session.engine.nodes(), 1)]
         if what == "resources":
             nodes = [node for node in session.engine.nodes() if node["alive"]]
             totals = Counter[str](), Counter[str]()
@@ -270,14 +270,14 @@ class _EngineRequests(Requests):
                 for node in nodes:
                     total.update(node[field])
             return tuple(map(dict, totals))
-        if what in ("gone_nodes", "actor_names"):
+        if what == "gone_nodes":
             return []
         if what == "is_missing":
             return False
         if (answer := session.activity.queries().get(what)) is not None:
             return answer(*args)
-        if what in _PANELS:
-            raise unsupported(session.engine, f"The panel {_PANELS[what]!r}")
+        if what in _UNAVAILABLE:
+            raise unsupported(session.engine, _UNAVAILABLE[what])
         if what == "actor_named":
             found = session.find_actor(*args)
             if found is None:
@@ -308,8 +308,14 @@ class _EngineRequests(Requests):
         return reply
 
 
-_PANELS = {"levels": "queues", "objects": "store", "heads": "cluster", "network": "cluster"}
-"""Panels of the dashboard for which no engine has data, by their queries."""
+_UNAVAILABLE = {
+    "levels": "The panel 'queues'",
+    "objects": "The panel 'store'",
+    **dict.fromkeys(("heads", "network"), "The panel 'cluster'"),
+    **dict.fromkeys(("version_copies", "version_find"), "A named value"),
+    "actor_names": "list_named_actors()",
+}
+"""Queries for which no engine has data, with their names in error messages."""
 
 
 class _EngineCode(CodePacker):

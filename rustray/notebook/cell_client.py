@@ -21,7 +21,7 @@ from rustray.client.session import Session
 from rustray.console import cells, output
 from rustray.console.output import TaskLog
 from rustray.console.transcript import Source
-from rustray.errors import ActorError, RustRayError, TaskError
+from rustray.errors import ActorError, RustRayError, TaskError, UnsupportedError
 from rustray.model import ids
 from rustray.model.ids import CELL_SERVER_PREFIX, is_internal_name
 from rustray.notebook import connect
@@ -216,7 +216,11 @@ def earlier_clients(session: Session) -> list[CellClient]:
     by_server = {client.server: client for client in known_clients(session)}
     clients = []
     namespace = connect.notebook_path() or session.info["namespace"]
-    for _namespace, name in session.requests.query("actor_names", namespace):
+    try:
+        names = session.requests.query("actor_names", namespace)
+    except UnsupportedError:  # on Ray and Dask, cells stop with their kernel
+        return []
+    for _namespace, name in names:
         if is_internal_name(name):
             with contextlib.suppress(ActorError):  # the cell server has just stopped
                 server = rustray.get_actor(name, namespace)

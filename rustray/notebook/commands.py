@@ -22,7 +22,7 @@ from rustray.client.streams import ObjectRefGenerator
 from rustray.clusters import Cluster
 from rustray.console.cells import kernel_shell
 from rustray.console.output import TaskLog
-from rustray.errors import OptionError, RustRayError
+from rustray.errors import OptionError, RustRayError, UnsupportedError
 from rustray.model.ids import is_internal_code, is_internal_name, make_object_id, task_of
 from rustray.model.option_checks import type_text, unknown_name
 from rustray.model.table import Table
@@ -257,8 +257,11 @@ def _session() -> Session | None:
 def _actors() -> list[str]:
     if (session := _session()) is None:
         return []
-    actor_names = session.requests.query_within(QUERY_TIMEOUT_S, "actor_names", session.info["namespace"])
-    return sorted(name for _namespace, name in actor_names if not is_internal_name(name))
+    try:
+        names = session.requests.query_within(QUERY_TIMEOUT_S, "actor_names", session.info["namespace"])
+    except UnsupportedError:
+        return []
+    return sorted(name for _namespace, name in names if not is_internal_name(name))
 
 
 def _variables(space: Space, *types: type) -> list[str]:

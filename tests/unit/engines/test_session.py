@@ -14,11 +14,13 @@ import rustray
 from rustray import serialization
 from rustray.api.connect import _attach
 from rustray.client.records import VALUE
-from rustray.client.session import set_current
+from rustray.client.session import current, set_current
 from rustray.engines import Call
 from rustray.engines.calls import SENT_ALONE
 from rustray.engines.session import EngineSession
 from rustray.errors import OptionError, TaskCancelledError, UnsupportedError, WorkerCrashedError
+from rustray.notebook.cell_client import earlier_clients
+from rustray.util import state
 
 
 class Ref:
@@ -83,6 +85,9 @@ class InProcessEngine:
 
     def error(self, error: BaseException, name: str) -> BaseException:
         return error
+
+    def nodes(self) -> list[dict[str, Any]]:
+        return [{"name": "node", "alive": True}]
 
     def listen(self, take: Any) -> None: ...
     def close(self) -> None: ...
@@ -168,7 +173,19 @@ def test_stop_cancels_waiting_tasks(engine: InProcessEngine) -> None:
     assert len(rustray.wait(refs, num_returns=300, timeout=60)[0]) == 300
 
 
+def test_the_list_of_tasks(engine: InProcessEngine) -> None:
+    rustray.get(double.remote(1))
+    engine.gate.clear()
+    double.remote(2)
+    assert [row["state"] for row in state.list_tasks()] == ["SUBMITTED_TO_WORKER", "FINISHED"]
+
+
 def test_unsupported_calls(engine: InProcessEngine) -> None:
+    with pytest.raises(UnsupportedError, match="list_named_actors"):
+        rustray.util.list_named_actors()
+    assert earlier_clients(current()) == []
+    with pytest.raises(UnsupportedError, match="A named value is not available"):
+        rustray.put(1, name="one")
     with pytest.raises(UnsupportedError, match="not available on Test"):
         rustray.kv.get("name")
     with pytest.raises(UnsupportedError, match="generator"):
