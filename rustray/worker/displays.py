@@ -80,6 +80,11 @@ def install(send: Publish) -> None:
         notebook.tqdm = notebook.tqdm_notebook = std.tqdm
         notebook.trange = notebook.tnrange = std.trange
 
+    def after_joblib() -> None:
+        """Let `parallel_config("rustray")` work in a task, although only the program has imported the backend."""
+        backends = getattr(sys.modules["joblib.parallel"], "EXTERNAL_BACKENDS", {})
+        backends["rustray"] = backends["ray"] = partial(__import__, "rustray.util.joblib")
+
     calls: dict[str, Callable[[], None]] = {
         name: partial(library_settings.on_import, name) for name in library_settings.LIBRARIES
     }
@@ -87,6 +92,7 @@ def install(send: Publish) -> None:
         "IPython": after_ipython,
         "matplotlib": after_matplotlib,
         "comm": after_comm,
+        "joblib.parallel": after_joblib,
         "tqdm.notebook": after_tqdm,
     }
     hook = AfterImport(calls)

@@ -171,6 +171,18 @@ class TestJoblib:
         for process, inner in Parallel()(delayed(outer)(None) for _ in range(3)):
             assert set(inner) == {process}, "a nested call without n_jobs is sequential"
 
+    def test_a_task_can_choose_the_backend(self):
+        def task():
+            from joblib import Parallel, delayed, parallel_config
+
+            with parallel_config("rustray"):
+                return os.getpid(), Parallel(n_jobs=2)(delayed(os.getpid)() for _ in range(2))
+
+        # With its own variable, the task gets a new worker, which has not imported the backend yet.
+        remote = rustray.remote(runtime_env={"env_vars": {"NEW": "worker"}})(task)
+        process, inner = rustray.get(remote.remote())
+        assert process not in inner
+
     def test_a_large_array_is_stored_once(self, monkeypatch):
         from joblib import Parallel, delayed
 
