@@ -58,8 +58,6 @@ class Engine(Protocol):
     event_address: where other processes send the events of this process's tasks. None if it has no such address.
     runs_one_task: whether a worker process runs only one task at a time, in its main thread.
     lend: lets other tasks run while a task waits. None if `wait` does this.
-    release: lets other tasks run until the task in the given thread ends. Any thread can call it. None if the engine
-        cannot do this.
     """
 
     name: str
@@ -69,8 +67,6 @@ class Engine(Protocol):
 
     @property
     def lend(self) -> Callable[[], AbstractContextManager[None]] | None: ...
-    @property
-    def release(self) -> Callable[[int], None] | None: ...
 
     def function(self, name: str, code: bytes, spec: Mapping[str, Any]) -> Any:
         """Prepare a function for `submit`. `spec` has its "resources", "runtime_env" and "constraint"."""
@@ -107,6 +103,9 @@ class Engine(Protocol):
 
     def wait(self, refs: Sequence[Native], timeout: float) -> None:
         """Block the running task until one of `refs` is ready. Other tasks may use its CPUs in the meantime."""
+
+    def release(self, thread: int, refs: Sequence[Native]) -> None:
+        """Let other tasks run, because the task in another thread waits for `refs`. Called ten times a second."""
 
     def send_events(self, address: Any, events: Any) -> None:
         """Send events to the `event_address` of a process, in order. Blocks until they are stored."""

@@ -344,7 +344,7 @@ class DaskEngine:
         finally:
             distributed.rejoin()
 
-    def release(self, thread: int) -> None:
+    def release(self, thread: int, refs: Sequence[Native]) -> None:
         """Do the same as `distributed.secede`, which works only in the thread of the task itself."""
         worker = self._worker
         pool, key = worker.executor, worker.active_threads.get(thread)

@@ -8,6 +8,7 @@ import functools
 import logging
 import os
 import pathlib
+import signal
 import tempfile
 import threading
 import types
@@ -34,6 +35,8 @@ TAKE_S = 10.0
 """Seconds for which a request for events waits."""
 CALLS_AT_ONCE = 10_000
 START_ATTEMPTS = 3
+RELEASE_S = 0.01
+"""Seconds for which `RayEngine.release` interrupts a task. Ray starts other tasks at the beginning of this time."""
 
 
 def connect(address: str, options: Mapping[str, Any]) -> RayEngine:
@@ -157,19 +160,27 @@ class RayEngine:
     name = "Ray"
     can = frozenset({"streams", "interrupt", "spread"})
     runs_one_task = True
-    lend = release = None
+    lend = None
 
     def __init__(self) -> None:
         self.event_address: str | None = None
         self._event_queues: dict[str, Any] = {}
         self._closed = False
         self._follower: threading.Thread | None = None
+        self._awaited: Sequence[Native] = ()
+
+    @classmethod
+    def for_tasks(cls) -> RayEngine:
+        """Create the engine of a worker that runs tasks. Only the main thread can call this."""
+        engine = cls()
+        signal.signal(signal.SIGURG, engine._wait_in_main_thread)
+        return engine
 
     # -- tasks -----------------------------------------------------------------------------------------
 
     def function(self, name: str, code: bytes, spec: Mapping[str, Any]) -> Any:
         def task(payload: Any, returns: int, *ready: Any) -> Any:
-            return padded(run_task(RayEngine, code, payload, *ready), returns)
+            return padded(run_task(RayEngine.for_tasks, code, payload, *ready), returns)
 
         task.__name__ = task.__qualname__ = name
         return ray.remote(task), {"name": name, **_options(spec)}
@@ -227,6 +238,21 @@ class RayEngine:
 
     def wait(self, refs: Sequence[Native], timeout: float) -> None:
         ray.wait(list(refs), num_returns=1, timeout=timeout, fetch_local=False)
+
+    def release(self, thread: int, refs: Sequence[Native]) -> None:
+        """Ray releases the CPUs of a task only while the main thread waits in Ray. A signal makes it wait there."""
+        if thread == threading.main_thread().ident:
+            self._awaited = refs
+            signal.pthread_kill(thread, signal.SIGURG)
+
+    def _wait_in_main_thread(self, _signal: int, frame: types.FrameType | None) -> None:
+        refs, self._awaited = self._awaited, ()
+        while frame is not None and (module := frame.f_globals.get("__name__")) != run_task.__module__:
+            if str(module).startswith("ray."):
+                return  # a call of Ray must not begin inside another one
+            frame = frame.f_back
+        if refs:
+            self.wait(refs, RELEASE_S)
 
     def error(self, error: BaseException, name: str) -> BaseException:
         """Return RustRay's error for an error of Ray."""

@@ -194,17 +194,14 @@ class EngineWorker:
 
         `worker.channel.SlotLending` recognises these waits in the same way.
         """
-        release = self.engine.release
-        if release is None:
-            return
         before, since, used_before = self._last_tick
         now, used = time.monotonic(), time.process_time()
         self._last_tick = set(self._channels), now, used
         waiting = [channel for lease, channel in list(self._channels.items()) if lease in before]
         idle = used - used_before < IDLE_SHARE * (now - since)
-        if waiting and idle and self.session.calls.unfinished():
+        if waiting and idle and (refs := self.session.calls.unfinished()):
             for channel in waiting:
-                release(channel.thread)
+                self.engine.release(channel.thread, refs)
 
     # -- tasks -----------------------------------------------------------------------------------------
 

@@ -137,10 +137,7 @@ def test_nested_tasks_do_not_need_more_cpus_than_there_are() -> None:
     assert rustray.get([outer.remote() for _ in range(6)]) == [5] * 6
 
 
-def test_tasks_that_wait_for_futures_do_not_need_more_cpus_than_there_are(address: str) -> None:
-    if address.startswith("ray"):
-        pytest.skip("Ray releases the CPU of a task only in rustray.get and rustray.wait")
-
+def test_tasks_that_wait_for_futures_do_not_need_more_cpus_than_there_are() -> None:
     @rustray.remote
     def by_future() -> Any:
         return sum(square.remote(n).future().result() for n in range(3))
@@ -156,10 +153,7 @@ def test_tasks_that_wait_for_futures_do_not_need_more_cpus_than_there_are(addres
         assert rustray.get([outer.remote() for _ in range(6)], timeout=60) == [5] * 6
 
 
-def test_nested_joblib_calls_do_not_need_more_cpus_than_there_are(address: str) -> None:
-    if address.startswith("ray"):
-        pytest.skip("Ray releases the CPU of a task only in rustray.get and rustray.wait")
-
+def test_nested_joblib_calls_do_not_need_more_cpus_than_there_are() -> None:
     def inner(number: int) -> Any:
         return sum(joblib.Parallel(n_jobs=-1)(joblib.delayed(pow)(number, 2) for _ in range(4)))
 
