@@ -342,6 +342,8 @@ def _connect_engine(address: str, options: dict[str, Any], log_to_driver: bool) 
     engines = importlib.import_module("rustray.engines.session")  # only now, because it imports Ray or Dask
     output = Output(terminal.take if log_to_driver else None, keeps=True)
     session: Session = engines.open_session(address, options, output)
+    # Register it again, so that it runs before Ray's own function. Ray ends the process if a thread uses it later.
+    atexit.register(_at_exit)
     _attach(session, log_to_driver)
     return session
 

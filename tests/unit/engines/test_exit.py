@@ -1,0 +1,35 @@
+"""The end of a program that does not call `rustray.shutdown`."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+from tests.support import ROOT
+
+PROGRAM = """
+import atexit
+import rustray
+from rustray.engines import installed, session
+
+class Engine:
+    name, lend = "Test", None
+    versions = staticmethod(installed)
+
+    def __init__(self, address, options):
+        atexit.register(print, "the library ends")
+
+    def listen(self, take): ...
+    def close(self):
+        print("the session ends")
+
+session.open_engine = Engine
+rustray.init("ray")
+"""
+
+
+def test_the_session_ends_before_the_library_of_the_engine() -> None:
+    ended = subprocess.run(
+        [sys.executable, "-c", PROGRAM], cwd=ROOT, capture_output=True, text=True, timeout=60
+    )
+    assert ended.stdout.splitlines() == ["the session ends", "the library ends"], ended.stderr
