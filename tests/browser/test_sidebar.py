@@ -24,6 +24,13 @@ MOVE_BELOW = """() => {
     [...shell.widgets("main")].find(widget => widget.id === `rustray-dashboard-shown-${panel}`));
   shell.add(moved, "main", { mode: "split-bottom", ref: other.id });
 }"""
+OPEN_LAUNCHER = """async () => {
+  const focused = new Promise(resolve => window.addEventListener("focus", event => {
+    if (event.target.matches?.(".jp-Launcher")) resolve();
+  }, true));
+  await jupyterapp.commands.execute("launcher:create");
+  await focused;
+}"""
 BUTTON_NAME = re.compile(r' "\w.*"')
 
 
@@ -128,7 +135,11 @@ def test_nodes_on_other_machines(lab: Lab, page: Page, cluster: Cluster) -> None
     shown.get_by_role("button", name="on other machines").click()
     dialog = page.get_by_role("dialog")
     expect(dialog.get_by_label("Where")).to_have_value("slurm")
-    dialog.get_by_label("Options").fill("--partition='a b'")
+    dialog.get_by_label("Options").fill("--partition=")
+    # The launcher takes the focus when it opens. After the start of JupyterLab, this can happen while the user types.
+    page.evaluate(OPEN_LAUNCHER)
+    page.keyboard.type("'a b'")
+    expect(dialog.get_by_label("Options")).to_have_value("--partition='a b'")
     dialog.get_by_role("button", name="Start").click()
     # This cluster listens on 127.0.0.1 only.
     expect(page.get_by_role("alert")).to_contain_text("rustray certs")

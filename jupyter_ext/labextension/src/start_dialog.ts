@@ -1,8 +1,32 @@
 // The dialogs with the options of a new cluster, and of nodes on other machines.
 
-import { Dialog, showDialog } from '@jupyterlab/apputils';
+import { Dialog } from '@jupyterlab/apputils';
 import { Widget } from '@lumino/widgets';
 import { ILaunchOptions, IStartOptions } from './server';
+
+/**
+ * A dialog that keeps the focus in the field that the user is editing.
+ *
+ * Other widgets can take the focus while a dialog is open, for example the launcher shortly after JupyterLab has started.
+ * JupyterLab's dialog then moves the focus to its first field, and the user would continue typing there.
+ */
+class FormDialog<T> extends Dialog<T> {
+  private lastFocused: HTMLElement | null = null;
+
+  handleEvent(event: Event): void {
+    if (event.type === 'focus') {
+      const target = event.target as HTMLElement;
+      if (this.node.contains(target)) {
+        this.lastFocused = target;
+      } else if (this.lastFocused !== null) {
+        event.stopPropagation();
+        this.lastFocused.focus();
+        return;
+      }
+    }
+    super.handleEvent(event);
+  }
+}
 
 /**
  * Ask the user for the options of a new cluster. Resolves to null if the user cancels.
@@ -10,12 +34,12 @@ import { ILaunchOptions, IStartOptions } from './server';
  * @param taken - names of existing clusters.
  */
 export async function askForOptions(taken: string[]): Promise<IStartOptions | null> {
-  const result = await showDialog({
+  const result = await new FormDialog({
     title: 'Start a cluster',
     body: new StartForm(freeName(taken)),
     buttons: [Dialog.cancelButton(), Dialog.okButton({ label: 'Start' })],
     focusNodeSelector: 'input[name=name]'
-  });
+  }).launch();
   return result.button.accept ? result.value : null;
 }
 
@@ -59,12 +83,12 @@ class StartForm extends Widget implements Dialog.IBodyWidget<IStartOptions> {
 
 /** Ask the user where to start nodes. Resolves to null if the user cancels. */
 export async function askForLaunch(name: string): Promise<ILaunchOptions | null> {
-  const result = await showDialog({
+  const result = await new FormDialog({
     title: `Nodes of ${name} on other machines`,
     body: new LaunchForm(),
     buttons: [Dialog.cancelButton(), Dialog.okButton({ label: 'Start' })],
     focusNodeSelector: 'input[name=on]'
-  });
+  }).launch();
   return result.button.accept ? result.value : null;
 }
 
