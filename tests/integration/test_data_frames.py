@@ -41,9 +41,9 @@ def test_frames_that_arrive_can_be_changed_and_the_sender_keeps_its_own():
         expected = change(frame.copy())
         for _ in range(2):  # the second task gets the original again
             result = rustray.get(rustray.remote(change).remote(ref))
-            pd.testing.assert_frame_equal(result, expected)
-        pd.testing.assert_frame_equal(change(rustray.get(ref)), expected)
-        pd.testing.assert_frame_equal(rustray.get(ref), before)
+            pd.testing.assert_frame_equal(result, expected, check_exact=True)
+        pd.testing.assert_frame_equal(change(rustray.get(ref)), expected, check_exact=True)
+        pd.testing.assert_frame_equal(rustray.get(ref), before, check_exact=True)
 
         table = pa.Table.from_pandas(frame[["number", "text"]])
         part = rustray.get(rustray.put(table.slice(5, 3)))
