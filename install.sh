@@ -178,14 +178,20 @@ as_root() { if [ "$(id -u)" -eq 0 ]; then DEBIAN_FRONTEND=noninteractive "$@"; e
 # then wait forever with --dist loadfile (pytest-xdist issue 1378).
 in_parallel=(-n 3 --dist loadfile --max-worker-restart=0)
 
-run_tests() {
+check_source() {
     local failed=0
     "$venv/bin/ruff" check --quiet . || failed=1
     "$venv/bin/ruff" format --check --quiet . || failed=1
     "$venv/bin/mypy" --no-error-summary || failed=1
-    [ "$failed" -eq 0 ] || say "ruff or mypy reported errors, see above"
-    # pytest runs last, so that its summary is at the end of the output.
+    return "$failed"
+}
+
+run_tests() {
+    local checks failed=0
+    check_source &  # in the background, because mypy uses only one core
+    checks=$!
     "$venv/bin/python" -m pytest "${in_parallel[@]}" || failed=$?
+    wait "$checks" || { failed=1; say "ruff or mypy reported errors, see above"; }
     return "$failed"
 }
 
