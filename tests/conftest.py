@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import compileall
 import faulthandler
+import gc
 import os
 import shutil
 import signal
@@ -12,7 +13,7 @@ import time
 import uuid
 from collections.abc import Generator
 from pathlib import Path
-from typing import IO
+from typing import IO, Any
 
 import psutil
 import pytest
@@ -48,6 +49,19 @@ def pytest_configure(config: pytest.Config) -> None:
     os.environ["RUSTRAY_DATA_DIR"] = os.path.join(os.environ["RUSTRAY_RUNTIME_DIR"], "data")
     os.environ["JUPYTER_RUNTIME_DIR"] = tempfile.mkdtemp(prefix="rustray-tests-jupyter-")
     config.add_cleanup(lambda: shutil.rmtree(os.environ["JUPYTER_RUNTIME_DIR"], ignore_errors=True))
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> object:
+    from tests.scheduling import Scheduling
+
+    return Scheduling(config, log) if config.getvalue("dist") == "loadfile" else None
+
+
+def pytest_collection_finish() -> None:
+    # The modules and tests are never freed. Without this call, each full garbage collection would visit all of them.
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.hookimpl(wrapper=True)
