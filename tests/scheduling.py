@@ -16,12 +16,13 @@ SHARED_FIXTURES = (
     "tests/integration/actor_failures/",
     "tests/integration/actors/",
     "tests/integration/failures/",
+    "tests/integration/partitions/",
     "tests/integration/processes/",
     "tests/integration/sessions/",
     "tests/integration/tasks/",
     "tests/jupyter_server/",
 )
-"""Packages whose files share a cluster or a browser. One process runs the whole package, so these start only once."""
+"""Packages whose files share a cluster, network or browser. One process runs each package, so these start once."""
 
 
 class Scheduling(LoadFileScheduling):
