@@ -36,6 +36,7 @@ def pytest_configure(config: pytest.Config) -> None:
     capture = config.pluginmanager.getplugin("capturemanager")
     with capture.global_and_fixture_disabled():
         real_stderr = os.fdopen(os.dup(2), "w")
+    config.add_cleanup(real_stderr.close)
     # If a shell starts pytest in the background, pytest and all its children would ignore interrupts.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGHUP, signal.SIG_DFL)  # nohup ignores it
