@@ -211,6 +211,7 @@ class LeaseManager:
             if suspended:
                 if lease.state is OPEN and lease.in_flight:
                     lease.state = STALLED
+                lease.target.stop_collecting()
                 if any(task.cancelled for task in lease.in_flight.values()):
                     lease.target.kill_suspended(lease)  # the worker may not have received the cancellation
             elif lease.state is STALLED:
@@ -272,11 +273,9 @@ class LeaseManager:
             target = lease.target
             if lease.state is REVOKED and not lease.in_flight:
                 self._return(lease)
-            if target.queue:
-                target.dispatch()
-                target.raise_demand()
-            elif self.waiting and not lease.in_flight:
+            if not target.queue and self.waiting and not lease.in_flight:
                 target.lower_demand()
+            target.stop_collecting()
 
     def _on_results(self, lease: Lease, results: list[Any], elapsed: float) -> None:
         """Publish the results of tasks that ran for `elapsed` seconds together. The caller has the lock."""
@@ -396,6 +395,7 @@ class LeaseManager:
             for lease in list(self._leases.values()):
                 if lease.in_flight:
                     lease.check_progress(now)
+                    lease.target.stop_collecting()  # the worker may not answer soon
                 elif not lease.target.queue and now - lease.idle_since >= OFFER_AFTER_S:
                     lease.target.lower_demand()
                     if now - lease.idle_since > RETURN_AFTER_S:

@@ -28,6 +28,8 @@ MAX_DEPTH = 1024
 """Maximum number of tasks that a worker may have."""
 BATCH: Final = 256
 """Number of new tasks after which the submitting thread tries to send them to busy workers."""
+BUSY_TASKS: Final = 4
+"""If each worker has this number of short tasks, new tasks are collected and sent together."""
 MAX_FRAME_BYTES: Final = 1 << 18
 MAX_DEMAND: Final = 4096
 
@@ -52,6 +54,8 @@ class SchedulingClass:
         """The waiting tasks. Any thread may append without the lock. So code that iterates over it uses a copy."""
         self._cancelled = 0
         """Number of cancelled tasks in the queue. They are skipped, and removed when there are many."""
+        self._may_collect = 0
+        """Number of new tasks that may wait for the next answer of a worker, without a request for more workers."""
         self.demand = 0  # the number of requested leases, including leases in use
         self.run_times = RunTimes()
         self.metrics = TaskMetrics()
@@ -69,6 +73,8 @@ class SchedulingClass:
         queue = self.queue
         queue.append(task)
         length = len(queue)
+        if length < self._may_collect and not self.idle:
+            return
         if self.idle or length % BATCH == 0 or length + len(self.leases) > self.demand < MAX_DEMAND:
             manager = self._manager
             with manager.shield, self._lock:
@@ -124,7 +130,7 @@ class SchedulingClass:
         """Empty the queue and return its tasks, without the cancelled ones. The caller has the lock."""
         queue = self.queue
         tasks = [queue.popleft() for _ in range(len(queue))]  # reuse the deque: see `_remove`
-        self._cancelled = 0
+        self._cancelled = self._may_collect = 0
         return [task for task in tasks if not task.cancelled]
 
     # -- the demand for workers ------------------------------------------------------------------------
@@ -166,6 +172,13 @@ class SchedulingClass:
 
     # -- sending tasks ---------------------------------------------------------------------------------
 
+    def stop_collecting(self) -> None:
+        """Send the collected tasks, or request workers for them. The caller has the lock."""
+        self._may_collect = 0
+        if self.queue:
+            self.dispatch()
+            self.raise_demand()
+
     def dispatch(self) -> None:
         """Send as many tasks as the workers can take, and prefetch arguments of the next tasks.
 
@@ -181,7 +194,9 @@ class SchedulingClass:
 
     def _send_tasks(self) -> None:
         queue = self.queue
-        while queue:
+        self._may_collect = 0
+        share = -(-len(queue) // max(1, len(self.leases)))
+        while True:
             best: Lease | None = None
             for lease in self.leases:
                 if lease.state is OPEN and (best is None or len(lease.in_flight) < len(best.in_flight)):
@@ -191,12 +206,15 @@ class SchedulingClass:
             room = self.run_times.depth - len(best.in_flight)
             if room <= 0:
                 return
+            if not queue:
+                if len(best.in_flight) >= BUSY_TASKS:
+                    self._may_collect = min(room, BATCH)
+                return
             if self.has_remote_leases and has_big(queue[0]):
                 bring_forward(queue, best.node)
                 self._send_to(best, 1)
             else:
-                share = -(-len(queue) // len(self.leases))
-                self._send_to(best, min(room, share))
+                self._send_to(best, min(room, max(1, share)))
 
     def _send_to(self, lease: Lease, count: int) -> None:
         queue = self.queue

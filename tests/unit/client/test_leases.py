@@ -13,11 +13,12 @@ from rustray import error_packing
 from rustray.client.functions import Code
 from rustray.client.leases import OFFER_AFTER_S, RETURN_AFTER_S
 from rustray.client.records import ERROR, PENDING, VALUE
+from rustray.client.task_queue import BUSY_TASKS
 from rustray.errors import (
     InfeasibleError,
     TaskCancelledError,
 )
-from tests.unit.helpers.leases import CODE, KEY, Bench, error_of, nothing, numbers, prefetched
+from tests.unit.helpers.leases import CODE, KEY, Bench, Worker, error_of, nothing, numbers, prefetched
 
 
 @pytest.fixture
@@ -168,6 +169,49 @@ def test_a_revoked_lease_is_returned_when_it_is_empty(bench: Bench) -> None:
     assert ("return", worker.lease) not in bench.to_node.receive()
     worker.answer(*numbers(entries))
     assert ("return", worker.lease) in bench.to_node.receive()
+
+
+class TestBusyWorkers:
+    @pytest.fixture
+    def worker(self, bench: Bench) -> Worker:
+        """A worker that has some short tasks. The demand is 1."""
+        worker = bench.worker()
+        first = bench.submit()
+        worker.answer(*worker.received(), seconds=1e-5)
+        assert first[0].ready
+        bench.submit(BUSY_TASKS)
+        assert bench.demands() == [1]
+        return worker
+
+    def test_new_tasks_are_sent_together_after_the_next_answer(self, bench: Bench, worker: Worker) -> None:
+        running, collected = worker.received(), bench.submit(50)
+        assert len(running) == BUSY_TASKS and worker.received() == []
+        worker.answer(running[0], seconds=1e-5)
+        ((_run, tasks),) = worker.connection.receive()
+        assert [task[0] for task in tasks] == numbers(collected) and bench.demands() == []
+
+    def test_collected_tasks_are_sent_in_the_next_tick(self, bench: Bench, worker: Worker) -> None:
+        worker.received()
+        collected = bench.submit(50)
+        bench.session.leases.tick(time.monotonic())
+        assert worker.received() == numbers(collected)
+
+    def test_collected_tasks_get_other_workers_after_a_suspension(self, bench: Bench, worker: Worker) -> None:
+        bench.submit(50)
+        bench.session.leases.on_suspended(worker.lease, True)
+        assert bench.demands() == [64]
+
+    def test_tasks_fail_after_the_end_of_the_session(self, bench: Bench, worker: Worker) -> None:
+        bench.session.close()
+        assert bench.submit(2)[-1].state == ERROR
+
+
+def test_waiting_tasks_are_divided_into_one_message_for_each_worker(bench: Bench) -> None:
+    workers = [bench.worker(), bench.worker()]
+    bench.submit(102)
+    (first,), _second = (worker.received() for worker in workers)
+    workers[0].answer(first, seconds=1e-5)
+    assert [[len(tasks) for _run, tasks in worker.connection.receive()] for worker in workers] == [[50], [50]]
 
 
 class TestCancel:
