@@ -43,7 +43,12 @@ def test_the_leader_is_disconnected_from_the_other_heads(network):
 
 
 class Demands(threading.Thread):
-    """Submits tasks to one node. Each is a new function, so the head must send a command for each."""
+    """Submits tasks to one node. Each is a new function, so the head must send a command for each.
+
+    Only a few tasks are unfinished at a time. On a slow machine, more tasks would overload the heads.
+    """
+
+    UNFINISHED = 10
 
     def __init__(self, node: Node) -> None:
         super().__init__()
@@ -54,6 +59,8 @@ class Demands(threading.Thread):
     def run(self) -> None:
         while not self.over.wait(0.01):
             number = len(self.refs)
+            if number >= self.UNFINISHED and not rustray.wait([self.refs[-self.UNFINISHED]], timeout=0)[0]:
+                continue
             task = rustray.remote(eval(f"lambda: {number}"))
             self.refs.append(task.options(num_cpus=0.5, **on(self.node)).remote())
 
