@@ -79,6 +79,13 @@ class _Objects:
     def publish_new(self, entry: Entry, _contains: Any) -> None:
         self.entries[entry.id] = entry
 
+    def actor_entry(self, actor: bytes, owned: bool) -> Entry:
+        return Entry(actor, owned)
+
+    def pin(self, entries: Any) -> None:
+        for entry in entries:
+            entry.count += 1
+
     def unpin(self, entries: Any) -> None:
         for entry in entries:
             entry.count -= 1
