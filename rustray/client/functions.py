@@ -14,7 +14,7 @@ import pickle
 import sys
 import warnings
 from collections.abc import Callable
-from types import CodeType, FunctionType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple, Protocol
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -128,7 +128,15 @@ class ModuleChanges:
         self._before: dict[str, tuple[Any, list[CodeType]]] = {}
         """The specification and the code of each module of the program when it was first seen."""
         self._checked = 0
+        self._registered: list[ModuleType] = []
+        """The modules whose code is pickled because of this session."""
         self.check_new()
+
+    def close(self) -> None:
+        """Let the next session decide again which code is pickled. Modules that the user has registered stay."""
+        while self._registered:
+            with contextlib.suppress(ValueError):  # the user has unregistered the module
+                cloudpickle.unregister_pickle_by_value(self._registered.pop())
 
     def check_new(self) -> None:
         """Look for new modules. If workers cannot import a module, its code is pickled."""
@@ -150,8 +158,10 @@ class ModuleChanges:
                 continue
             current = spec, _code_of(name, attributes)
             if name not in self._before and name != "__main__":
-                if self._by_value or not _is_importable(name, path):
+                is_registered = name in cloudpickle.list_registry_pickle_by_value()
+                if not is_registered and (self._by_value or not _is_importable(name, path)):
                     cloudpickle.register_pickle_by_value(module)
+                    self._registered.append(module)
             before = self._before.setdefault(name, current)
             if before[0] is not spec or before[1] != current[1]:
                 edited.append((name, os.stat(path).st_mtime_ns))
@@ -219,10 +229,15 @@ class CodePacker:
 
         `by_value` is described at `ModuleChanges`.
         """
-        self._modules = ModuleChanges(by_value)
+        modules = self._modules = ModuleChanges(by_value)
         finder: Any = self
         sys.meta_path.insert(0, finder)
-        return lambda: sys.meta_path.remove(finder)
+
+        def stop() -> None:
+            sys.meta_path.remove(finder)
+            modules.close()
+
+        return stop
 
     def find_spec(self, _name: str, _path: Any = None, target: Any = None) -> None:
         """Return None, but notice when the program reloads a module. Only `importlib.reload` passes `target`."""
