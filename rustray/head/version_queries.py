@@ -251,7 +251,9 @@ class NamedObjects(Part):
         for node in nodes[:replicas]:
             if node != owner_node_of(oid) and oid not in self._backups.get(node, ()):
                 self._nodes.to_client(node_client(node), ("copy", oid, False))
-        self._copy(oid, nodes, replicas, lambda _nodes: None, keep=False)
+        # A node reports a new copy to the head and to the owner node. The second report may still be on its way.
+        reported = [node for node, oids in self._backups.items() if oid in oids and node not in nodes]
+        self._copy(oid, nodes + reported, replicas, lambda _nodes: None, keep=False)
 
     def _copy(
         self,

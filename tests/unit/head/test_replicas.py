@@ -1,0 +1,24 @@
+"""The head chooses the nodes for the copies of an object without a name."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+from rustray.head.commits import Shared
+from rustray.head.version_queries import NamedObjects
+from rustray.model.ids import make_object_id, node_client
+
+
+def test_a_copy_counts_before_the_owner_node_knows_it() -> None:
+    sent: list[Any] = []
+    links = {f"node {number}": SimpleNamespace(number=number, info={}) for number in (1, 2, 3)}
+    nodes = SimpleNamespace(by_name=links, to_client=lambda *message: sent.append(message))
+    objects = NamedObjects(Shared._make(nodes if field == "nodes" else None for field in Shared._fields))
+    oid = make_object_id(node_client(1) + 1, 1, 0)
+    objects.on_backups("node 2", [oid], True)
+    objects.on_replicate("node 1", oid, [1], 2)
+    assert sent == []
+    objects.on_backups("node 2", [oid], False)
+    objects.on_replicate("node 1", oid, [1], 2)
+    assert [message for _client, message in sent] == [("copy", oid, False)]
