@@ -67,6 +67,8 @@ def ray_address(python: Python, tmp_path_factory: pytest.TempPathFactory) -> Ite
     options += ["--disable-usage-stats", "--object-store-memory=200000000"]
     # By default, Ray gives its workers a low priority. Their tasks would hardly run on a busy machine.
     settings = {"RAY_worker_niceness": "0"}
+    # Otherwise Ray replaces 127.0.0.1 with the machine's address in its network.
+    settings["RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER"] = "0"
     with contextlib.ExitStack() as cluster:
         # Ray gives up if its processes need more than 15 s to start. The next attempt is faster.
         for _attempt in range(3):
