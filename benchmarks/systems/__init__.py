@@ -18,7 +18,8 @@ INSTALLED = ("rustray", "ray", "dask", "pool")
 
 def environment(python: str = sys.executable) -> dict[str, str]:
     """Return the environment variables for a process that measures a system with the given Python."""
-    variables = dict(os.environ, RAY_USAGE_STATS_ENABLED="0")
+    # By default, Ray gives its workers a low priority. They would hardly run on a busy machine.
+    variables = dict(os.environ, RAY_USAGE_STATS_ENABLED="0", RAY_worker_niceness="0")
     variables.pop("PYTHONDONTWRITEBYTECODE", None)  # would slow down the start of some systems
     # With another Python, `rustray` is the installed package. The workers need only the folder of the benchmarks.
     folder = str(Path(__file__).resolve().parents[2 if python == sys.executable else 1])
