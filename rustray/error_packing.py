@@ -168,23 +168,35 @@ def _task_error(fields: tuple[Any, ...], callers: tuple[Any, ...], packed_cause:
 
 def _pack_cause(error: BaseException) -> bytes:
     from rustray.serialization.hooks import reducers
-    from rustray.serialization.pickler import dumps
 
     try:
-        data = dumps(error)
+        data = _dumps(error)
         copy = pickle.loads(data)
         # Pickle calls `__init__` again. If `__init__` formats the message, the copy often has a different message.
         is_equal = type(copy) is type(error) and len(copy.args) == len(error.args) and str(copy) == str(error)
-        if is_equal or type(error) in reducers:
+        if (is_equal and not _loses_slots(type(error))) or type(error) in reducers:
             return data
     except Exception:
         pass  # pack only the parts that can be pickled
     try:
-        data = dumps(_PartialException(error))
+        data = _dumps(_PartialException(error))
         pickle.loads(data)
         return data
     except Exception:
         return b""  # only the text arrives
+
+
+def _dumps(value: Any) -> bytes:
+    from rustray.serialization.pickler import ErrorPickler, dumps
+
+    return dumps(value, pickler=ErrorPickler)
+
+
+def _loses_slots(kind: type[BaseException]) -> bool:
+    """Return whether the class has `__slots__` and no method of its own that pickles them."""
+    classes = [vars(base) for base in kind.__mro__ if base.__module__ != "builtins"]
+    has_reduce = any("__reduce__" in names or "__reduce_ex__" in names for names in classes)
+    return not has_reduce and any(names.get("__slots__") for names in classes)
 
 
 class _PartialException:
@@ -205,10 +217,8 @@ class _PartialException:
 
 def _picklable(value: Any) -> Any:
     """Return `value`, or a replacement if it cannot be pickled."""
-    from rustray.serialization.pickler import dumps
-
     try:
-        pickle.loads(dumps(value))
+        pickle.loads(_dumps(value))
         return value
     except Exception:  # pickle raises exceptions of any class
         if isinstance(value, BaseException):

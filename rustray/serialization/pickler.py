@@ -295,6 +295,21 @@ def dumps_class(cls: type) -> bytes:
     return out.getvalue()
 
 
+class ErrorPickler(ByValuePickler):
+    """Pickles the exception of a task without the reducer that tblib registers when Dask is imported.
+
+    That reducer loses attributes such as `SystemExit.code`, and only a process with tblib can read its result.
+    """
+
+    def reducer_override(self, value: Any) -> Any:
+        reduced = super().reducer_override(value)
+        if reduced is NotImplemented and isinstance(value, BaseException):
+            reducer = copyreg.dispatch_table.get(type(value))
+            if getattr(reducer, "__module__", None) == "tblib.pickling_support":
+                return value.__reduce_ex__(5)
+        return reduced
+
+
 class DigestPickler(ByValuePickler):
     """Writes to a hash instead of a file. The hash of a value changes only if the value changes.
 

@@ -1,12 +1,15 @@
 from __future__ import annotations
 
 import asyncio
+import copyreg
 import errno
+import importlib
 import linecache
 import pickle
 import signal
 import threading
 from dataclasses import dataclass
+from types import TracebackType
 
 import pytest
 
@@ -165,6 +168,22 @@ def test_attributes_of_the_cause_are_available() -> None:
     assert travelled(TwoArguments(3, "text")).code == 3  # type: ignore[attr-defined]
     assert travelled(KeyError("missing")).args == ("missing",)
     assert travelled(FormatsTwice(4)).args == ("code 4",)
+
+
+def test_slots_that_changed_after_init_arrive() -> None:
+    error = Slotted(5)
+    error.code = 6
+    assert travelled(error).code == 6  # type: ignore[attr-defined]
+
+
+def test_tblib_does_not_change_errors(monkeypatch: pytest.MonkeyPatch) -> None:
+    support = importlib.import_module("tblib.pickling_support")  # `import dask` installs it for all exceptions
+    for kind in (Slotted, SystemExit, ValueError, ExceptionGroup):
+        monkeypatch.setitem(copyreg.dispatch_table, kind, support.pickle_exception)
+    monkeypatch.setitem(copyreg.dispatch_table, TracebackType, support.pickle_traceback)
+    assert travelled(Slotted(5)).code == 5  # type: ignore[attr-defined]
+    assert travelled(SystemExit(3)).cause.code == 3  # type: ignore[union-attr]
+    assert b"tblib" not in pack_error(raised(ExceptionGroup("one", [ValueError(1)])), "f")
 
 
 def test_attributes_of_the_cause_hide_attributes_of_task_error() -> None:
