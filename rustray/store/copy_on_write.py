@@ -26,7 +26,10 @@ MAPPINGS = 2
 MOST_MAPPINGS = 64
 """The limit for one segment. A process can have about 65,000 mappings."""
 
+HUGE_PAGE: Final = 2 << 20
+
 _PAGE = mmap.PAGESIZE
+_PROT_NONE, _MAP_FIXED = 0, 0x10
 _MAP_NORESERVE = getattr(mmap, "MAP_NORESERVE", 0x4000)
 _HAS_PAGEMAP = sys.platform == "linux"
 # The last byte of a page's entry in /proc/self/pagemap has 0x80 for a page in memory, 0x40 for a page in swap, and 0x20
@@ -122,15 +125,23 @@ class Pages:
         # `__del__` needs these functions, and the module's globals may be gone at exit.
         self._unmap: Callable[[int, int], int] = _munmap
         self.is_exiting: Callable[[], bool] = sys.is_finalizing
-        address: int = _mmap(None, size, mmap.PROT_READ | mmap.PROT_WRITE, flags, fd, 0)
-        if address == _MAP_FAILED:
-            error = ctypes.get_errno()
-            raise OSError(error, f"cannot map {size:,} bytes: {os.strerror(error)}")
-        self.address, self.size = address, size
+        # Huge pages need an aligned address. So reserve a larger range first, and map the segment inside it.
+        self._start = _map(0, size + HUGE_PAGE, _PROT_NONE, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS, -1)
+        self.size = size
+        aligned = -(-self._start // HUGE_PAGE) * HUGE_PAGE
+        self.address = _map(aligned, size, mmap.PROT_READ | mmap.PROT_WRITE, flags | _MAP_FIXED, fd)
 
     def __del__(self) -> None:
         if self.size and not self.is_exiting():
-            self._unmap(self.address, self.size)
+            self._unmap(self._start, self.size + HUGE_PAGE)
+
+
+def _map(address: int, size: int, protection: int, flags: int, fd: int) -> int:
+    mapped: int = _mmap(address, size, protection, flags, fd, 0)
+    if mapped == _MAP_FAILED:
+        error = ctypes.get_errno()
+        raise OSError(error, f"cannot map {size:,} bytes: {os.strerror(error)}")
+    return mapped
 
 
 class _Mapping(Pages):

@@ -17,11 +17,12 @@ import os
 import struct
 import sys
 import threading
+from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, TypeAlias
 
-from rustray.store.copy_on_write import Pages, PrivateViews, madvise
+from rustray.store.copy_on_write import HUGE_PAGE, Pages, PrivateViews, madvise
 
 _PAGE: Final = 4096
 _MAX_VIEWS = 1024  # the limit of one call of pwritev
@@ -113,10 +114,14 @@ def _allocate(fd: int, size: int) -> None:
 # Mappings
 
 _MADV_POPULATE_WRITE = 23  # since Linux 5.14; on other systems madvise fails, and page faults map the pages
+_MADV_COLLAPSE = 25  # since Linux 6.1; it works even if the system does not use huge pages for shared memory
+_COPIES_BEFORE_HUGE_PAGES = 16
 _CHUNK_BITS: Final = 18  # the use of a segment is recorded in chunks of 256 KiB
 _BIG: Final = 1 << 20  # larger copies release the interpreter lock
 _PARALLEL = 16 << 20
 _PIECE = 64 << 20
+_SMALLEST_PIECE = 1 << 20
+_HALVES = 480 << 20  # from this size, each thread copies one half, which memmove does fastest
 
 # How a client has used a chunk: not at all, written once, written twice, or mapped.
 _TWICE, _MAPPED = 2, 3
@@ -132,6 +137,7 @@ class Mapping(PrivateViews):
         self._is_exiting: Callable[[], bool] = sys.is_finalizing  # the module's globals may be gone at exit
         self._write: tuple[Pages, memoryview] | None = None
         self._uses = bytearray(-(-size >> _CHUNK_BITS))
+        self._copies: dict[int, int] = {}  # the number of large copies to each offset
 
     def write(self, offset: int, parts: Sequence[Part]) -> int:
         """Copy buffers to `offset`, one after the other, and return the number of bytes.
@@ -168,9 +174,17 @@ class Mapping(PrivateViews):
         for view in views:
             if len(view) >= _BIG:
                 _copy(pages.address + offset, view)
+                if len(view) >= _PARALLEL:
+                    self._count_copy(pages, offset, len(view))
             else:
                 target[offset : offset + len(view)] = view
             offset += len(view)
+
+    def _count_copy(self, pages: Pages, offset: int, size: int) -> None:
+        """Move a range into huge pages if it is written often. This is slow, but later copies are faster."""
+        self._copies[offset] = count = self._copies.get(offset, 0) + 1
+        if count == _COPIES_BEFORE_HUGE_PAGES and sys.platform == "linux":
+            _start_thread(_use_huge_pages, pages, offset, size)
 
     def close(self) -> None:
         """End writing and viewing. Existing views remain valid.
@@ -185,6 +199,17 @@ class Mapping(PrivateViews):
     def __del__(self) -> None:
         if not self._is_exiting():
             os.close(self._file)
+
+
+def _use_huge_pages(pages: Pages, offset: int, size: int) -> None:
+    """Ask the system to move a range into huge pages. The bytes stay the same, and an error has no effect."""
+    start, end = -(-offset // HUGE_PAGE) * HUGE_PAGE, (offset + size) // HUGE_PAGE * HUGE_PAGE
+    madvise(pages.address + start, end - start, _MADV_COLLAPSE)
+
+
+def _start_thread(function: Callable[..., None], *arguments: object) -> None:
+    with suppress(RuntimeError):  # too many threads, or the interpreter is exiting
+        _thread.start_new_thread(function, arguments)
 
 
 def _write_file(fd: int, offset: int, views: list[memoryview]) -> None:
@@ -221,23 +246,43 @@ def _copy_range(address: int, source: int, size: int) -> None:
         ctypes.memmove(address + done, source + done, min(piece, size - done))
 
 
-def _copy_in_two_threads(address: int, source: int, size: int) -> None:
-    """Copy the second half in another thread, or in this thread if the other thread has not started in time."""
-    half = size // 2 // _PAGE * _PAGE
-    claim = threading.RLock()
-    is_done, interrupt = False, None
+def _split(size: int) -> deque[tuple[int, int]]:
+    """Return the offsets and sizes of the pieces for two threads.
 
-    def copy_second_half() -> None:
-        nonlocal is_done
+    The pieces get smaller, so both threads end together, even if one of them is slower or starts later.
+    """
+    pieces: deque[tuple[int, int]] = deque()
+    offset = 0
+    while offset < size:
+        piece = size // 2 if size >= _HALVES else max((size - offset) // 3, _SMALLEST_PIECE)
+        piece = min(-(-piece // _PAGE) * _PAGE, size - offset)
+        pieces.append((offset, piece))
+        offset += piece
+    return pieces
+
+
+def _copy_in_two_threads(address: int, source: int, size: int) -> None:
+    """Copy pieces in this thread and in another one. If the other thread starts too late, it copies nothing."""
+    pieces = _split(size)
+    claim = threading.RLock()
+    interrupt = None
+
+    def copy_pieces() -> None:
+        while True:
+            try:
+                offset, piece = pieces.popleft()
+            except IndexError:
+                return
+            _copy_range(address + offset, source + offset, piece)
+
+    def help_to_copy() -> None:
         if claim.acquire(blocking=False):
-            _copy_range(address + half, source + half, size - half)
-            is_done = True
+            copy_pieces()
             claim.release()
 
     try:
-        with suppress(RuntimeError):  # too many threads, or the interpreter is exiting
-            _thread.start_new_thread(copy_second_half, ())
-        _copy_range(address, source, half)
+        _start_thread(help_to_copy)
+        copy_pieces()
     except BaseException as error:
         interrupt = error
     while True:  # an interrupt must wait, because the other thread uses the memory
@@ -248,8 +293,6 @@ def _copy_in_two_threads(address: int, source: int, size: int) -> None:
             interrupt = error
     if interrupt is not None:
         raise interrupt
-    if not is_done:
-        _copy_range(address + half, source + half, size - half)
 
 
 # The layout of a value in a block: a header, the pickle, and its buffers.

@@ -177,7 +177,7 @@ def test_slots_that_changed_after_init_arrive() -> None:
 
 
 def test_tblib_does_not_change_errors(monkeypatch: pytest.MonkeyPatch) -> None:
-    support = importlib.import_module("tblib.pickling_support")  # `import dask` installs it for all exceptions
+    support = importlib.import_module("tblib.pickling_support")  # `import dask` installs it
     for kind in (Slotted, SystemExit, ValueError, ExceptionGroup):
         monkeypatch.setitem(copyreg.dispatch_table, kind, support.pickle_exception)
     monkeypatch.setitem(copyreg.dispatch_table, TracebackType, support.pickle_traceback)

@@ -2,8 +2,10 @@ from __future__ import annotations
 
 import _thread
 import gc
+import itertools
 import os
 import pickle
+import queue
 import subprocess
 import sys
 import threading
@@ -16,6 +18,7 @@ import numpy as np
 import pytest
 
 from rustray.store import shared_memory
+from rustray.store.copy_on_write import HUGE_PAGE, madvise
 from rustray.store.shared_memory import Mapping, create_segment
 
 SIZE = 8 << 20
@@ -72,6 +75,38 @@ def test_two_threads_copy_a_large_array(monkeypatch: pytest.MonkeyPatch) -> None
         array = np.full(size - 1000 * turn, turn, "u1")
         mapping.write(turn, [memoryview(array)])
         assert (np.frombuffer(mapping.view(turn, array.size, nothing), "u1") == turn).all()
+    mapping.close()
+
+
+@pytest.mark.parametrize("size", [16 << 20, 100_000_001, (480 << 20) - 1, 480 << 20, 1_000_000_007])
+def test_the_pieces_of_a_copy_cover_each_byte_once(size: int) -> None:
+    offsets, sizes = zip(*shared_memory._split(size), strict=True)
+    assert [*offsets, size] == list(itertools.accumulate(sizes, initial=0))
+    assert 2 <= len(sizes) <= 20
+
+
+def test_a_range_that_is_written_often_moves_into_huge_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    requests: queue.SimpleQueue[tuple[int, int]] = queue.SimpleQueue()
+
+    def record(address: int, size: int, advice: int) -> int:
+        result: int = madvise(address, size, advice)  # the system may have no free huge pages
+        if advice == shared_memory._MADV_COLLAPSE:
+            requests.put((address % HUGE_PAGE, size))
+        return result
+
+    monkeypatch.setattr(shared_memory, "madvise", record)
+    offset, size = 4096, 8 * HUGE_PAGE
+    mapping = Mapping(create_segment(None, offset + size), offset + size)
+    for turn in range(30):  # the pages move during these copies
+        value = np.full(size, turn, "u1")
+        mapping.write(offset, [memoryview(value)])
+        assert (np.frombuffer(mapping.view(offset, size, nothing), "u1") == turn).all()
+    assert requests.get(timeout=60) == (0, 7 * HUGE_PAGE) and requests.empty()
+    changed, other = mapping.view(offset, size, nothing), mapping.view(offset, size, nothing)
+    changed[size // 2] = 200
+    assert other[size // 2] == 29
+    del changed
+    assert mapping.view(offset, size, nothing)[size // 2] == 29
     mapping.close()
 
 
