@@ -166,6 +166,8 @@ class Daemon:
         """Run until `stop` is called. Then exit, with status 1 after a failure."""
         set_process_name(f"rustray-{self._role}")
         gc.set_threshold(*GC_THRESHOLDS)
+        gc.freeze()  # the imported modules are never freed, so the garbage collector need not visit them
+        gc.enable()
         faulthandler.enable()
         os_files.raise_file_limit()
         # systemd-tmpfiles deletes old files in /tmp, but not in locked folders. The lock ends with the process.
@@ -181,6 +183,7 @@ class Daemon:
             self.loop.close()
             if not self.failed and not self._keeps_folder:
                 registry.remove_folder(self.folder)
+        gc.freeze()  # the process exits sooner without a last garbage collection
         sys.exit(1 if self.failed else 0)
 
     async def _run(self) -> None:

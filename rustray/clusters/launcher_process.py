@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import gc
 import hashlib
 import json
 import logging
@@ -232,6 +233,7 @@ def _start_process(name: str, folder: str, group: Sequence[Process]) -> None:
 
 
 def main() -> None:
+    gc.enable()
     name, folder, group = json.load(sys.stdin)
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     os_files.set_process_name("rustray-launcher")

@@ -40,7 +40,8 @@ EXIT_TIMEOUT_S = 3.0
 JOIN_TIMEOUT_S = 20.0
 _PACKAGE = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 _RUN = f"""
-import importlib.util, runpy, sys
+import gc, importlib.util, runpy, sys
+gc.disable()
 module = sys.argv.pop(1)
 sys.path += (path for path in sys.argv[1:] if path not in sys.path)
 spec = importlib.util.spec_from_file_location("rustray", {os.path.join(_PACKAGE, "__init__.py")!r})
@@ -49,7 +50,10 @@ spec.loader.exec_module(sys.modules["rustray"])
 runpy.run_module(module, run_name="__main__")
 """
 """Runs a module of this copy of the package. The driver's folders are last in the path. Otherwise a file next to the
-user's script could replace a standard module that the server needs."""
+user's script could replace a standard module that the server needs.
+
+The garbage collector would only slow down the imports. The module must enable it again.
+"""
 
 
 @dataclass(slots=True)

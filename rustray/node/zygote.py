@@ -106,8 +106,8 @@ class Zygote:
         os.set_blocking(self._wake_reader, False)
         signal.signal(signal.SIGCHLD, lambda _number, _frame: None)
         signal.set_wakeup_fd(self._wake_writer)
-        gc.collect()
         gc.freeze()
+        gc.enable()
         while True:
             self._wait()
             try:
@@ -254,7 +254,6 @@ def _become_worker(fd: int, place: dict[str, Any], zygote: int) -> NoReturn:
             _start_interpreter({"fd": fd, "sys_path": sys.path, "filters": filters})
         from rustray.worker import process
 
-        gc.enable()
         process.main(fd, sys.path, filters)
     except SystemExit:
         raise  # the interpreter exits normally, so it flushes and closes open files

@@ -5,6 +5,7 @@ The standard input is a line of JSON with the parameters of `process.main`.
 
 from __future__ import annotations
 
+import gc
 import json
 import os
 import sys
@@ -21,4 +22,5 @@ if __name__ == "__main__":
     os.set_inheritable(settings["fd"], False)
     serialization.preload()
     set_process_name("rustray-worker")
+    gc.enable()
     process.main(**settings)

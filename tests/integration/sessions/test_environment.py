@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import shutil
 import subprocess
 import sys
 from pathlib import Path
+
+import pytest
 
 import rustray
 from tests.support import Gate, run_program
@@ -87,6 +90,14 @@ class TestEnvironmentOfTasks:
         ):
             env = {"env_vars": {name: value}}
             assert rustray.get(evaluate.options(runtime_env=env).remote(text), timeout=60) == expected
+
+    @pytest.mark.parametrize("variables", [{}, {"PYTHONHASHSEED": "0"}], ids=["forked", "new interpreter"])
+    def test_workers_collect_garbage(self, cluster, variables):
+        @rustray.remote(runtime_env={"env_vars": variables})
+        def settings():
+            return gc.isenabled(), gc.get_threshold()
+
+        assert rustray.get(settings.remote(), timeout=60) == (True, gc.get_threshold())
 
     @staticmethod
     def _hash_with_seed_0():
