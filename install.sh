@@ -173,10 +173,10 @@ add_oldest_ipykernel() {
 # Runs a command as root. It fails if sudo would ask for a password.
 as_root() { if [ "$(id -u)" -eq 0 ]; then DEBIAN_FRONTEND=noninteractive "$@"; else sudo -n "$@"; fi; }
 
-# Three test files run in parallel, even on two cores, because tests with processes often wait.
+# Four test files run in parallel, even on two cores, because tests with processes often wait.
 # If a test hangs, its pytest process exits (see tests/conftest.py). No new process replaces it, because xdist could
 # then wait forever with --dist loadfile (pytest-xdist issue 1378).
-in_parallel=(-n 3 --dist loadfile --max-worker-restart=0)
+in_parallel=(-n 4 --dist loadfile --max-worker-restart=0)
 
 check_source() {
     local failed=0
