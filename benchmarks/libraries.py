@@ -35,7 +35,7 @@ GROUPS = {
         "rustray": "RustRay",
         "ray": "Ray",
     },
-    "executor": {"processes": "process pool", "rustray": "RustRay"},
+    "executor": {"processes": "process pool", "loky": "loky", "rustray": "RustRay", "ray": "Ray's pool"},
 }
 """The systems of each library, with their titles."""
 
@@ -104,14 +104,17 @@ def dask_measurements(system: str) -> dict[str, Callable[[], object]]:
 
 
 def executor_measurements(system: str) -> dict[str, Callable[[], object]]:
-    executor: concurrent.futures.Executor
     if system == "rustray":
-        executor = importlib.import_module("rustray.util.executor").Executor()
+        run = importlib.import_module("rustray.util.executor").Executor().map
+    elif system == "ray":  # Ray has no executor
+        run = importlib.import_module("ray.util.multiprocessing").Pool(WORKERS).imap
+    elif system == "loky":
+        run = importlib.import_module("joblib.externals.loky").get_reusable_executor(WORKERS).map
     else:
-        executor = concurrent.futures.ProcessPoolExecutor(WORKERS)
+        run = concurrent.futures.ProcessPoolExecutor(WORKERS).map
     return {
-        "5,000 short calls": lambda: list(executor.map(increment, range(5_000))),
-        "20 calls that compute for 50 ms": lambda: list(executor.map(compute, [1_000_000] * 20)),
+        "5,000 short calls": lambda: list(run(increment, range(5_000))),
+        "20 calls that compute for 50 ms": lambda: list(run(compute, [1_000_000] * 20)),
     }
 
 

@@ -86,6 +86,37 @@ class TestExecutor:
 
         assert asyncio.run(main()) == 49
 
+    def test_emcee_gives_the_same_chain_as_without_the_cluster(self):
+        import emcee
+
+        def log_probability(x):
+            return -0.5 * x @ x, os.getpid()  # emcee stores the second value as a "blob"
+
+        def sample(pool):
+            sampler = emcee.EnsembleSampler(8, 2, log_probability, pool=pool)
+            start = np.random.default_rng(0).normal(size=(8, 2))
+            sampler.run_mcmc(emcee.State(start, random_state=np.random.RandomState(0).get_state()), 20)
+            return sampler
+
+        with Executor() as executor:
+            sampler = sample(executor)
+        assert np.array_equal(sampler.get_chain(), sample(None).get_chain())
+        assert os.getpid() not in sampler.get_blobs()
+
+    def test_optuna_runs_its_trials_on_the_cluster(self):
+        import optuna
+
+        def loss(x):
+            return (x - 2) ** 2
+
+        study = optuna.create_study(sampler=optuna.samplers.GridSampler({"x": list(range(5))}))
+        with Executor() as executor:
+            study.optimize(
+                lambda trial: executor.submit(loss, trial.suggest_int("x", 0, 4)).result(), n_jobs=2
+            )
+        assert study.best_params == {"x": 2}
+        assert {trial.value for trial in study.trials} == {0, 1, 4}
+
     def test_tasks_can_have_their_own_executor(self):
         def nested(x):
             with Executor() as inner:
