@@ -405,7 +405,7 @@ class Watch(Iterator[ObjectRef]):
     def _fetch(self) -> Any:
         """Ask for new versions. The answer comes within a few seconds, even if there are no new versions."""
         question = self._namespace, self._name, self._after + 1
-        return self._session.requests.query_until_answered("version_wait", *question)
+        return self._session.requests.query_until_answered("version_wait", *question, gives_up=False)
 
     def _accept(self, last: int, rows: list[Found]) -> None:
         oldest = rows[0]["version"] if rows else last + 1
@@ -559,9 +559,9 @@ def _find(session: Session, namespace: str, name: str, version: Selector) -> Fou
         return found
     if not (rows := session.requests.query("version_list", namespace, name)):
         known = [row["name"] for row in session.requests.query("version_names", namespace, "")]
-        raise ObjectNotFoundError(
-            f"No value is named {name!r}.{suggestion(name, known)} rustray.names() lists all names."
-        )
+        empty = "If another cluster has this value, call rustray.shutdown() and connect to that cluster."
+        advice = "rustray.names() lists all names." if known else empty
+        raise ObjectNotFoundError(f"No value is named {name!r}.{suggestion(name, known)} {advice}")
     existing = ", ".join(str(row["version"]) for row in rows)
     if isinstance(version, int) and 0 < version < rows[-1]["version"]:
         raise VersionGoneError(f"Version {version} of {name!r} was removed. Existing versions: {existing}.")

@@ -143,6 +143,8 @@ QUERIES = {
     "version_list": ("versions()", False),
     "version_wait": ("watch()", False),
     "version_copy": ("The option replicas", False),
+    "version_write": ("The option durable", False),
+    "version_save": ("The change of a durable value", True),
     "version_copies": ("put()", False),
     "snapshot_open": ("snapshot()", False),
     "snapshot_find": ("snapshot()", False),
@@ -256,13 +258,19 @@ class Requests:
             raise SessionError(f"The query {question!r} was not answered within {timeout:g} s: {reason}.")
         return _value(reply)
 
-    def query_until_answered(self, question: str, *args: Any) -> Any:
-        """Repeat a query until it is answered. If the head fails in the meantime, the next head answers."""
+    def query_until_answered(self, question: str, *args: Any, gives_up: bool = True) -> Any:
+        """Repeat a query until it is answered. If the head fails in the meantime, the next head answers.
+
+        With `gives_up`, raises the same errors as `query` if there is no head for a long time.
+        """
+        asked = time.monotonic()
         while True:
             try:
                 return self.query_within(REPEAT_QUERY_S, question, *args)
             except SessionError:
                 self._link.check_open()
+            if gives_up:
+                self.head.check(asked, *QUERIES[question])
 
     def ask_driver(self, timeout: float | None, question: str, *arguments: Any) -> Any:
         """Ask the program that has submitted the work of this process: see `Session.questions`.
@@ -368,11 +376,14 @@ class HeadContact:
         """
         asked = time.monotonic()
         while not self._wait(awaited, CHECK_EVERY_S):
-            now = time.monotonic()
-            if self.lost_since is None:
-                continue
+            self.check(asked, call, changes)
+
+    def check(self, asked: float, call: str, changes: bool) -> None:
+        """Report that a request of the time `asked` still waits. Raises the errors of `wait_for_answer`."""
+        now, lost_since = time.monotonic(), self.lost_since
+        if lost_since is not None:
             self.notify_waits(now, asked)
-            if now - max(asked, self.lost_since) >= GIVE_UP_AFTER_S:
+            if now - max(asked, lost_since) >= GIVE_UP_AFTER_S:
                 raise self._given_up(now, call, changes)
 
     def _given_up(self, now: float, call: str, changes: bool) -> RustRayError:
