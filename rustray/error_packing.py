@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import marshal
 import pickle
+from io import BytesIO
 from typing import Any, NamedTuple
 
 from rustray.errors import ObjectLostError, OwnerDiedError, TaskCancelledError
@@ -92,7 +93,11 @@ def pack_system_error(error: RustRayError, cause: bytes = b"") -> bytes:
 
     `cause` is a packed error that becomes the `__cause__`.
     """
-    return marshal.dumps((None, cause, pickle.dumps(error, 5), _summary(error)))
+    out = BytesIO()
+    pickler = pickle.Pickler(out, 5)
+    pickler.dispatch_table = {}  # ignore the reducer of tblib: see `pickler.ErrorPickler`
+    pickler.dump(error)
+    return marshal.dumps((None, cause, out.getvalue(), _summary(error)))
 
 
 def is_packed_error(data: Any) -> bool:

@@ -7,22 +7,19 @@ The names belong to the cluster. So a value outlives the program that stored it,
 from __future__ import annotations
 
 import random
-import sys
 import time
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, MutableMapping, Sequence
-from hashlib import blake2b
+from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from typing import Any, TypeVar
 
 from rustray import serialization
+from rustray.api import named_changes
 from rustray.client.objects import ObjectRef
-from rustray.client.records import inline, packed_size
-from rustray.client.session import Session, auto_init, current, serialize_with_objects
+from rustray.client.session import Session, auto_init, current
 from rustray.client.values import ReadAhead
 from rustray.errors import (
     ConflictError,
     DeserializationError,
-    NotCommittedError,
     ObjectLostError,
     ObjectNotFoundError,
     OptionError,
@@ -36,9 +33,6 @@ from rustray.model.table import Column, Table
 from rustray.model.text import byte_size
 
 T = TypeVar("T")
-
-MAX_INLINE = 4 << 10
-"""The largest pickled value that the heads store themselves, in bytes. Larger values are in the object store."""
 
 _COLUMNS = {
     "version": Column("version"),
@@ -71,9 +65,8 @@ def put(
         (like,) = session.requests.query("version_copies", _checked_namespace(namespace), [name])
         durable, replicas = like[0] if durable is None else durable, replicas or like[1]
     reads = [] if expect is None else [(name, None, option_checks.count(least=0)("expect", expect))]
-    fields, ref = _store(session, name, value, durable, replicas)
-    _write(session, [fields])
-    _commit(session, _checked_namespace(namespace), reads=reads, puts=[(name, keep, fields)])
+    (fields,), (ref,) = named_changes.store_all(session, {name: value}, [(durable, replicas)])
+    named_changes.commit(session, _checked_namespace(namespace), reads=reads, puts=[(name, keep, fields)])
     return ref
 
 
@@ -135,7 +128,7 @@ def alias(name: str, alias: str, version: int, *, namespace: str | None = None) 
     """
     number = option_checks.count(least=1)("version", version)
     change = _name(name), option_checks.text("alias", alias), number
-    _commit(current(), _checked_namespace(namespace), aliases=[change])
+    named_changes.commit(current(), _checked_namespace(namespace), aliases=[change])
 
 
 def delete(name: str, *, version: int | None = None, namespace: str | None = None) -> None:
@@ -146,7 +139,7 @@ def delete(name: str, *, version: int | None = None, namespace: str | None = Non
     ObjectNotFoundError: there is no such name or version.
     """
     number = 0 if version is None else option_checks.count(least=1)("version", version)
-    _commit(current(), _checked_namespace(namespace), deletes=[(_name(name), number)])
+    named_changes.commit(current(), _checked_namespace(namespace), deletes=[(_name(name), number)])
 
 
 class Snapshot(Mapping[str, Any]):
@@ -269,25 +262,19 @@ class Transaction(Snapshot, MutableMapping[str, Any]):
     def _commit(self) -> None:
         deletes = [(name, 0) for name, value in self._changes.items() if value is _DELETED]
         values = {name: value for name, value in self._changes.items() if value is not _DELETED}
-        puts: list[tuple[str, int, dict[str, Any]]] = []
-        refs, nodes = [], list[int]()
         try:
             copies = self._session.requests.query("version_copies", self._namespace, list(values))
-            for (name, value), (durable, replicas) in zip(values.items(), copies, strict=True):
-                fields, ref = _store(self._session, name, value, durable, replicas, nodes)
-                nodes = nodes or fields["nodes"]  # use one node, which can write all values in one step
-                puts.append((name, 0, fields))
-                refs.append(ref)  # keeps the object until the version is committed
-            _write(self._session, [fields for *_, fields in puts])
+            versions, _refs = named_changes.store_all(self._session, values, copies)
         except BaseException:
-            objects = [(fields["object"], fields["nodes"]) for *_, fields in puts if fields["object"]]
-            self._session.requests.notify_head("version_abandon", objects)
             self.close()
             raise
+        puts = [(name, 0, fields) for name, fields in zip(values, versions, strict=True)]
         number, self._number = self._number, 0
         self._ahead.clear()
         reads = [(name, version, found) for (name, version), found in self._reads.items()]
-        result = _commit(self._session, self._namespace, number, reads, sorted(self._prefixes), puts, deletes)
+        result = named_changes.commit(
+            self._session, self._namespace, number, reads, sorted(self._prefixes), puts, deletes
+        )
         self.commit = result["commit"]
 
     def _find(self, name: str, version: Selector) -> Found | None:
@@ -452,101 +439,6 @@ def _name(name: str) -> str:
 def _checked_namespace(namespace: str | None) -> str:
     """Return the namespace. All programs of a cluster share the namespace ""."""
     return "" if namespace is None else option_checks.text("namespace", namespace)
-
-
-def _write(session: Session, versions: list[dict[str, Any]]) -> None:
-    """Write the values of new durable versions to disk. Call this before the versions are committed."""
-    durable = [(fields["object"], fields["nodes"]) for fields in versions if fields["durable"]]
-    if durable and (error := session.requests.query_until_answered("version_write", durable)):
-        raise NotCommittedError(
-            f"Nothing was changed, because a node cannot write the durable values to its disk: {error}. Free space on "
-            "this disk, and repeat the change."
-        )
-
-
-def _commit(
-    session: Session,
-    namespace: str,
-    snapshot: int = 0,
-    reads: Any = (),
-    prefixes: Any = (),
-    puts: Any = (),
-    deletes: Any = (),
-    aliases: Any = (),
-) -> dict[str, Any]:
-    """Commit changes. Wait until changes of durable values are on disk. Return the commit's result."""
-    changes = (list(reads), list(prefixes), list(puts), list(deletes), list(aliases))
-    result: dict[str, Any] = session.requests.query(
-        "version_commit", session.client, namespace, snapshot, *changes
-    )
-    if result["snapshots"]:
-        names = list(dict.fromkeys(change[0] for change in (*puts, *deletes, *aliases)))
-        if error := session.requests.query_until_answered(
-            "version_save", namespace, names, result["commit"], result["snapshots"]
-        ):
-            raise NotCommittedError(
-                f"The change was committed, but it is not durable: {error}. Check the disks of the nodes, and repeat "
-                "the change."
-            )
-    return result
-
-
-def _store(
-    session: Session, name: str, value: Any, durable: bool, replicas: int, preferred: Sequence[int] = ()
-) -> tuple[dict[str, Any], ObjectRef]:
-    """Store the bytes of a value, if possible on the preferred nodes.
-
-    Return the fields of its version (`head.versions.Version`), and a ref.
-    """
-    if type(value) is ObjectRef:
-        raise TypeError("A ref cannot be a named value. Store its value: put(rustray.get(ref), name=...).")
-    what = f"the value for {name!r}"
-    packed = serialization.serialize(value, what)
-    if packed.refs and durable:  # a ref is valid only in its cluster
-        packed = serialize_with_objects(value, what, lambda ref: session.reader.get([ref], None)[0])
-        if packed.refs:
-            raise OptionError(f"{what.capitalize()} contains a handle of an actor, so it cannot be durable.")
-    digest = blake2b(packed.pickle, digest_size=16)
-    for buffer in packed.buffers:
-        digest.update(buffer.nbytes.to_bytes(8, "big"))
-        digest.update(buffer)
-    is_small = packed_size(packed) <= MAX_INLINE and not packed.refs and not durable and replicas == 1
-    stored = session.writer.put_pickled(packed, in_store=not is_small)
-    fields: dict[str, Any] = {
-        "digest": digest.digest(),
-        "size": packed_size(packed),
-        "value": None,
-        "object": b"",
-        "nodes": [],
-        "replicas": replicas,
-        "durable": durable,
-        "info": _environment(session, packed.pickle) | {"has_refs": bool(packed.refs)},
-    }
-    if is_small:
-        return fields | {"value": inline(packed)}, stored
-    if contained := [inner for inner in packed.refs if type(inner) is ObjectRef]:
-        session.reader.wait(contained, len(contained), None)  # unfinished tasks would end with this program
-    oid = fields["object"] = stored.binary()
-    nodes = session.requests.ask("keep", oid).fields[1]
-    if len(nodes) < replicas:
-        nodes = session.requests.query_until_answered(
-            "version_copy", oid, nodes, replicas, list(preferred), True
-        )
-        if not nodes:
-            raise SessionError(f"No node can keep the value for {name!r}. Add a node: rustray scale 1.")
-    fields["nodes"] = nodes
-    return fields, stored
-
-
-def _environment(session: Session, pickled: bytes) -> dict[str, Any]:
-    """Describe the process that stores a value, for the process that will read it."""
-    origin = session.info.get("notebook") or session.info["namespace"]
-    info = serialization.versions_for(pickled) | {"origin": origin}
-    if "cloudpickle" in sys.modules:
-        from rustray.serialization.classes import class_digests
-
-        info["classes"] = class_digests(pickled)
-    return info
 
 
 def _find(session: Session, namespace: str, name: str, version: Selector) -> Found:

@@ -142,9 +142,9 @@ QUERIES = {
     "version_names": ("names()", False),
     "version_list": ("versions()", False),
     "version_wait": ("watch()", False),
-    "version_copy": ("The option replicas", False),
-    "version_write": ("The option durable", False),
-    "version_save": ("The change of a durable value", True),
+    "version_copy": ("The request for replicas", False),
+    "version_write": ("The request to write a durable value", False),
+    "version_save": ("The change was committed, but the request to make it durable", False),
     "version_copies": ("put()", False),
     "snapshot_open": ("snapshot()", False),
     "snapshot_find": ("snapshot()", False),
@@ -261,7 +261,7 @@ class Requests:
     def query_until_answered(self, question: str, *args: Any, gives_up: bool = True) -> Any:
         """Repeat a query until it is answered. If the head fails in the meantime, the next head answers.
 
-        With `gives_up`, raises the same errors as `query` if there is no head for a long time.
+        If `gives_up` is true, raise the same errors as `query` if there is no head for a long time.
         """
         asked = time.monotonic()
         while True:
@@ -379,7 +379,7 @@ class HeadContact:
             self.check(asked, call, changes)
 
     def check(self, asked: float, call: str, changes: bool) -> None:
-        """Report that a request of the time `asked` still waits. Raises the errors of `wait_for_answer`."""
+        """Report that a request that was sent at `asked` still waits. Raises the errors of `wait_for_answer`."""
         now, lost_since = time.monotonic(), self.lost_since
         if lost_since is not None:
             self.notify_waits(now, asked)

@@ -121,7 +121,7 @@ _BIG: Final = 1 << 20  # larger copies release the interpreter lock
 _PARALLEL = 16 << 20
 _PIECE = 64 << 20
 _SMALLEST_PIECE = 1 << 20
-_HALVES = 480 << 20  # from this size, each thread copies one half, which memmove does fastest
+_HALVES = 480 << 20  # from this size, each thread copies one half: memmove is fastest for large ranges
 
 # How a client has used a chunk: not at all, written once, written twice, or mapped.
 _TWICE, _MAPPED = 2, 3
@@ -285,6 +285,7 @@ def _copy_in_two_threads(address: int, source: int, size: int) -> None:
         copy_pieces()
     except BaseException as error:
         interrupt = error
+        pieces.clear()
     while True:  # an interrupt must wait, because the other thread uses the memory
         try:
             claim.acquire()

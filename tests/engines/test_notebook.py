@@ -57,6 +57,16 @@ def test_a_loop_shows_its_progress(notebook: Notebook) -> None:
     assert "4 of 4 done" in shown.card
 
 
+def test_the_dashboard_shows_nodes_resources_and_tasks(notebook: Notebook) -> None:
+    notebook.run("@rustray.remote\ndef brief():\n    time.sleep(0.2)\nrustray.get(brief.remote())")
+    shown = notebook.run("panels = rustray.dashboard('nodes', 'resources', 'tasks')\npanels")
+    assert not shown.error and not shown.text["stderr"]
+    assert notebook.run("list(panels.widget.tables)").value == "['nodes', 'resources', 'tasks']"
+    assert "'brief'" in (notebook.run("set(panels.widget.tables['tasks']['bars']['function'])").value or "")
+    workers = notebook.run("panels.widget.tables['nodes']['tiles']['workers']").value
+    assert "workers busy" in (workers or "")
+
+
 def test_a_background_cell(notebook: Notebook) -> None:
     shown = notebook.run("%%remote -b --name back\ntime.sleep(2)\nprint('done')\n42")
     assert "pending" in (shown.value or "")

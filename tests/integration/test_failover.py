@@ -183,7 +183,7 @@ def test_requests_that_need_a_head_fail_while_no_head_runs(monkeypatch, capsys):
             rustray.get(other.remote(), timeout=0.5)
         assert capsys.readouterr().err.count("\n") == 1
         monkeypatch.setattr(node_link, "GIVE_UP_AFTER_S", 0.1)
-        with pytest.raises(SessionError, match="The option replicas was not answered"):
+        with pytest.raises(SessionError, match="The request for replicas was not answered"):
             rustray.put(1, replicas=2)
         assert rustray.get(counter.inc.remote(), timeout=30) == 2
         rustray.shutdown()

@@ -13,7 +13,15 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray.errors import ConflictError, ObjectNotFoundError, OptionError, SessionError, VersionGoneError
+from rustray.client.node_link import Requests
+from rustray.errors import (
+    ConflictError,
+    NotCommittedError,
+    ObjectNotFoundError,
+    OptionError,
+    SessionError,
+    VersionGoneError,
+)
 from rustray.testing import Cluster
 from rustray.util import state
 from tests.notebook import OPEN, Notebook
@@ -91,6 +99,15 @@ def test_removed_and_unnamed_objects_are_freed(cluster: Cluster) -> None:
     """
     run_program(program, cluster.address)
     eventually(lambda: stored_objects() == before)
+
+
+def test_a_failed_put_holds_no_object(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Requests, "query_until_answered", lambda *_: "No space left on device")
+    with pytest.raises(NotCommittedError, match="No space left"):
+        rustray.put(np.zeros(700_001), name="failed", durable=True)
+    eventually(
+        lambda: not [row for row in state.list_objects() if 5_600_000 < row["object_size"] < 5_700_000]
+    )
 
 
 def test_a_committed_transaction_holds_no_objects(cluster: Cluster) -> None:

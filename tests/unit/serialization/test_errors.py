@@ -178,12 +178,13 @@ def test_slots_that_changed_after_init_arrive() -> None:
 
 def test_tblib_does_not_change_errors(monkeypatch: pytest.MonkeyPatch) -> None:
     support = importlib.import_module("tblib.pickling_support")  # `import dask` installs it
-    for kind in (Slotted, SystemExit, ValueError, ExceptionGroup):
+    for kind in (Slotted, SystemExit, ValueError, ExceptionGroup, GetTimeoutError):
         monkeypatch.setitem(copyreg.dispatch_table, kind, support.pickle_exception)
     monkeypatch.setitem(copyreg.dispatch_table, TracebackType, support.pickle_traceback)
     assert travelled(Slotted(5)).code == 5  # type: ignore[attr-defined]
     assert travelled(SystemExit(3)).cause.code == 3  # type: ignore[union-attr]
     assert b"tblib" not in pack_error(raised(ExceptionGroup("one", [ValueError(1)])), "f")
+    assert b"tblib" not in pack_system_error(GetTimeoutError("late"))
 
 
 def test_attributes_of_the_cause_hide_attributes_of_task_error() -> None:

@@ -85,6 +85,7 @@ def test_the_pieces_of_a_copy_cover_each_byte_once(size: int) -> None:
     assert 2 <= len(sizes) <= 20
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="Only Linux can move memory into huge pages.")
 def test_a_range_that_is_written_often_moves_into_huge_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     requests: queue.SimpleQueue[tuple[int, int]] = queue.SimpleQueue()
 

@@ -1,0 +1,132 @@
+"""The two steps that change named values: store the bytes of the values, and commit their versions."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from hashlib import blake2b
+from typing import Any
+
+from rustray import serialization
+from rustray.client.objects import ObjectRef
+from rustray.client.records import inline, packed_size
+from rustray.client.session import Session, serialize_with_objects
+from rustray.errors import (
+    NotCommittedError,
+    OptionError,
+    SessionError,
+)
+
+MAX_INLINE = 4 << 10
+"""The largest pickled value that the heads store themselves, in bytes. Larger values are in the object store."""
+
+
+def store_all(
+    session: Session, values: dict[str, Any], copies: Sequence[tuple[bool, int]]
+) -> tuple[list[dict[str, Any]], list[ObjectRef]]:
+    """Store values with their replicas, and write the durable ones. `copies` has `durable` and `replicas` of each.
+
+    Return the fields of their versions, and refs. Keep the refs until the versions are committed.
+    """
+    versions, refs, nodes = [], [], list[int]()
+    try:
+        for (name, value), (durable, replicas) in zip(values.items(), copies, strict=True):
+            fields, ref = _store(session, name, value, durable, replicas)
+            versions.append(fields)
+            refs.append(ref)
+            if fields["object"] and len(fields["nodes"]) < replicas:
+                question = fields["object"], fields["nodes"], replicas, nodes, True
+                fields["nodes"] = session.requests.query_until_answered("version_copy", *question)
+                if not fields["nodes"]:
+                    raise SessionError(f"No node can keep the value {name!r}. Add a node: rustray scale 1.")
+            nodes = nodes or fields["nodes"]  # prefer one node, which can write all values in one step
+        _write(session, versions)
+    except BaseException:
+        objects = [(fields["object"], fields["nodes"]) for fields in versions if fields["object"]]
+        session.requests.notify_head("version_abandon", objects)
+        raise
+    return versions, refs
+
+
+def _store(
+    session: Session, name: str, value: Any, durable: bool, replicas: int
+) -> tuple[dict[str, Any], ObjectRef]:
+    """Store a value on this node. Return the fields of its version (`head.versions.Version`), and a ref."""
+    if type(value) is ObjectRef:
+        raise TypeError("A ref cannot be a named value. Store its value: put(rustray.get(ref), name=...).")
+    what = f"the value for {name!r}"
+    packed = serialization.serialize(value, what)
+    if packed.refs and durable:  # a ref is valid only in its cluster
+        packed = serialize_with_objects(value, what, lambda ref: session.reader.get([ref], None)[0])
+        if packed.refs:
+            raise OptionError(f"{what.capitalize()} contains a handle of an actor, so it cannot be durable.")
+    digest = blake2b(packed.pickle, digest_size=16)
+    for buffer in packed.buffers:
+        digest.update(buffer.nbytes.to_bytes(8, "big"))
+        digest.update(buffer)
+    is_small = packed_size(packed) <= MAX_INLINE and not packed.refs and not durable and replicas == 1
+    stored = session.writer.put_pickled(packed, in_store=not is_small)
+    fields: dict[str, Any] = {
+        "digest": digest.digest(),
+        "size": packed_size(packed),
+        "value": None,
+        "object": b"",
+        "nodes": [],
+        "replicas": replicas,
+        "durable": durable,
+        "info": _environment(session, packed.pickle) | {"has_refs": bool(packed.refs)},
+    }
+    if is_small:
+        return fields | {"value": inline(packed)}, stored
+    if contained := [inner for inner in packed.refs if type(inner) is ObjectRef]:
+        session.reader.wait(contained, len(contained), None)  # unfinished tasks would end with this program
+    oid = stored.binary()
+    return fields | {"object": oid, "nodes": session.requests.ask("keep", oid).fields[1]}, stored
+
+
+def _environment(session: Session, pickled: bytes) -> dict[str, Any]:
+    """Describe the process that stores a value, for the process that will read it."""
+    origin = session.info.get("notebook") or session.info["namespace"]
+    info = serialization.versions_for(pickled) | {"origin": origin}
+    if "cloudpickle" in sys.modules:
+        from rustray.serialization.classes import class_digests
+
+        info["classes"] = class_digests(pickled)
+    return info
+
+
+def _write(session: Session, versions: list[dict[str, Any]]) -> None:
+    """Write the values of new durable versions to disk. Call this before the versions are committed."""
+    durable = [(fields["object"], fields["nodes"]) for fields in versions if fields["durable"]]
+    if durable and (error := session.requests.query_until_answered("version_write", durable)):
+        raise NotCommittedError(
+            f"Nothing was changed, because a node cannot write the durable values to its disk: {error}. Free space on "
+            "this disk, and repeat the change."
+        )
+
+
+def commit(
+    session: Session,
+    namespace: str,
+    snapshot: int = 0,
+    reads: Any = (),
+    prefixes: Any = (),
+    puts: Any = (),
+    deletes: Any = (),
+    aliases: Any = (),
+) -> dict[str, Any]:
+    """Commit changes. Wait until changes of durable values are on disk. Return the commit's result."""
+    changes = (list(reads), list(prefixes), list(puts), list(deletes), list(aliases))
+    result: dict[str, Any] = session.requests.query(
+        "version_commit", session.client, namespace, snapshot, *changes
+    )
+    if result["snapshots"]:
+        names = list(dict.fromkeys(change[0] for change in (*puts, *deletes, *aliases)))
+        if error := session.requests.query_until_answered(
+            "version_save", namespace, names, result["commit"], result["snapshots"]
+        ):
+            raise NotCommittedError(
+                f"The change was committed, but it is not durable: {error}. Check the disks of the nodes, and repeat "
+                "the change."
+            )
+    return result
