@@ -20,7 +20,7 @@ from rustray.wire.frames import Message
 if TYPE_CHECKING:
     from rustray.wire.channels import Channel
 
-CHUNK_BYTES = 1 << 20
+CHUNK_BYTES = 4 << 20
 AHEAD_BYTES = 8 << 20
 """Maximum number of bytes that the source keeps waiting in the channel."""
 TRIES = 4

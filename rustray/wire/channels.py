@@ -94,7 +94,7 @@ class Channel:
         self._wake.set()
 
     def send_data(self, message: Message, data: bytes) -> None:
-        """Send a message with `data` as its last field. Up to 1 MiB of data is sent without copying it."""
+        """Send a message with `data` as its last field. The data is not copied."""
         self.send((DATA_FOLLOWS, *message))
         if not self.closed:
             self._queue.append(_Data(data))
