@@ -21,8 +21,9 @@ if TYPE_CHECKING:
     from rustray.wire.channels import Channel
 
 CHUNK_BYTES = 4 << 20
-AHEAD_BYTES = 8 << 20
-"""Maximum number of bytes that the source keeps waiting in the channel."""
+AHEAD_BYTES = 2 << 20
+"""The source reads the next chunk only if fewer bytes wait in the channel. So each chunk is sent while it is still in
+the cache of the processor, and a small object does not wait behind many chunks."""
 TRIES = 4
 RETRY_S = 0.3
 
@@ -47,7 +48,7 @@ class Source:
 
     def _send(self) -> None:
         channel, turns = self.channel, self._turns
-        while turns and channel.backlog <= AHEAD_BYTES and not channel.closed:
+        while turns and channel.backlog < AHEAD_BYTES and not channel.closed:
             number, oid, start = turns.popleft()
             place = self._find(oid)
             if place is None:

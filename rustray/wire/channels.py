@@ -37,8 +37,6 @@ class _Data(NamedTuple):
     content: bytes
 
 
-HIGH_WATER = 8 << 20
-"""Bytes of backlog above which senders should wait for `Channel.on_drained`."""
 LOW_WATER = 2 << 20
 """Bytes of backlog below which `Channel.on_drained` is called."""
 DATA_FOLLOWS = "data_follows"
@@ -61,7 +59,7 @@ class Channel:
     ----------
     on_closed: called once with the reason when the other end has closed the channel, or the connection is lost.
         It is not called after `close`.
-    on_drained: called when the backlog falls below LOW_WATER after it was above HIGH_WATER.
+    on_drained: called after each batch if the backlog is below LOW_WATER.
     backlog: bytes that wait for gRPC. gRPC accepts only slightly more bytes than the other end can buffer.
     closed: whether the channel discards new messages.
     """
@@ -77,7 +75,6 @@ class Channel:
         self.on_drained: Callable[[], None] = lambda: None
         self._queue: deque[bytes | memoryview | _Data] = deque()
         self._wake = asyncio.Event()
-        self._high = False
         self._writing: asyncio.Task[str] | None = None
         self._ended = asyncio.Event()
 
@@ -89,8 +86,6 @@ class Channel:
         self._queue.append(length)
         self._queue.append(body)
         self.backlog += len(length) + len(body)
-        if self.backlog > HIGH_WATER:
-            self._high = True
         self._wake.set()
 
     def send_data(self, message: Message, data: bytes) -> None:
@@ -99,7 +94,6 @@ class Channel:
         if not self.closed:
             self._queue.append(_Data(data))
             self.backlog += len(data)
-            self._high = self._high or self.backlog > HIGH_WATER
 
     def close(self, reason: str = "") -> None:
         """Close the channel after the messages that were already sent. They have CLOSE_S seconds to go out.
@@ -176,10 +170,8 @@ class Channel:
             await write(batch)
             self.backlog -= len(batch)
             self.sent += len(batch)
-            if self._high and self.backlog < LOW_WATER:
-                self._high = False
-                if not self.closed:
-                    self.on_drained()
+            if self.backlog < LOW_WATER and not self.closed:
+                self.on_drained()
         return ""
 
 

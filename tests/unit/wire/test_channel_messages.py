@@ -11,7 +11,7 @@ import psutil
 import pytest
 
 from rustray.wire import channels
-from rustray.wire.channels import HIGH_WATER, dial
+from rustray.wire.channels import LOW_WATER, dial
 from rustray.wire.frames import Message
 from rustray.wire.security import split_address
 from tests.unit.helpers.channel_ends import HELLO, SECURITY, TIMEOUT_S, End, Server, pair, run, until
@@ -153,11 +153,11 @@ def test_slow_reader_causes_a_backlog(caplog: pytest.LogCaptureFixture) -> None:
             for number in range(64):
                 end.channel.send(("chunk", number, chunk))
             await asyncio.sleep(0.3)  # there is no event to wait for
-            assert HIGH_WATER < end.channel.backlog < 65 << 20
+            assert 4 * LOW_WATER < end.channel.backlog < 65 << 20
             assert end.drained == 0
             os.kill(process.pid, signal.SIGCONT)
             await until(lambda: end.channel.backlog == 0)
-            assert end.drained == 1
+            assert end.drained > 0
             end.channel.send(("count",))
             assert (await until(lambda: end.messages)) == [("count", 64)]
             # The channel ends although the other process reads nothing.
