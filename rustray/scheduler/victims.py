@@ -36,8 +36,8 @@ MAX_SHORT = 8
 """A class of short tasks can always have half of its fair share, but not more than this many leases."""
 MIN_LAG_S = 0.2
 MIN_LAG_OF_SOME_S = 4.0
-"""A job takes a lease from another job if its own service is behind by this many lease-seconds. The second number
-applies if the other job keeps another lease."""
+"""A job may take a lease from another job if it has received this many lease-seconds less. MIN_LAG_S applies to the
+other job's last lease, and MIN_LAG_OF_SOME_S to its other leases."""
 FEW_LEASES = 8
 """With more leases than this, one lease makes little difference to the service of a job."""
 EPSILON = 1e-9
