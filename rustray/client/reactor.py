@@ -29,7 +29,7 @@ from rustray.wire.frames import Connection, ConnectionClosed, Message
 
 _READ, _WRITE = selectors.EVENT_READ, selectors.EVENT_WRITE
 _CHECK_TURN_S = 0.003
-_IDLE_AFTER_CHECKS = 300
+_IDLE_AFTER_CHECKS = 10
 _TICK_S = 0.1
 NEVER = float("inf")
 _SPIN_S = 0.0001
@@ -362,7 +362,7 @@ class Reactor:
                 if checks < _IDLE_AFTER_CHECKS:
                     self._parked.acquire(timeout=_CHECK_TURN_S)
                     continue
-                # The same thread has been waiting for a second. Sleep until it stops.
+                # The same thread has been waiting during all these checks. Sleep until it stops.
                 with self._mutex:
                     sleeps = self._waiting_threads > 0 and self._visits == visits and not self._closed
                     self._is_asleep = sleeps
