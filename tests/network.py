@@ -2,6 +2,9 @@
 
 Each host is a network namespace. All are connected to one bridge. On an interrupted link, packets are lost without an
 error, because they are sent to a hardware address that no host has.
+
+The bridge has its own namespace too, so the interfaces of this machine do not change. Chromium cancels its requests
+when they change, and the browser tests run at the same time.
 """
 
 from __future__ import annotations
@@ -27,7 +30,8 @@ class Network:
 
     Attributes
     ----------
-    address: with `joined`, this machine is also part of the network, and has this address. `subnet` must then be free.
+    address: with `joined`, this machine is also part of the network, and has this address. `subnet` must then be free,
+        and no browser test may run.
     """
 
     def __init__(self, count: int, subnet: str = "10.99.0", joined: bool = False) -> None:
@@ -43,7 +47,7 @@ class Network:
         try:
             self._make()
             if joined:
-                _ip("address", "add", f"{self.address}/24", "dev", self._bridge)
+                self._join()
         except subprocess.CalledProcessError as error:
             self.close()
             raise NotPermitted(f"{' '.join(error.cmd)} failed: {error.stderr.strip()}") from error
@@ -52,12 +56,12 @@ class Network:
         ]
 
     def _make(self) -> None:
-        _ip("link", "add", self._bridge, "type", "bridge", "forward_delay", "0", "stp_state", "0")
-        _ip("link", "set", self._bridge, "up")
+        _ip("netns", "add", self._bridge)
+        _batch(self._bridge, ["link add hub type bridge forward_delay 0 stp_state 0", "link set hub up"])
         for i, name in enumerate(self._names):
             _ip("netns", "add", name)
-            _ip("link", "add", name, "type", "veth", "peer", "name", "eth0", "netns", name)
-            _ip("link", "set", name, "master", self._bridge, "up")
+            cable = f"link add port{i} type veth peer name eth0 netns {name}"
+            _batch(self._bridge, [cable, f"link set port{i} master hub up"])
             inside = [
                 "link set lo up",
                 f"link set eth0 address {_hardware(i)}",
@@ -65,7 +69,13 @@ class Network:
                 f"address add {self._address(i)}/24 dev eth0",
                 *(self._entry(j, _hardware(j)) for j in range(len(self._names)) if j != i),
             ]
-            _ip("-n", name, "-batch", "-", text="\n".join(inside))
+            _batch(name, inside)
+
+    def _join(self) -> None:
+        _ip("link", "add", self._bridge, "type", "veth", "peer", "name", "machine", "netns", self._bridge)
+        _batch(self._bridge, ["link set machine master hub up"])
+        _ip("address", "add", f"{self.address}/24", "dev", self._bridge)
+        _ip("link", "set", self._bridge, "up")
 
     def cut(self, some: Iterable[int], others: Iterable[int]) -> None:
         """Interrupt all links between two groups of hosts. Other interrupted links stay interrupted."""
@@ -88,7 +98,7 @@ class Network:
             lines.setdefault(i, []).append(self._entry(j, hardware.get(j, _NOBODY)))
             lines.setdefault(j, []).append(self._entry(i, hardware.get(i, _NOBODY)))
         for i, commands in lines.items():
-            _ip("-n", self._names[i], "-batch", "-", text="\n".join(commands))
+            _batch(self._names[i], commands)
 
     def _entry(self, host: int, hardware: str) -> str:
         return f"neighbour replace {self._address(host)} lladdr {hardware} dev eth0 nud permanent"
@@ -108,6 +118,10 @@ def _hardware(host: int) -> str:
 def _ip(*words: str, text: str = "") -> str:
     done = subprocess.run(("ip", *words), input=text, capture_output=True, text=True, check=True, timeout=10)
     return done.stdout
+
+
+def _batch(namespace: str, commands: list[str]) -> None:
+    _ip("-n", namespace, "-batch", "-", text="\n".join(commands))
 
 
 def _remove(names: Iterable[str]) -> None:

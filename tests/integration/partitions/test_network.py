@@ -1,0 +1,13 @@
+"""The network of these tests does not disturb other tests."""
+
+from __future__ import annotations
+
+import os
+import socket
+
+from tests.network import Network
+
+
+def test_network_adds_no_interface_to_this_machine(network: Network) -> None:
+    own = f"rrt{os.getpid()}"
+    assert [name for _, name in socket.if_nameindex() if name.startswith(own)] == []
