@@ -23,7 +23,6 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from rustray.node.transfer import Place
 from rustray.os_files import sync_folder
 from rustray.store.shared_memory import StoreError, create_segment
 
@@ -35,6 +34,8 @@ MAX_IN_DATABASE = 64 << 10
 _PIECE_BYTES = 1 << 20
 _BUFFER_BYTES = 8 << 20
 
+FileRange = tuple[int, int, int]
+"""file descriptor, offset and size in bytes"""
 Record = dict[str, Any]
 """Describes the version of a value: see `head.version_queries.NamedObjects`."""
 
@@ -100,7 +101,7 @@ class DurableStore:
             record, size, _checksum, _small = marshal.loads(data)
             yield key, size, record
 
-    def write(self, new: Sequence[tuple[Record, Place]], changed: Mapping[bytes, Record]) -> list[bytes]:
+    def write(self, new: Sequence[tuple[Record, FileRange]], changed: Mapping[bytes, Record]) -> list[bytes]:
         """Store values with their records, and replace the records of other values, in one step.
 
         Return the keys of the new values. All changes survive a crash once the method has returned.

@@ -24,10 +24,9 @@ from rustray.errors import ObjectLostError
 from rustray.model.ids import make_object_id, owner_node_of, owner_of
 from rustray.node import durable_store
 from rustray.node.clients import Clients
-from rustray.node.durable_store import DurableStore, Record
+from rustray.node.durable_store import DurableStore, FileRange, Record
 from rustray.node.neighbours import Neighbours
 from rustray.node.object_store import StoreService
-from rustray.node.transfer import Place
 from rustray.wire.frames import Message
 
 log = logging.getLogger(__name__)
@@ -82,7 +81,7 @@ class NamedObjects:
         self._kept: dict[bytes, int] = {}
         """For each object, the client of this node that may still name it, or 0 if there is none."""
         self._unkeeping: dict[bytes, asyncio.TimerHandle] = {}
-        self._reading: dict[bytes, list[Callable[[Place | None], None]]] = {}
+        self._reading: dict[bytes, list[Callable[[FileRange | None], None]]] = {}
         """The functions to call with the place of an object, or with None if it is small or lost."""
         self._replicas: dict[bytes, tuple[int, list[int]]] = {}
         """For each unnamed object that needs several copies: their number, and the first nodes that had one at the last
@@ -178,7 +177,7 @@ class NamedObjects:
     def _copy_here(self, oid: bytes, then: Callable[[bool], None]) -> None:
         """Copy an object to this node, and all objects whose refs it contains. Then call `then`."""
 
-        def copied(place: Place | None) -> None:
+        def copied(place: FileRange | None) -> None:
             if place is not None:
                 self._store.do(self._store.ledger.federation.make_primary(oid))
             self._copy_contents(oid, lambda: then(place is not None))
@@ -218,7 +217,7 @@ class NamedObjects:
         if self._replicas:
             self._loop.call_later(CHECK_REPLICAS_S, self._check_replicas)
 
-    def _read(self, oid: bytes, then: Callable[[Place | None], None]) -> None:
+    def _read(self, oid: bytes, then: Callable[[FileRange | None], None]) -> None:
         """Call `then` with the place of an object. `then` must call `_end_reading`."""
         waiting = self._reading.setdefault(oid, [])
         waiting.append(then)
@@ -348,9 +347,9 @@ class NamedObjects:
             return  # this node is already writing them, and the head has repeated its request
         self._saving.add(token)
         new = [oid for oid, record in rows if oid not in self._saved and len(record) > 1]
-        places: dict[bytes, Place | None] = {}
+        places: dict[bytes, FileRange | None] = {}
 
-        def read(oid: bytes, place: Place | None) -> None:
+        def read(oid: bytes, place: FileRange | None) -> None:
             places[oid] = place
             if len(places) == len(new):
                 write()
@@ -372,10 +371,10 @@ class NamedObjects:
         if not new:
             write()
 
-    def _write(self, rows: Sequence[tuple[bytes, Record]], places: Mapping[bytes, Place | None]) -> None:
+    def _write(self, rows: Sequence[tuple[bytes, Record]], places: Mapping[bytes, FileRange | None]) -> None:
         if self._durable is None:
             self._durable = durable_store.open_new(durable_store.data_folder())
-        new: dict[bytes, tuple[Record, Place]] = {}
+        new: dict[bytes, tuple[Record, FileRange]] = {}
         changed: dict[bytes, Record] = {}
         for oid, record in rows:
             known = self._saved.get(oid)

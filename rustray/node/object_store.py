@@ -41,10 +41,11 @@ from rustray.store.records import (
     SendToNode,
     Spill,
 )
-from rustray.store.shared_memory import StoreError, copy_range, create_segment
+from rustray.store.shared_memory import SegmentFile, StoreError, copy_range, create_segment
 from rustray.wire.frames import Message
 
 if TYPE_CHECKING:
+    from rustray.node.durable_store import FileRange
     from rustray.node.neighbours import Neighbours
     from rustray.wire.channels import Channel
 
@@ -113,8 +114,7 @@ class StoreService:
         if not neighbours.is_alone:
             keep_big_buffers()
             self.ledger.federation.join(neighbours.number, neighbours.older)
-        self._segments: dict[int, tuple[int, int]] = {}  # file descriptor and size of each segment
-        self._disk_segments: set[int] = set()
+        self._segments: dict[int, SegmentFile] = {}
         self._spill_folder = spill_folder
         os.makedirs(spill_folder, mode=0o700, exist_ok=True)
         self.spilled = self.restored = 0
@@ -188,7 +188,7 @@ class StoreService:
         if place is None:
             return None
         segment, offset, size = place
-        return self._segments[segment][0], offset, size
+        return self._segments[segment], offset, size
 
     def _pull(self, action: Pull) -> None:
         puller = self._pullers.get(action.node)
@@ -196,7 +196,7 @@ class StoreService:
             hello = ("pull", self._neighbours.number)
             dial = partial(self._neighbours.open_bulk, action.node, hello)
             puller = self._pullers[action.node] = Puller(self._loop, dial, self._on_pulled)
-        puller.pull(action.oid, (self._segments[action.segment][0], action.offset, action.size))
+        puller.pull(action.oid, (self._segments[action.segment], action.offset, action.size))
 
     def _on_pulled(self, oid: bytes, error: str | None) -> None:
         federation = self.ledger.federation
@@ -212,14 +212,13 @@ class StoreService:
     def borrow(self, client: int, actor: bytes, oids: Iterable[bytes]) -> None:
         self.do(self.ledger.borrow(client, actor, list(oids)))
 
-    def place_of(self, segment: int, offset: int, size: int) -> Place:
-        return self._segments[segment][0], offset, size
+    def place_of(self, segment: int, offset: int, size: int) -> FileRange:
+        return self._segments[segment].fd, offset, size
 
     def add_file(self, oid: bytes, file: int, size: int) -> None:
         """Make the content of a file the value of an object. Clients map the file, and nobody writes to it."""
         segment = self.ledger.add_file(self.keeper, size)
-        self._segments[segment] = file, size
-        self._disk_segments.add(segment)
+        self._segments[segment] = SegmentFile(file, size, is_on_disk=True)
         self.do(self.ledger.seal(self.keeper, oid, segment, 0, size, (), None))
 
     def keep(self, oid: bytes) -> None:
@@ -252,9 +251,9 @@ class StoreService:
     def _on_map(self, client: int, request: int, segment: int) -> None:
         if segment not in self._segments:
             raise InvalidRequest(f"client {client:x} wants to map segment {segment}, which does not exist")
-        fd, size = self._segments[segment]
+        file = self._segments[segment]
         self._mapped.setdefault(segment, set()).add(client)
-        self._send(client, ("segment", request, size), fds=[fd])
+        self._send(client, ("segment", request, file.size), fds=[file.fd])
 
     # -- actions of the ledger -------------------------------------------------------------------------
 
@@ -283,7 +282,7 @@ class StoreService:
             return
         if status == IN_BLOCK:
             status = BLOCK
-            if payload[0] in self._disk_segments:
+            if self._segments[payload[0]].is_on_disk:
                 self.restored += action.payload[2]
         elif status == OWNER_DIED:
             if self._locate(action.client, action.oid):
@@ -307,7 +306,6 @@ class StoreService:
             else:
                 self._loop.call_soon(lambda: self.do(self._create(action)()))
         elif isinstance(action, DropSegment):
-            self._disk_segments.discard(action.segment)
             self._io.submit(self._close_segment, action.segment)  # freeing 1 GB takes about 0.1 s
             for client in self._mapped.pop(action.segment, ()):
                 self._send(client, ("unmap", action.segment))
@@ -336,18 +334,16 @@ class StoreService:
             return lambda: self.ledger.segment_failed(action.segment, text)
 
         def ready() -> Sequence[Action]:
-            self._segments[action.segment] = (fd, action.size)
-            if action.is_on_disk:
-                self._disk_segments.add(action.segment)
+            self._segments[action.segment] = SegmentFile(fd, action.size, action.is_on_disk)
             return self.ledger.segment_ready(action.segment)
 
         return ready
 
     def _close_segment(self, segment: int) -> None:
-        os.close(self._segments.pop(segment)[0])
+        del self._segments[segment]  # this unmaps and closes the file
 
     def _spill(self, action: Spill) -> Callable[[], Sequence[Action]]:
-        source, target = self._segments[action.segment][0], self._segments[action.disk_segment][0]
+        source, target = self._segments[action.segment].fd, self._segments[action.disk_segment].fd
         try:
             copy_range(source, action.offset, action.size, target, action.disk_offset)
         except StoreError as error:
@@ -365,8 +361,6 @@ class StoreService:
             for source in sources:
                 source.close()
         self._io.shutdown(wait=True, cancel_futures=True)
-        for fd, _size in self._segments.values():
-            os.close(fd)
         self._segments.clear()
 
 

@@ -8,13 +8,13 @@ After a lost connection, a pull continues from its last byte. docs/protocol.md h
 from __future__ import annotations
 
 import asyncio
-import os
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from rustray.errors import RustRayError
+from rustray.store.shared_memory import SegmentFile
 from rustray.wire.frames import Message
 
 if TYPE_CHECKING:
@@ -27,8 +27,8 @@ the cache of the processor, and a small object does not wait behind many chunks.
 TRIES = 4
 RETRY_S = 0.3
 
-Place = tuple[int, int, int]
-"""file descriptor, offset and size in bytes"""
+Place = tuple[SegmentFile, int, int]
+"""segment, offset and size in bytes"""
 
 
 class Source:
@@ -54,8 +54,8 @@ class Source:
             if place is None:
                 channel.send(("failed", number, "the node does not have this object"))
                 continue
-            fd, offset, size = place
-            data = os.pread(fd, min(CHUNK_BYTES, size - start), offset + start)
+            segment, offset, size = place
+            data = segment.read_chunk(offset + start, min(CHUNK_BYTES, size - start))
             channel.send_data(("chunk", number), data)
             start += len(data)
             if start < size:
@@ -151,8 +151,8 @@ class Puller:
             if op == "failed":
                 self._end(number, content)
                 continue
-            fd, offset, size = pull.place
-            os.pwrite(fd, content, offset + pull.done)
+            segment, offset, size = pull.place
+            segment.write_chunk(offset + pull.done, content)
             pull.done += len(content)
             if pull.done == size:
                 self._end(number, None)

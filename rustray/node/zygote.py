@@ -211,6 +211,7 @@ def _become_worker(fd: int, place: dict[str, Any], zygote: int) -> NoReturn:
         if os.getppid() != zygote:
             os._exit(1)  # the zygote ended before the line above took effect
         set_process_name("rustray-worker")
+        _raise_oom_score()
         os.setpgid(0, 0)  # processes that a task starts are killed with the worker
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         null = os.open(os.devnull, os.O_RDONLY)
@@ -306,6 +307,15 @@ def _prctl(option: int, value: int) -> None:
 def die_with_parent() -> None:
     """Let the kernel kill this process when its parent ends. On other systems, the closed socket ends it."""
     _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+
+
+def _raise_oom_score() -> None:
+    """If memory runs out, let Linux kill this worker before its node.
+
+    Linux counts the mapped object store, by default up to 30 % of the memory, as memory of the node. 300 adds as much.
+    """
+    with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "r+b", buffering=0) as file:
+        os.pwrite(file.fileno(), b"%d" % min(int(file.read()) + 300, 1000), 0)
 
 
 def adopt_orphans() -> None:

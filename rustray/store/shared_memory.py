@@ -135,7 +135,7 @@ class Mapping(PrivateViews):
         super().__init__(fd, size)
         self._file = fd
         self._is_exiting: Callable[[], bool] = sys.is_finalizing  # the module's globals may be gone at exit
-        self._write: tuple[Pages, memoryview] | None = None
+        self._shared: tuple[Pages, memoryview] | None = None
         self._uses = bytearray(-(-size >> _CHUNK_BITS))
         self._copies: dict[int, int] = {}  # the number of large copies to each offset
 
@@ -156,12 +156,15 @@ class Mapping(PrivateViews):
             self._write_mapped(offset, views, chunks)
         return size
 
+    def _map_shared(self) -> tuple[Pages, memoryview]:
+        if self._shared is None:
+            pages = Pages(self._fd, self.size, mmap.MAP_SHARED)
+            window = (ctypes.c_ubyte * self.size).from_address(pages.address)
+            self._shared = pages, memoryview(window).cast("B")
+        return self._shared
+
     def _write_mapped(self, offset: int, views: Sequence[memoryview], chunks: slice) -> None:
-        if self._write is None:
-            shared = Pages(self._fd, self.size, mmap.MAP_SHARED)
-            window = (ctypes.c_ubyte * self.size).from_address(shared.address)
-            self._write = shared, memoryview(window).cast("B")
-        pages, target = self._write
+        pages, target = self._map_shared()
         if self._uses.find(_TWICE, chunks.start, chunks.stop) >= 0:
             start = chunks.start << _CHUNK_BITS
             length = min(chunks.stop << _CHUNK_BITS, self.size) - start
@@ -194,11 +197,41 @@ class Mapping(PrivateViews):
         """
         self._fd = -1
         super().close()
-        self._write = None
+        self._shared = None
 
     def __del__(self) -> None:
         if not self._is_exiting():
             os.close(self._file)
+
+
+class SegmentFile(Mapping):
+    """A segment in its node, which copies objects from and to other nodes. It owns `fd`.
+
+    A mapping copies twice as fast as system calls. But the node never maps a segment on disk, because a disk error
+    would then kill it (SIGBUS). It also uses system calls if the system refuses the mapping.
+    """
+
+    def __init__(self, fd: int, size: int, is_on_disk: bool) -> None:
+        super().__init__(fd, size)
+        self.fd = fd
+        self.is_on_disk = is_on_disk
+
+    def read_chunk(self, offset: int, size: int) -> bytes:
+        if self._try_to_map():
+            return bytes(self._map_shared()[1][offset : offset + size])
+        return os.pread(self.fd, size, offset)
+
+    def write_chunk(self, offset: int, data: bytes) -> None:
+        if self._try_to_map():
+            self.write(offset, [data])
+        else:
+            _write_file(self.fd, offset, [memoryview(data)])
+
+    def _try_to_map(self) -> bool:
+        if not self.is_on_disk:
+            with suppress(OSError):
+                self._map_shared()
+        return self._shared is not None
 
 
 def _use_huge_pages(pages: Pages, offset: int, size: int) -> None:

@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import sys
+from pathlib import Path
 
 import psutil
 import pytest
@@ -162,3 +163,10 @@ def test_the_task_that_uses_most_memory_is_killed(tmp_path):
     """
     output = run_program(program, str(limit), folder=tmp_path)
     assert "killed:" in output and "fine" in output
+
+
+def test_linux_prefers_to_kill_a_worker_and_not_its_node():
+    worker = psutil.Process(rustray.get(rustray.remote(os.getpid).remote()))
+    _zygote, node, *_others = worker.parents()
+    of_worker, of_node = (int(Path(f"/proc/{each.pid}/oom_score_adj").read_text()) for each in (worker, node))
+    assert of_worker == min(of_node + 300, 1000)

@@ -19,6 +19,9 @@ from rustray.model.ids import make_object_id, node_client
 from rustray.node import transfer
 from rustray.node.object_store import StoreService
 from rustray.node.transfer import CHUNK_BYTES, Puller, Source
+from rustray.store import copy_on_write
+from rustray.store.records import DropSegment
+from rustray.store.shared_memory import SegmentFile, create_segment
 from rustray.wire.frames import Message
 
 X = b"x" * 16
@@ -79,14 +82,14 @@ def loop() -> Iterator[asyncio.AbstractEventLoop]:
 
 
 class Way:
-    """A source and a puller. The file `there` has the value, and the puller writes it to the file `here`."""
+    """A source and a puller. The segment `there` has the value, and the puller writes it to the segment `here`."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, tmp_path: Path, size: int) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, folder: str | None, size: int) -> None:
         self.loop = loop
         self.value = os.urandom(size)
-        self.there = os.open(tmp_path / "there", os.O_RDWR | os.O_CREAT)
-        os.pwrite(self.there, b"before" + self.value, 0)
-        self.here = os.open(tmp_path / "here", os.O_RDWR | os.O_CREAT)
+        self.there = SegmentFile(create_segment(folder, 6 + size), 6 + size, folder is not None)
+        os.pwrite(self.there.fd, b"before" + self.value, 0)
+        self.here = SegmentFile(create_segment(folder, 4 + size), 4 + size, folder is not None)
         self.has = True
         self.ends: list[Any] = []
         self.dials = 0
@@ -122,25 +125,41 @@ class Way:
         return self.loop.run_until_complete(asyncio.wait_for(self.done, 10))
 
     def arrived(self) -> bool:
-        return os.pread(self.here, len(self.value) + 1, 3) == self.value
-
-    def close(self) -> None:
-        self.puller.abandon()
-        os.close(self.there)
-        os.close(self.here)
+        return os.pread(self.here.fd, self.here.size, 0) == bytes(3) + self.value + bytes(1)
 
 
 @pytest.fixture
-def way(loop: asyncio.AbstractEventLoop, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Way]:
+def way(loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch) -> Iterator[Way]:
     monkeypatch.setattr(transfer, "RETRY_S", 0.001)
-    made = Way(loop, tmp_path, 3 * CHUNK_BYTES + 17)
+    made = Way(loop, None, 3 * CHUNK_BYTES + 17)
     yield made
-    made.close()
+    made.puller.abandon()
 
 
 def test_object_arrives(way: Way) -> None:
     assert way.pull() is None
     assert way.arrived() and len(way.sent) == 4
+
+
+def mappings_of(inode: int) -> list[str]:
+    return [
+        line for line in Path("/proc/self/maps").read_text().splitlines() if line.split()[4] == str(inode)
+    ]
+
+
+@pytest.mark.parametrize("place", ["memory", "disk", "memory that cannot be mapped"])
+def test_objects_arrive_in_a_range_that_is_used_again(
+    loop: asyncio.AbstractEventLoop, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, place: str
+) -> None:
+    if place == "memory that cannot be mapped":
+        monkeypatch.setattr(copy_on_write, "_mmap", lambda *_arguments: copy_on_write._MAP_FAILED)
+    way = Way(loop, str(tmp_path) if place == "disk" else None, CHUNK_BYTES + 17)
+    for _ in range(5):
+        way.value, way.done = os.urandom(len(way.value)), loop.create_future()
+        os.pwrite(way.there.fd, way.value, 6)
+        assert way.pull() is None and way.arrived()
+    for segment in (way.there, way.here):
+        assert bool(mappings_of(os.fstat(segment.fd).st_ino)) == (place == "memory")
 
 
 def test_pull_continues_after_a_lost_connection(way: Way) -> None:
@@ -270,12 +289,12 @@ class Services:
     def put(self, number: int, oid: bytes, value: bytes, holder: int) -> None:
         self.handle_message(number, "alloc", 1, len(value))
         _op, _request, segment, offset, _size, _count = self.next_message(number, "block")
-        os.pwrite(self.services[number]._segments[segment][0], value, offset)
+        os.pwrite(self.services[number]._segments[segment].fd, value, offset)
         self.handle_message(number, "seal", oid, segment, offset, len(value), [], holder, "")
 
     def read(self, number: int, location: tuple[int, int, int]) -> bytes:
         segment, offset, size = location
-        return os.pread(self.services[number]._segments[segment][0], size, offset)
+        return os.pread(self.services[number]._segments[segment].fd, size, offset)
 
     def rest(self) -> None:
         """Wait until all messages have arrived."""
@@ -306,6 +325,20 @@ def test_object_of_another_node_is_copied_and_freed(services: Services) -> None:
     assert services.next_message(1, "freed") == ("freed", [oid])
     services.rest()
     assert services.objects() == [0, 0]
+
+
+def test_memory_of_a_copied_object_is_returned_with_its_segment(services: Services) -> None:
+    oid = make_object_id(services.client(1), 1, 0)
+    services.put(2, oid, bytes(2_500_000), services.client(1))
+    services.handle_message(1, "want", oid)
+    services.next_message(1, "object")
+    for service in services.services.values():
+        ((number, fd),) = [(number, segment.fd) for number, segment in service._segments.items()]
+        inode = os.fstat(fd).st_ino
+        assert mappings_of(inode)
+        service.do([DropSegment(number)])
+        service._io.shutdown(wait=True)
+        assert not mappings_of(inode) and not os.path.exists(f"/proc/self/fd/{fd}")
 
 
 def test_small_value_is_sent_in_a_message(services: Services) -> None:
@@ -357,7 +390,7 @@ def test_cancelled_dial_closes_its_connection_after_its_puller_is_gone(
             await answer
 
     puller = Puller(loop, dial, lambda _oid, _error: None)
-    puller.pull(X, (0, 0, 1))
+    puller.pull(X, (SegmentFile(create_segment(None, 1), 1, False), 0, 1))
     loop.run_until_complete(asyncio.sleep(0))
     puller.abandon()
     del puller

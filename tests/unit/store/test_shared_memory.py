@@ -63,7 +63,7 @@ def test_a_range_can_be_written_again(mapping: Mapping) -> None:
         assert mapping.write(turn, [head, big, *[b"x"] * 2000]) == len(head) + len(big) + 2000
         view = mapping.view(turn, len(head) + len(big) + 2000, nothing)
         assert bytes(view) == head + big + b"x" * 2000
-    assert mapping._write is not None
+    assert mapping._shared is not None
 
 
 def test_two_threads_copy_a_large_array(monkeypatch: pytest.MonkeyPatch) -> None:
