@@ -113,7 +113,8 @@ def _allocate(fd: int, size: int) -> None:
 
 # Mappings
 
-_MADV_POPULATE_WRITE = 23  # since Linux 5.14; on other systems madvise fails, and page faults map the pages
+# Since Linux 5.14. On other systems madvise fails, and page faults map the pages.
+_MADV_POPULATE_READ, _MADV_POPULATE_WRITE = 22, 23
 _MADV_COLLAPSE = 25  # since Linux 6.1; it works even if the system does not use huge pages for shared memory
 _COPIES_BEFORE_HUGE_PAGES = 16
 _CHUNK_BITS: Final = 18  # the use of a segment is recorded in chunks of 256 KiB
@@ -147,7 +148,7 @@ class Mapping(PrivateViews):
         views = [memoryview(part).cast("B") for part in parts if _bytes(part)]
         size = sum(map(len, views))
         self._check(offset, offset + size)
-        chunks = slice(offset >> _CHUNK_BITS, -(-(offset + size) >> _CHUNK_BITS))
+        chunks = _chunks(offset, size)
         uses = self._uses[chunks]
         if min(uses, default=0) < _TWICE:
             _write_file(self._fd, offset, views)
@@ -222,16 +223,26 @@ class SegmentFile(Mapping):
         return os.pread(self.fd, size, offset)
 
     def write_chunk(self, offset: int, data: bytes) -> None:
-        if self._try_to_map():
-            self.write(offset, [data])
+        """Copy `data` to `offset`. New pages are filled with a system call, which need not clear them first."""
+        chunks = _chunks(offset, len(data))
+        if all(self._uses[chunks]) and self._try_to_map():
+            pages, target = self._map_shared()
+            # For shared memory this also allows writes, and is twice as fast as _MADV_POPULATE_WRITE.
+            madvise(pages.address + offset, len(data), _MADV_POPULATE_READ)
+            target[offset : offset + len(data)] = data
         else:
             _write_file(self.fd, offset, [memoryview(data)])
+            self._uses[chunks] = self._uses[chunks].translate(_AFTER_WRITE)
 
     def _try_to_map(self) -> bool:
         if not self.is_on_disk:
             with suppress(OSError):
                 self._map_shared()
         return self._shared is not None
+
+
+def _chunks(offset: int, size: int) -> slice:
+    return slice(offset >> _CHUNK_BITS, -(-(offset + size) >> _CHUNK_BITS))
 
 
 def _use_huge_pages(pages: Pages, offset: int, size: int) -> None:

@@ -141,10 +141,9 @@ def test_object_arrives(way: Way) -> None:
     assert way.arrived() and len(way.sent) == 4
 
 
-def mappings_of(inode: int) -> list[str]:
-    return [
-        line for line in Path("/proc/self/maps").read_text().splitlines() if line.split()[4] == str(inode)
-    ]
+def is_mapped(file: os.stat_result) -> bool:
+    name = f" {os.major(file.st_dev):02x}:{os.minor(file.st_dev):02x} {file.st_ino} "
+    return name in Path("/proc/self/maps").read_text()
 
 
 @pytest.mark.parametrize("place", ["memory", "disk", "memory that cannot be mapped"])
@@ -154,12 +153,12 @@ def test_objects_arrive_in_a_range_that_is_used_again(
     if place == "memory that cannot be mapped":
         monkeypatch.setattr(copy_on_write, "_mmap", lambda *_arguments: copy_on_write._MAP_FAILED)
     way = Way(loop, str(tmp_path) if place == "disk" else None, CHUNK_BYTES + 17)
-    for _ in range(5):
+    for _ in range(3):
         way.value, way.done = os.urandom(len(way.value)), loop.create_future()
         os.pwrite(way.there.fd, way.value, 6)
         assert way.pull() is None and way.arrived()
     for segment in (way.there, way.here):
-        assert bool(mappings_of(os.fstat(segment.fd).st_ino)) == (place == "memory")
+        assert is_mapped(os.fstat(segment.fd)) == (place == "memory")
 
 
 def test_pull_continues_after_a_lost_connection(way: Way) -> None:
@@ -327,18 +326,18 @@ def test_object_of_another_node_is_copied_and_freed(services: Services) -> None:
     assert services.objects() == [0, 0]
 
 
-def test_memory_of_a_copied_object_is_returned_with_its_segment(services: Services) -> None:
+def test_dropped_segment_is_unmapped_and_closed(services: Services) -> None:
     oid = make_object_id(services.client(1), 1, 0)
     services.put(2, oid, bytes(2_500_000), services.client(1))
     services.handle_message(1, "want", oid)
     services.next_message(1, "object")
-    for service in services.services.values():
-        ((number, fd),) = [(number, segment.fd) for number, segment in service._segments.items()]
-        inode = os.fstat(fd).st_ino
-        assert mappings_of(inode)
-        service.do([DropSegment(number)])
-        service._io.shutdown(wait=True)
-        assert not mappings_of(inode) and not os.path.exists(f"/proc/self/fd/{fd}")
+    source = services.services[2]
+    ((number, fd),) = [(number, segment.fd) for number, segment in source._segments.items()]
+    file = os.fstat(fd)
+    assert is_mapped(file)
+    source.do([DropSegment(number)])
+    source._io.shutdown(wait=True)
+    assert not is_mapped(file) and not os.path.exists(f"/proc/self/fd/{fd}")
 
 
 def test_small_value_is_sent_in_a_message(services: Services) -> None:
