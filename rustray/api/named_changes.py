@@ -16,6 +16,7 @@ from rustray.errors import (
     OptionError,
     SessionError,
 )
+from rustray.model.ids import node_of
 
 MAX_INLINE = 4 << 10
 """The largest pickled value that the heads store themselves, in bytes. Larger values are in the object store."""
@@ -34,7 +35,10 @@ def store_all(
             fields, ref = _store(session, name, value, durable, replicas)
             versions.append(fields)
             refs.append(ref)
-            if fields["object"] and len(fields["nodes"]) < replicas:
+            if not fields["object"]:
+                continue
+            fields["nodes"] = session.requests.ask("keep", fields["object"]).fields[1]
+            if len(fields["nodes"]) < replicas:
                 question = fields["object"], fields["nodes"], replicas, nodes, True
                 fields["nodes"] = session.requests.query_until_answered("version_copy", *question)
                 if not fields["nodes"]:
@@ -42,7 +46,8 @@ def store_all(
             nodes = nodes or fields["nodes"]  # prefer one node, which can write all values in one step
         _write(session, versions)
     except BaseException:
-        objects = [(fields["object"], fields["nodes"]) for fields in versions if fields["object"]]
+        own = [node_of(session.client)]  # it may keep an object although its answer has not arrived
+        objects = [(fields["object"], fields["nodes"] or own) for fields in versions if fields["object"]]
         session.requests.notify_head("version_abandon", objects)
         raise
     return versions, refs
@@ -80,8 +85,7 @@ def _store(
         return fields | {"value": inline(packed)}, stored
     if contained := [inner for inner in packed.refs if type(inner) is ObjectRef]:
         session.reader.wait(contained, len(contained), None)  # unfinished tasks would end with this program
-    oid = stored.binary()
-    return fields | {"object": oid, "nodes": session.requests.ask("keep", oid).fields[1]}, stored
+    return fields | {"object": stored.binary()}, stored
 
 
 def _environment(session: Session, pickled: bytes) -> dict[str, Any]:
@@ -126,7 +130,7 @@ def commit(
             "version_save", namespace, names, result["commit"], result["snapshots"]
         ):
             raise NotCommittedError(
-                f"The change was committed, but it is not durable: {error}. Check the disks of the nodes, and repeat "
-                "the change."
+                f"The change was committed, but it is not durable: {error}. Check the disks of the nodes. Then "
+                "store the current values again."
             )
     return result

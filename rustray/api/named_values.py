@@ -60,13 +60,14 @@ def put(
     """Store a value as the next version of a name. For the parameters see `rustray.put`."""
     session = auto_init()
     replicas = None if replicas is None else option_checks.count(least=1)("replicas", replicas)
+    namespace = _checked_namespace(namespace)
     name, keep = _name(name), 0 if keep is None else option_checks.count(least=1)("keep", keep)
     if durable is None or replicas is None:  # like the newest version
-        (like,) = session.requests.query("version_copies", _checked_namespace(namespace), [name])
+        (like,) = session.requests.query("version_copies", namespace, [name])
         durable, replicas = like[0] if durable is None else durable, replicas or like[1]
     reads = [] if expect is None else [(name, None, option_checks.count(least=0)("expect", expect))]
     (fields,), (ref,) = named_changes.store_all(session, {name: value}, [(durable, replicas)])
-    named_changes.commit(session, _checked_namespace(namespace), reads=reads, puts=[(name, keep, fields)])
+    named_changes.commit(session, namespace, reads=reads, puts=[(name, keep, fields)])
     return ref
 
 

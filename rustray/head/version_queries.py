@@ -468,7 +468,10 @@ class NamedObjects(Part):
         """Nodes can forget these objects: their versions were removed, or other nodes keep them now."""
         by_node: dict[int, list[bytes]] = {}
         for oid, nodes in objects:
-            for node in nodes:
+            owner = self._nodes.by_number.get(owner_node_of(oid))
+            # A gateway keeps the objects of its program too, although no version lists it.
+            gateway = [owner.number] if owner is not None and owner.info.get("gateway") else []
+            for node in (*nodes, *gateway):
                 by_node.setdefault(node, []).append(oid)
         for node, oids in by_node.items():
             self._nodes.to_client(node_client(node), ("unkeep", oids, is_removed))

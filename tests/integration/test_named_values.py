@@ -110,6 +110,23 @@ def test_a_failed_put_holds_no_object(cluster: Cluster, monkeypatch: pytest.Monk
     )
 
 
+def test_an_interrupted_put_holds_no_object(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    ask = Requests.ask
+
+    def interrupt(requests: Requests, op: str, *fields: object) -> object:
+        reply = ask(requests, op, *fields)
+        if op == "keep":
+            raise KeyboardInterrupt
+        return reply
+
+    monkeypatch.setattr(Requests, "ask", interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        rustray.put(np.zeros(800_001), name="interrupted")
+    eventually(
+        lambda: not [row for row in state.list_objects() if 6_400_000 < row["object_size"] < 6_500_000]
+    )
+
+
 def test_a_committed_transaction_holds_no_objects(cluster: Cluster) -> None:
     rustray.put(np.zeros(300_001), name="changed", keep=1)
     time.sleep(0.3)  # until then, this process can read the value that it has stored

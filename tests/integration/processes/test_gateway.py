@@ -82,6 +82,22 @@ class TestGateway:
         """
         assert run_program(read, cluster.address) == "300000 200000 3\n"
 
+    def test_a_gateway_frees_the_objects_of_removed_versions(
+        self, cluster: Cluster, other_machine: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setenv(TOKEN_VARIABLE, cluster.token)
+        program = """
+            import sys, rustray
+            from rustray.client.session import current
+            from tests.support import eventually
+            rustray.init(sys.argv[1])
+            for number in range(4):
+                rustray.put(bytes([number]) * 300_000, name="replaced", keep=1)
+            eventually(lambda: current().requests.query("store")["objects"] == 1)
+            print(rustray.get("replaced")[0])
+        """
+        assert run_program(program, cluster.address) == "3\n"
+
     def test_the_token_can_be_in_a_file(
         self, cluster: Cluster, other_machine: Path, tmp_path: Path, monkeypatch: Any
     ) -> None:
