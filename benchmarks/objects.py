@@ -52,7 +52,7 @@ def measure_put(api: Any) -> Results:
     put_rate(api, 100 * MB, 100)
     yield "put of 1 MB, GB/s", put_rate(api, MB, 1000)
     yield "put of 100 MB, GB/s", put_rate(api, 100 * MB, 40)
-    put_rate(api, 1000 * MB, 10)
+    put_rate(api, 1000 * MB, 100)
     yield "put of 1 GB, GB/s", put_rate(api, 1000 * MB, 9)
 
 

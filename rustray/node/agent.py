@@ -93,6 +93,7 @@ class NodeAgent:
             neighbours,
             lambda client, oid: self.named_objects.locate(client, oid),
         )
+        store.ledger.describe_clients(clients.describe)
         self.named_objects = NamedObjects(loop, clients, store, not resources, neighbours, head)
         self.outage = HeadOutage(loop, clients)
         details = {"node": name, "folder": folder}

@@ -98,6 +98,17 @@ class Clients:
         """Return all clients that are not workers."""
         return [client for client in self.connected.values() if client.worker is None]
 
+    def describe(self, client: int) -> str:
+        """Name a client for an error."""
+        local = self.connected.get(client)
+        if local is None:
+            if client in self.internal:
+                return "named values and detached actors"
+            return "this node" if self.is_ours(client) else "another node"
+        if local.worker is None:
+            return f"a program (pid {local.info.get('pid')})"
+        return f"{'an actor' if local.worker.actor else 'a worker'} (pid {local.worker.pid})"
+
     def is_ours(self, client: int) -> bool:
         """Return whether the client belongs to this node. It may have disconnected."""
         return node_of(client) == self.node

@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 CHUNK_BYTES = 4 << 20
 AHEAD_BYTES = 2 << 20
 """The source reads the next chunk only if fewer bytes wait in the channel. So each chunk is sent while it is still in
-the cache of the processor, and a small object does not wait behind many chunks."""
+the cache of the processor, and a small object does not wait behind many chunks. With a value below
+`channels.LOW_WATER`, the channel would become idle between chunks."""
 TRIES = 4
 RETRY_S = 0.3
 

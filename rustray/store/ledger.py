@@ -58,6 +58,10 @@ class Ledger:
 
     # Clients
 
+    def describe_clients(self, describe: Callable[[int], str]) -> None:
+        """Use this function to name the clients that hold objects if the object store is full."""
+        self._room.describe = describe
+
     def connect(self, client: int) -> list[Action]:
         self._table.clients[client] = Client()
         self._room.unsealed[client] = {}

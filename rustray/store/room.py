@@ -16,7 +16,6 @@ from collections import Counter, deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from rustray.model.ids import is_node
 from rustray.model.text import counted
 from rustray.store.allocator import MIB, Allocator, pages
 from rustray.store.records import (
@@ -40,6 +39,7 @@ from rustray.store.records import (
 if TYPE_CHECKING:
     from rustray.store.lifecycle import Lifecycle
 
+_NAMED_HOLDERS = 3
 _ADVICE = (
     "Delete refs and arrays that you no longer need (an array keeps its object), or free space on the disk."
 )
@@ -54,6 +54,7 @@ class Room:
     ----------
     delayed: the requests that wait because memory and disk are full. They are tried again when something is released.
     unsealed: the blocks to which clients may be writing, by client, segment and offset.
+    describe: returns the name of a client for an error, such as "a worker (pid 4711)".
     """
 
     def __init__(self, lifecycle: Lifecycle) -> None:
@@ -61,6 +62,7 @@ class Room:
         self.delayed: dict[Request, None] = {}
         self.unsealed: dict[int, dict[tuple[int, int], Block]] = {}
         self.spills = 0
+        self.describe: Callable[[int], str] = "client {:x}".format
         self._lifecycle = lifecycle
         self._table = lifecycle.table
         self._memory, self._disk = self._table.memory, self._table.disk
@@ -296,14 +298,12 @@ class Room:
     def _refusal_text(self, request: Request, client: int) -> str:
         held = self._held_bytes()
         own = held.pop(client, 0)
-        processes = [size for user, size in held.items() if not is_node(user)]
-        nodes = [size for user, size in held.items() if is_node(user)]
         users = [f"{own / MIB:,.1f} MiB by this process"] if own else []
-        if processes:
-            noun = "other process" if len(processes) == 1 else "other processes"
-            users.append(f"{sum(processes) / MIB:,.1f} MiB by {len(processes)} {noun}")
-        if nodes:
-            users.append(f"{sum(nodes) / MIB:,.1f} MiB by {counted(len(nodes), 'other node')}")
+        for user, size in held.most_common(_NAMED_HOLDERS):
+            users.append(f"{size / MIB:,.1f} MiB by {self.describe(user)}")
+            del held[user]
+        if held:
+            users.append(f"{held.total() / MIB:,.1f} MiB by {counted(len(held), 'other holder')}")
         return (
             f"The object store has no room for {request.size:,} bytes. Its memory "
             f"({self._memory.capacity / MIB:,.1f} MiB) is in use, and the disk is full: {self._error}."

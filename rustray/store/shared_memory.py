@@ -113,7 +113,7 @@ def _allocate(fd: int, size: int) -> None:
 
 # Mappings
 
-# Since Linux 5.14. On other systems madvise fails, and page faults map the pages.
+# Since Linux 5.14. On other systems madvise fails.
 _MADV_POPULATE_READ, _MADV_POPULATE_WRITE = 22, 23
 _MADV_COLLAPSE = 25  # since Linux 6.1; it works even if the system does not use huge pages for shared memory
 _COPIES_BEFORE_HUGE_PAGES = 16
@@ -130,7 +130,7 @@ _AFTER_WRITE = bytes((1, 2, 2, 3)) + bytes(252)
 
 
 class Mapping(PrivateViews):
-    """The mappings of one segment in a client. They own `fd`. Threads may use them at the same time."""
+    """The mappings of one segment in a process. They own `fd`. Threads may use them at the same time."""
 
     def __init__(self, fd: int, size: int) -> None:
         super().__init__(fd, size)
@@ -227,12 +227,13 @@ class SegmentFile(Mapping):
         chunks = _chunks(offset, len(data))
         if all(self._uses[chunks]) and self._try_to_map():
             pages, target = self._map_shared()
-            # For shared memory this also allows writes, and is twice as fast as _MADV_POPULATE_WRITE.
-            madvise(pages.address + offset, len(data), _MADV_POPULATE_READ)
-            target[offset : offset + len(data)] = data
-        else:
-            _write_file(self.fd, offset, [memoryview(data)])
-            self._uses[chunks] = self._uses[chunks].translate(_AFTER_WRITE)
+            # _MADV_POPULATE_READ makes pages of shared memory writable too, twice as fast as _MADV_POPULATE_WRITE.
+            # If it fails, memory may be missing. The system call then raises an error instead of a signal.
+            if not madvise(pages.address + offset, len(data), _MADV_POPULATE_READ):
+                target[offset : offset + len(data)] = data
+                return
+        _write_file(self.fd, offset, [memoryview(data)])
+        self._uses[chunks] = self._uses[chunks].translate(_AFTER_WRITE)
 
     def _try_to_map(self) -> bool:
         if not self.is_on_disk:

@@ -290,6 +290,14 @@ def test_all_objects_can_be_read_while_memory_and_disk_are_full(tmp_path):
         def first(array):
             return int(array[0])
 
+        @rustray.remote(num_cpus=0)
+        class Holder:
+            def hold(self):
+                self.ref = rustray.put(bytes(1 << 20))
+                return os.getpid()
+
+        holder = Holder.remote()
+        pid = rustray.get(holder.hold.remote())
         for turn in range(2):
             refs = []
             try:
@@ -297,6 +305,7 @@ def test_all_objects_can_be_read_while_memory_and_disk_are_full(tmp_path):
                     refs.append(rustray.put(np.full(1 << 20, len(refs), dtype=np.uint8)))
             except rustray.exceptions.ObjectStoreFullError as error:
                 assert "MiB by this process" in str(error) and sys.argv[1] in str(error), error
+                assert f"MiB by an actor (pid {pid})" in str(error), error
             assert 40 < len(refs) < 64 and not os.listdir(sys.argv[1]), len(refs)
             assert all((rustray.get(ref) == n).all() for n, ref in enumerate(refs))
             assert rustray.get([first.remote(ref) for ref in refs]) == list(range(len(refs)))

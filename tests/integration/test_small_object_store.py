@@ -14,6 +14,7 @@ import random
 import sys
 import time
 from collections.abc import Iterable, Iterator
+from pathlib import Path
 
 import numpy as np
 import psutil
@@ -22,7 +23,8 @@ import pytest
 import rustray
 from rustray.testing import Cluster
 from rustray.util import state
-from tests.support import eventually
+from tests.notebook import Notebook
+from tests.support import Gate, eventually
 
 MIB = 1 << 20
 CAPACITY = 32 * MIB
@@ -93,6 +95,44 @@ def test_a_random_program_never_runs_out_of_memory(small_store: None, seed: int)
     run_random_program(seed, 100)
 
 
+def test_a_quick_task_runs_while_suspended_tasks_fill_the_memory(small_store: None, tmp_path: Path) -> None:
+    gate = Gate(tmp_path / "gate")
+
+    @rustray.remote
+    def batch(path: Path, array: np.ndarray) -> bool:
+        path.write_text(str(os.getpid()))
+        gate.wait()
+        return is_full_of(array, 1)
+
+    @rustray.remote(priority=1)
+    def quick(array: np.ndarray, pids: list[int]) -> np.ndarray:
+        eventually(lambda: psutil.STATUS_STOPPED in [psutil.Process(pid).status() for pid in pids])
+        return array + 1
+
+    paths = [tmp_path / "first", tmp_path / "second"]
+    long = [batch.remote(path, rustray.put(np.ones(15 * MIB, np.uint8))) for path in paths]
+    pids = [int(eventually(lambda path=path: path.exists() and path.read_text())) for path in paths]
+    result = quick.remote(rustray.put(np.full(20 * MIB, 2, np.uint8)), pids)
+    assert is_full_of(rustray.get(result, timeout=60), 3)
+    gate.open()
+    assert rustray.get(long, timeout=60) == [True, True]
+
+
+def test_the_output_history_of_a_notebook_can_be_larger_than_the_memory() -> None:
+    notebook = Notebook()
+    try:
+        notebook.run(f"import numpy, rustray\nrustray.init(num_cpus=1, object_store_memory={CAPACITY})")
+        for number in range(8):
+            shown = notebook.run(
+                f"rustray.get(rustray.remote(numpy.full).remote({10 * MIB}, {number}, 'u1'))"
+            )
+            assert not shown.error
+        last = notebook.run("[int(array[-1]) for array in Out.values() if isinstance(array, numpy.ndarray)]")
+        assert last.value == str(list(range(8)))
+    finally:
+        notebook.close()
+
+
 PARTS = 16
 
 
@@ -115,14 +155,18 @@ def count_by_last_digit(numbers: np.ndarray) -> np.ndarray:
 
 @pytest.mark.timeout(240)
 def test_sorting_and_grouping_five_times_the_memory(small_store: None) -> None:
+    of_earlier_tests = store_bytes([os.getpid()], on_disk=False)
     ranges = [split.remote(seed) for seed in range(PARTS)]
     done = [merge.remote(*parts) for parts in zip(*ranges, strict=True)]
     del ranges
     last = count = 0
+    processes = [os.getpid(), *(child.pid for child in psutil.Process().children(recursive=True))]
     for ref in done:
         numbers = rustray.get(ref, timeout=120)
         assert last <= numbers[0] and bool((numbers[1:] >= numbers[:-1]).all())
         last, count = numbers[-1], count + len(numbers)
+        # Clients close a dropped segment only when the node's message has arrived.
+        eventually(lambda: 0 < store_bytes(processes, on_disk=False) <= of_earlier_tests + CAPACITY)
     counts = sum(rustray.get([count_by_last_digit.remote(ref) for ref in done], timeout=120))
     assert count == counts.sum() == PARTS * (10 * MIB // 8)
     expected = sum(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import mmap
 import os
 import weakref
 from collections import deque
@@ -25,6 +26,7 @@ from rustray.store.shared_memory import SegmentFile, create_segment
 from rustray.wire.frames import Message
 
 X = b"x" * 16
+PAGE = mmap.PAGESIZE
 
 
 class End:
@@ -89,7 +91,7 @@ class Way:
         self.value = os.urandom(size)
         self.there = SegmentFile(create_segment(folder, 6 + size), 6 + size, folder is not None)
         os.pwrite(self.there.fd, b"before" + self.value, 0)
-        self.here = SegmentFile(create_segment(folder, 4 + size), 4 + size, folder is not None)
+        self.here = SegmentFile(create_segment(folder, PAGE + size + 1), PAGE + size + 1, folder is not None)
         self.has = True
         self.ends: list[Any] = []
         self.dials = 0
@@ -121,11 +123,11 @@ class Way:
             self.done.set_result(text)
 
     def pull(self) -> str | None:
-        self.puller.pull(X, (self.here, 3, len(self.value)))
+        self.puller.pull(X, (self.here, PAGE, len(self.value)))
         return self.loop.run_until_complete(asyncio.wait_for(self.done, 10))
 
     def arrived(self) -> bool:
-        return os.pread(self.here.fd, self.here.size, 0) == bytes(3) + self.value + bytes(1)
+        return os.pread(self.here.fd, self.here.size, 0) == bytes(PAGE) + self.value + bytes(1)
 
 
 @pytest.fixture
@@ -161,6 +163,18 @@ def test_objects_arrive_in_a_range_that_is_used_again(
         assert is_mapped(os.fstat(segment.fd)) == (place == "memory")
 
 
+def test_source_reads_a_chunk_only_when_the_channel_is_almost_empty(way: Way) -> None:
+    backlogs: list[int] = []
+
+    def note(message: Message) -> Message:
+        backlogs.append(way.ends[0].backlog)
+        return message
+
+    way.alter = note
+    assert way.pull() is None
+    assert max(backlogs) == CHUNK_BYTES
+
+
 def test_pull_continues_after_a_lost_connection(way: Way) -> None:
     def alter(message: Message) -> Message | None:
         if len(way.sent) == 2 and way.dials == 1:
@@ -194,14 +208,14 @@ def test_pull_of_a_missing_object_fails(way: Way) -> None:
 
 def test_objects_take_turns(way: Way, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transfer, "AHEAD_BYTES", 1)
-    way.puller.pull(b"y" * 16, (way.here, 3, len(way.value)))
+    way.puller.pull(b"y" * 16, (way.here, PAGE, len(way.value)))
     assert way.pull() is None
     numbers = [message[1] for message in way.sent if message[0] == "chunk"]
     assert numbers[1:5] == [1, 2, 1, 2]
 
 
 def test_pulls_fail_when_their_node_is_gone(way: Way) -> None:
-    way.puller.pull(X, (way.here, 3, len(way.value)))
+    way.puller.pull(X, (way.here, PAGE, len(way.value)))
     way.alter = lambda message: message if len(way.sent) == 1 else None
     way.loop.run_until_complete(asyncio.sleep(0.01))  # there is no event to wait for
     way.puller.close("its node is gone")
