@@ -31,6 +31,7 @@ OPEN_LAUNCHER = """async () => {
   await jupyterapp.commands.execute("launcher:create");
   await focused;
 }"""
+FOCUS = "[getComputedStyle(document.activeElement).outline, document.activeElement.outerHTML.slice(0, 200)]"
 BUTTON_NAME = re.compile(r' "\w.*"')
 
 
@@ -191,7 +192,8 @@ def test_sidebar_can_be_used_with_the_keyboard(lab: Lab, page: Page, cluster: Cl
     for _ in range(6):
         page.keyboard.press("Tab")
         reached.append(page.evaluate("document.activeElement.textContent"))
-        assert page.evaluate("getComputedStyle(document.activeElement).outline").endswith("solid 2px")
+        outline, element = page.evaluate(FOCUS)
+        assert outline.endswith("solid 2px"), f"after {len(reached)} times Tab, the focus is on {element}"
     # The only node cannot be removed, so its button is disabled and cannot have the focus.
     assert [text for text in reached if text] == ["+", "…", "Connect notebook", "Stop", "Resources"]
 
@@ -203,6 +205,25 @@ def test_sidebar_can_be_used_with_the_keyboard(lab: Lab, page: Page, cluster: Cl
     page.keyboard.press("Escape")
     expect(page.get_by_role("dialog")).to_have_count(0)
     assert cluster.state == "running"
+
+
+def test_button_keeps_the_focus_when_metrics_disappear(lab: Lab, page: Page, cluster: Cluster) -> None:
+    changes: dict[str, int] = {}
+
+    def answer(route: Route) -> None:
+        (row,) = route.fetch().json()
+        route.fulfill(json=[{**row, **changes}])
+
+    page.route("**/rustray/api/clusters?*", answer)
+    page.goto(lab.page("focus"))
+    shown = card(open_sidebar(page), "shown")
+    expect(shown).to_contain_text("1 node · 1 CPU")
+    expect(page.locator(".jp-Launcher :focus, .jp-Launcher:focus")).to_have_count(1)
+    add = shown.get_by_role("button", name="Add a node")
+    add.focus()
+    changes["nodes"] = 0
+    expect(shown).to_contain_text("0 nodes")
+    assert add.evaluate("button => button === document.activeElement")
 
 
 def test_dashboard_tabs_follow_the_theme_and_are_restored(lab: Lab, page: Page, cluster: Cluster) -> None:

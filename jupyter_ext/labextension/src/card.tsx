@@ -1,6 +1,5 @@
 // The card of one cluster in the sidebar.
 
-import { UseSignal } from '@jupyterlab/ui-components';
 import * as React from 'react';
 import { Feed, ISummary } from './feed';
 import { PANELS } from './panels';
@@ -30,7 +29,9 @@ interface ICardProps {
 export function Card({ cluster, operation, isVisible, server, actions }: ICardProps): JSX.Element {
   const { name, state } = cluster;
   const hasStarted = state === 'running' || state === 'broken';
-  const feed = useFeed(server, name, isVisible && hasStarted);
+  const latest = useSummary(server, name, isVisible && hasStarted);
+  // Without nodes there are no new metrics, and the latest metrics are outdated.
+  const summary = cluster.nodes > 0 ? latest : null;
   const label = `rr-cluster-${name}`;
   const node = React.useRef<HTMLElement>(null);
   React.useEffect(() => {
@@ -60,18 +61,11 @@ export function Card({ cluster, operation, isVisible, server, actions }: ICardPr
       </div>
       {hasStarted && (
         <>
-          {/* Without nodes there are no new metrics, and the latest metrics are outdated. */}
-          <Live feed={cluster.nodes > 0 ? feed : null}>
-            {summary => (
-              <>
-                <div className="rr-Card-size">
-                  {size(cluster, summary)}
-                  {cluster.heads > 0 && <Scale cluster={cluster} isBusy={operation !== ''} actions={actions} />}
-                </div>
-                <Numbers summary={summary} />
-              </>
-            )}
-          </Live>
+          <div className="rr-Card-size">
+            {size(cluster, summary)}
+            {cluster.heads > 0 && <Scale cluster={cluster} isBusy={operation !== ''} actions={actions} />}
+          </div>
+          <Numbers summary={summary} />
           <div className="rr-Card-row">
             <button
               className="rr-Button rr-mod-main"
@@ -119,26 +113,21 @@ function moveFocus(card: HTMLElement | null): void {
   }
 }
 
-// A feed that exists while `isWanted` is true.
-function useFeed(server: RustRayServer, name: string, isWanted: boolean): Feed | null {
-  const [feed, setFeed] = React.useState<Feed | null>(null);
+// The latest metrics, or null if there are none. They are received only while `isWanted` is true.
+function useSummary(server: RustRayServer, name: string, isWanted: boolean): ISummary | null {
+  const [summary, setSummary] = React.useState<ISummary | null>(null);
   React.useEffect(() => {
     if (!isWanted) {
       return;
     }
-    const opened = new Feed(server, name);
-    setFeed(opened);
+    const feed = new Feed(server, name);
+    feed.changed.connect(() => setSummary(feed.summary));
     return () => {
-      opened.dispose();
-      setFeed(null);
+      feed.dispose();
+      setSummary(null);
     };
   }, [server, name, isWanted]);
-  return feed;
-}
-
-// Renders its children with the latest metrics, or with null if there are none.
-function Live({ feed, children }: { feed: Feed | null; children: (summary: ISummary | null) => JSX.Element }) {
-  return feed ? <UseSignal signal={feed.changed}>{() => children(feed.summary)}</UseSignal> : children(null);
+  return summary;
 }
 
 function size({ heads, nodes }: ICluster, summary: ISummary | null): JSX.Element {
