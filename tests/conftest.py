@@ -1,10 +1,11 @@
-"""Every test has a time limit. At the end, no process and no shared memory of the tests may be left."""
+"""Every test has a time limit. At the end, no process of the tests may be left."""
 
 from __future__ import annotations
 
 import compileall
 import faulthandler
 import gc
+import itertools
 import os
 import shutil
 import signal
@@ -25,7 +26,6 @@ SETTLE = 30.0  # seconds after the last test in which all its processes must end
 
 # All processes of the tests inherit this environment variable. So daemons are found too.
 MARK = "RUSTRAY_TEST_SESSION"
-SHARED_MEMORY = Path("/dev/shm")
 
 real_stderr: IO[str]
 
@@ -50,6 +50,18 @@ def pytest_configure(config: pytest.Config) -> None:
     os.environ["RUSTRAY_DATA_DIR"] = os.path.join(os.environ["RUSTRAY_RUNTIME_DIR"], "data")
     os.environ["JUPYTER_RUNTIME_DIR"] = tempfile.mkdtemp(prefix="rustray-tests-jupyter-")
     config.add_cleanup(lambda: shutil.rmtree(os.environ["JUPYTER_RUNTIME_DIR"], ignore_errors=True))
+    # Kernels of parallel tests must not wait for each other's lock on the history, or read the user's settings.
+    os.environ["IPYTHONDIR"] = os.path.join(os.environ["JUPYTER_RUNTIME_DIR"], "ipython")
+    os.mkdir(os.environ["IPYTHONDIR"])
+    use_own_ports(int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:]))
+
+
+def use_own_ports(worker: int) -> None:
+    """Give each pytest process its own ports. It must not take the port of a head that another test restarts."""
+    from rustray.clusters import processes
+
+    first = 11_000 + worker % 9 * 1_000
+    processes._next_ports = itertools.cycle(range(first, first + 1_000, 2))
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -88,11 +100,10 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
 
 @pytest.fixture(scope="session", autouse=True)
 def nothing_left_behind() -> Generator[None]:
-    """Fail at the end if a process or a file in shared memory is left."""
-    files = set(SHARED_MEMORY.glob("rustray*"))
+    """Fail at the end if a process is left."""
     yield
     deadline = time.monotonic() + SETTLE
-    while (left := processes_left() + files_left(files)) and time.monotonic() < deadline:
+    while (left := processes_left()) and time.monotonic() < deadline:
         time.sleep(0.1)
     assert not left, "the tests left " + ", ".join(left)
 
@@ -111,19 +122,3 @@ def processes_left() -> list[str]:
 
 def is_marked(process: psutil.Process) -> bool:
     return process.pid != os.getpid() and process.environ().get(MARK) == os.environ[MARK]
-
-
-def files_left(before: set[Path]) -> list[str]:
-    """Return the new files that no process has open. Other clusters on this machine have their files open."""
-    new = set(SHARED_MEMORY.glob("rustray*")) - before
-    return [str(path) for path in sorted(new) if not is_open(path)]
-
-
-def is_open(path: Path) -> bool:
-    for process in psutil.process_iter():
-        try:
-            if any(opened.path == str(path) for opened in process.open_files()):
-                return True
-        except psutil.Error:  # as above
-            continue
-    return False

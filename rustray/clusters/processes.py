@@ -22,7 +22,7 @@ import sys
 import tempfile
 import time
 import warnings
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass, field, fields
 from typing import ClassVar
 
@@ -358,16 +358,22 @@ def start(settings: Settings, within: Sequence[str] = ()) -> StartedProcess:
     return started
 
 
-_LAST_PORT = 32_000
-"""The highest port that a head gets. Operating systems use higher ports for outgoing connections."""
+_PORTS = range(20_000, 32_000, 2)
+"""The ports for heads. Operating systems use higher ports for outgoing connections."""
+_next_ports: Iterator[int] = itertools.islice(
+    itertools.cycle(_PORTS), random.SystemRandom().randrange(len(_PORTS)), None
+)
+"""It starts at a random port, because other programs may search at the same time. Each search continues after the
+previous one, whose heads may not listen yet."""
 
 
 def free_ports(count: int) -> list[int]:
     """Return free ports of the loopback interface. The port after each of them is free, too."""
-    start = 20_000 + random.randrange(5_000) * 2  # other programs may be searching at the same time
-    ports = list(itertools.islice(filter(_is_free, range(start, _LAST_PORT, 2)), count))
+    ports = list(itertools.islice(filter(_is_free, itertools.islice(_next_ports, len(_PORTS))), count))
     if len(ports) < count:
-        raise ClusterStartError(f"Fewer than {count} pairs of ports are free from {start} to {_LAST_PORT}.")
+        raise ClusterStartError(
+            f"Fewer than {count} pairs of ports are free from {_PORTS.start} to {_PORTS.stop}."
+        )
     return ports
 
 

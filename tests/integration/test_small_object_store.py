@@ -9,6 +9,7 @@ To run 50 longer random programs, or to kill workers and nodes for 300 seconds:
 from __future__ import annotations
 
 import contextlib
+import glob
 import os
 import random
 import sys
@@ -160,13 +161,12 @@ def test_sorting_and_grouping_five_times_the_memory(small_store: None) -> None:
     done = [merge.remote(*parts) for parts in zip(*ranges, strict=True)]
     del ranges
     last = count = 0
-    processes = [os.getpid(), *(child.pid for child in psutil.Process().children(recursive=True))]
     for ref in done:
         numbers = rustray.get(ref, timeout=120)
         assert last <= numbers[0] and bool((numbers[1:] >= numbers[:-1]).all())
         last, count = numbers[-1], count + len(numbers)
         # Clients close a dropped segment only when the node's message has arrived.
-        eventually(lambda: 0 < store_bytes(processes, on_disk=False) <= of_earlier_tests + CAPACITY)
+        eventually(lambda: 0 < store_bytes(own_processes(), on_disk=False) <= of_earlier_tests + CAPACITY)
     counts = sum(rustray.get([count_by_last_digit.remote(ref) for ref in done], timeout=120))
     assert count == counts.sum() == PARTS * (10 * MIB // 8)
     expected = sum(
@@ -176,13 +176,16 @@ def test_sorting_and_grouping_five_times_the_memory(small_store: None) -> None:
     assert counts.tolist() == expected.tolist()
 
 
+def own_processes() -> list[int]:
+    return [os.getpid(), *(child.pid for child in psutil.Process().children(recursive=True))]
+
+
 def store_bytes(pids: Iterable[int], on_disk: bool) -> int:
     """Return the size of all segments, in memory or on disk, that these processes have open."""
     files = {}
     for pid in pids:
-        with contextlib.suppress(OSError):  # the process has ended, or has closed the file
-            for name in os.listdir(f"/proc/{pid}/fd"):
-                path = f"/proc/{pid}/fd/{name}"
+        for path in glob.glob(f"/proc/{pid}/fd/*"):
+            with contextlib.suppress(OSError):  # the process has ended, or has closed the file
                 target = os.readlink(path)
                 if target.endswith("(deleted)") and target.startswith("/memfd:") != on_disk:
                     status = os.stat(path)

@@ -86,6 +86,7 @@ async def test_silent_cluster_does_not_delay_others() -> None:
     for _ in range(5):
         with pytest.raises(SessionError, match="'hangs' did not respond within 0.05 s"):
             await contacts.query("hangs", "nodes")
+    contacts._timeout = 10  # shorter than the hanging queries, and enough on a busy machine
     assert await contacts.query("answers", "nodes") == ("nodes",)
     released.set()
     await contacts.close()
