@@ -17,6 +17,6 @@ spec:
       resources:
         requests: {cpu: "{{ .Values.cpus }}", memory: "{{ .Values.memory }}"}
         limits: {memory: "{{ .Values.memory }}"}
-      volumeMounts: [{name: objects, mountPath: /dev/shm}]
+      volumeMounts: [{name: shm, mountPath: /dev/shm}]
   volumes:
-    - {name: objects, emptyDir: {medium: Memory}}
+    - {name: shm, emptyDir: {medium: Memory}}

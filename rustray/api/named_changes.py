@@ -46,7 +46,8 @@ def store_all(
             nodes = nodes or fields["nodes"]  # prefer one node, which can write all values in one step
         _write(session, versions)
     except BaseException:
-        own = [node_of(session.client)]  # it may keep an object although its answer has not arrived
+        # This node may keep an object even if its answer to `keep` has not arrived.
+        own = [node_of(session.client)]
         objects = [(fields["object"], fields["nodes"] or own) for fields in versions if fields["object"]]
         session.requests.notify_head("version_abandon", objects)
         raise

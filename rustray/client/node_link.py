@@ -144,7 +144,7 @@ QUERIES = {
     "version_wait": ("watch()", False),
     "version_copy": ("The request for replicas", False),
     "version_write": ("The request to write a durable value", False),
-    "version_save": ("The request to make a committed change durable", True),
+    "version_save": ("The change was committed, but its write to the disk", True),
     "version_copies": ("put()", False),
     "snapshot_open": ("snapshot()", False),
     "snapshot_find": ("snapshot()", False),

@@ -71,7 +71,10 @@ class Kubernetes(Launcher):
             "resources": {"requests": resources, "limits": resources},
             "volumeMounts": [
                 {"name": "secrets", "mountPath": SECRETS, "readOnly": True},
-                {"name": "objects", "mountPath": "/dev/shm"},
+                {
+                    "name": "shm",
+                    "mountPath": "/dev/shm",
+                },  # for libraries such as PyTorch; the default is 64 MiB
             ],
             # The signal drains the node. The container ends when the node has ended.
             "lifecycle": {"preStop": {"exec": {"command": ["sh", "-c", f"kill -USR1 1; sleep {DRAIN_S}"]}}},
@@ -88,7 +91,7 @@ class Kubernetes(Launcher):
                 "containers": [container],
                 "volumes": [
                     {"name": "secrets", "secret": {"secretName": self._name, "items": items}},
-                    {"name": "objects", "emptyDir": {"medium": "Memory"}},
+                    {"name": "shm", "emptyDir": {"medium": "Memory"}},
                 ],
             },
         }

@@ -104,7 +104,7 @@ class Clients:
         if local is None:
             if client in self.internal:
                 return "named values and detached actors"
-            return "this node" if self.is_ours(client) else "another node"
+            return "this node" if self.is_ours(client) else f"node {node_of(client)}"
         if local.worker is None:
             return f"a program (pid {local.info.get('pid')})"
         return f"{'an actor' if local.worker.actor else 'a worker'} (pid {local.worker.pid})"

@@ -312,8 +312,8 @@ def die_with_parent() -> None:
 def _raise_oom_score() -> None:
     """If memory runs out, let Linux kill this worker before its node.
 
-    Linux counts the mapped object store as memory of the node. By default, this is up to 30 % of the memory. With 300,
-    Linux adds 30 % of the memory to the size of this worker.
+    Linux counts the object store, by default up to 30 % of the memory, as memory of the node. A score of 300 adds the
+    same amount to each worker.
     """
     with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "r+b", buffering=0) as file:
         os.pwrite(file.fileno(), b"%d" % min(int(file.read()) + 300, 1000), 0)

@@ -228,7 +228,7 @@ class SegmentFile(Mapping):
         if all(self._uses[chunks]) and self._try_to_map():
             pages, target = self._map_shared()
             # _MADV_POPULATE_READ makes pages of shared memory writable too, twice as fast as _MADV_POPULATE_WRITE.
-            # If it fails, memory may be missing. The system call then raises an error instead of a signal.
+            # If it fails, memory may be short. Then write with a system call, which raises an error instead of SIGBUS.
             if not madvise(pages.address + offset, len(data), _MADV_POPULATE_READ):
                 target[offset : offset + len(data)] = data
                 return
