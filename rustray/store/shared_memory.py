@@ -225,15 +225,23 @@ class SegmentFile(Mapping):
     def write_chunk(self, offset: int, data: bytes) -> None:
         """Copy `data` to `offset`. New pages are filled with a system call, which need not clear them first."""
         chunks = _chunks(offset, len(data))
-        if all(self._uses[chunks]) and self._try_to_map():
-            pages, target = self._map_shared()
-            # _MADV_POPULATE_READ makes pages of shared memory writable too, twice as fast as _MADV_POPULATE_WRITE.
-            # If it fails, memory may be short. Then write with a system call, which raises an error instead of SIGBUS.
-            if not madvise(pages.address + offset, len(data), _MADV_POPULATE_READ):
-                target[offset : offset + len(data)] = data
-                return
-        _write_file(self.fd, offset, [memoryview(data)])
-        self._uses[chunks] = self._uses[chunks].translate(_AFTER_WRITE)
+        use = min(self._uses[chunks], default=0)
+        if use == _MAPPED or use and self._try_to_populate(chunks):
+            self._map_shared()[1][offset : offset + len(data)] = data
+        else:
+            _write_file(self.fd, offset, [memoryview(data)])
+            self._uses[chunks] = self._uses[chunks].translate(_AFTER_WRITE)
+
+    def _try_to_populate(self, chunks: slice) -> bool:
+        """Map all pages of these chunks. If memory is short, return False, because a write could raise SIGBUS."""
+        if not self._try_to_map():
+            return False
+        start, end = chunks.start << _CHUNK_BITS, min(chunks.stop << _CHUNK_BITS, self.size)
+        # _MADV_POPULATE_READ makes pages of shared memory writable too, twice as fast as _MADV_POPULATE_WRITE.
+        if madvise(self._map_shared()[0].address + start, end - start, _MADV_POPULATE_READ):
+            return False
+        self._uses[chunks] = bytes((_MAPPED,)) * (chunks.stop - chunks.start)
+        return True
 
     def _try_to_map(self) -> bool:
         if not self.is_on_disk:

@@ -20,7 +20,7 @@ from rustray.model.ids import make_object_id, node_client
 from rustray.node import transfer
 from rustray.node.object_store import StoreService
 from rustray.node.transfer import CHUNK_BYTES, Puller, Source
-from rustray.store import copy_on_write
+from rustray.store import copy_on_write, shared_memory
 from rustray.store.records import DropSegment
 from rustray.store.shared_memory import SegmentFile, create_segment
 from rustray.wire.frames import Message
@@ -159,6 +159,7 @@ def test_objects_arrive_in_a_range_that_is_used_again(
         way.value, way.done = os.urandom(len(way.value)), loop.create_future()
         os.pwrite(way.there.fd, way.value, 6)
         assert way.pull() is None and way.arrived()
+    assert (set(way.here._uses) == {shared_memory._MAPPED}) == (place == "memory")
     for segment in (way.there, way.here):
         assert is_mapped(os.fstat(segment.fd)) == (place == "memory")
 
