@@ -41,7 +41,8 @@ if TYPE_CHECKING:
 
 _NAMED_HOLDERS = 3
 _ADVICE = (
-    "Delete refs and arrays that you no longer need (an array keeps its object), or free space on the disk."
+    "Delete refs and arrays that you no longer need (an array keeps its object), or free space on the disk. "
+    "For a new cluster, set object_spilling_directory= to a larger disk, or increase object_store_memory=."
 )
 
 
