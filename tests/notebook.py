@@ -69,7 +69,7 @@ class Notebook:
 
     def __init__(self, **environment: str) -> None:
         # With TCP, another test could take a port between Jupyter's choice and the start of the kernel.
-        sockets = os.path.join(os.environ["JUPYTER_RUNTIME_DIR"], uuid.uuid4().hex[:8])
+        sockets = os.path.join(os.environ["IPYTHONDIR"], uuid.uuid4().hex[:8])
         self.manager = KernelManager(kernel_name="python3", transport="ipc", ip=sockets)
         self.manager.start_kernel(
             extra_arguments=["--log-level=ERROR"], cwd=str(ROOT), env={**os.environ, **environment}

@@ -254,6 +254,7 @@ class Store:
             is_missing=lambda _client, _oids: False,
             hold_for=lambda *_fields: (),
             has_declared=lambda _client: False,
+            describe_clients=lambda _describe: None,
             stats=dict,
         )
 
