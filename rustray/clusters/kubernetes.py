@@ -71,10 +71,8 @@ class Kubernetes(Launcher):
             "resources": {"requests": resources, "limits": resources},
             "volumeMounts": [
                 {"name": "secrets", "mountPath": SECRETS, "readOnly": True},
-                {
-                    "name": "shm",
-                    "mountPath": "/dev/shm",
-                },  # for libraries such as PyTorch; the default is 64 MiB
+                # Libraries such as PyTorch need more than the default of 64 MiB.
+                {"name": "shm", "mountPath": "/dev/shm"},
             ],
             # The signal drains the node. The container ends when the node has ended.
             "lifecycle": {"preStop": {"exec": {"command": ["sh", "-c", f"kill -USR1 1; sleep {DRAIN_S}"]}}},
