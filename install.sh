@@ -2,7 +2,6 @@
 # Installs RustRay into the folder .venv next to this file.
 #
 #   ./install.sh             install
-#   ./install.sh --compiled  install with compiled modules: short tasks need less CPU time
 #   ./install.sh demo        install, then run notebooks/quickstart.ipynb with a new cluster
 #   ./install.sh test        install with the test tools, then run ruff, mypy and pytest
 #   ./install.sh test all    the same, and then the tests with real clusters of other software, such as Slurm
@@ -85,47 +84,6 @@ install() {
     printf '%s' "$print" >"$stamp"
 }
 
-# Prints the path of a wheel of RustRay with compiled modules. The wheel is built again when the source code has changed.
-# The compiler gets a copy of the source code, because it writes its files next to the code.
-compiled_wheel() {
-    local folder build
-    folder=$venv/compiled-$({ fingerprint; find rustray -name '*.py' -print0 | sort -z | xargs -0 cat; } | sha256sum | cut -c 1-16)
-    if ! ls "$folder"/*.whl >/dev/null 2>&1; then
-        command -v cc >/dev/null || die "--compiled needs a C compiler. On Debian or Ubuntu: apt-get install gcc"
-        say "Compiling RustRay. This takes about two minutes" >&2
-        build=$(mktemp -d)
-        cp -r LICENSE README.md rustray jupyter_ext/. "$build"
-        sed 's#jupyter_ext/##g' pyproject.toml >"$build/pyproject.toml"  # hatch-mypyc supports only packages in the top folder
-        HATCH_BUILD_HOOK_ENABLE_MYPYC=1 PIP_CONSTRAINT=$PWD/constraints.txt \
-            "$venv/bin/python" -m pip wheel -qq --disable-pip-version-check --no-deps -w "$build/wheel" "$build" >&2 || return 1
-        rm -rf "$venv"/compiled-*
-        mv "$build/wheel" "$folder"
-        rm -rf "$build"
-    fi
-    ls "$folder"/*.whl
-}
-
-install_compiled() {
-    local wheel
-    install user jupyter,examples
-    wheel=$(compiled_wheel)
-    "$venv/bin/python" -m pip install -qq --disable-pip-version-check --no-deps --force-reinstall "$wheel"
-    rm -f "$venv"/installed-*  # the next `./install.sh` without --compiled installs the source code again
-}
-
-# test_compiled [ARGUMENTS]: runs pytest with the compiled modules, in a copy of this folder.
-test_compiled() {
-    local wheel copy failed=0
-    wheel=$(compiled_wheel) || return 1
-    copy=$(mktemp -d)
-    tar cf - --exclude=./.git --exclude="./$venv" --exclude='.*_cache' --exclude=__pycache__ . | tar xf - -C "$copy"
-    "$venv/bin/python" -m zipfile -e "$wheel" "$copy"
-    ln -s "$PWD/$venv" "$copy/$venv"
-    (cd "$copy" && PYTHONPATH=$copy:$copy/jupyter_ext "$venv/bin/python" -m pytest "$@") || failed=$?
-    rm -rf "$copy"
-    return "$failed"
-}
-
 # Installs the browser for the browser tests. Without a browser, pytest skips these tests.
 add_chromium() {
     local name
@@ -200,8 +158,6 @@ run_all_tests() {
     run_tests || failed=$?
     # pytest runs these tests only if their folders are named.
     "$venv/bin/python" -m pytest tests/engines tests/launchers || failed=$?
-    say "Running the tests with the compiled modules"
-    test_compiled "${in_parallel[@]}" || failed=$?
     return "$failed"
 }
 
@@ -209,10 +165,6 @@ case "${1:-}" in
     "")
         install user jupyter,examples
         say "RustRay is installed. Next: $venv/bin/jupyter rustray start --lab"
-        ;;
-    --compiled)
-        install_compiled
-        say "RustRay is installed with compiled modules. Next: $venv/bin/jupyter rustray start --lab"
         ;;
     demo)
         install user jupyter,examples
@@ -231,6 +183,6 @@ case "${1:-}" in
         if [ "${2:-}" = all ]; then run_all_tests; else run_tests; fi
         ;;
     *)
-        die "usage: ./install.sh [--compiled|demo|test|test all]"
+        die "usage: ./install.sh [demo|test|test all]"
         ;;
 esac

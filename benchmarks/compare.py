@@ -2,13 +2,12 @@
 
     python benchmarks/compare.py
     python benchmarks/compare.py --only rustray,ray --metrics sync,async --rounds 1 --quick
-    python benchmarks/compare.py --only rustray,compiled,ray --python compiled=/tmp/clone/.venv/bin/python
+    python benchmarks/compare.py --only rustray,earlier,ray --python earlier=/tmp/clone/.venv/bin/python
 
 Each round runs the same work on each system, one after another, and measures the limits of the machine with floor.py.
 Each system runs in a new process. The program prints the medians of all rounds as Markdown tables.
 `pip install -e .[bench]` installs Ray and Dask. Other systems need their own Python with the option --python: Monarch
-(torchmonarch), Dragon (dragonhpc), "compiled" (a clone of this folder after `./install.sh --compiled`), and "earlier"
-(a clone of an earlier commit after `./install.sh`).
+(torchmonarch), Dragon (dragonhpc), and "earlier" (a clone of an earlier commit after `./install.sh`).
 """
 
 from __future__ import annotations

@@ -13,7 +13,6 @@ Medians = dict[str, dict[str, float]]
 """The values by system and metric. The limits of the machine belong to the system "floor"."""
 TITLES = {
     "rustray": "RustRay",
-    "compiled": "RustRay, compiled",
     "earlier": "RustRay, earlier",
     "ray": "Ray",
     "dask": "Dask",
@@ -39,7 +38,7 @@ def ratio(metric: Metric, rustray: float | None, ray: float | None) -> str:
 
 
 def comparison(results: Medians, names: list[str]) -> list[list[str]]:
-    ours = [name for name in ("rustray", "compiled") if {name, "ray"} <= {*names}]
+    ours = ["rustray"] if {"rustray", "ray"} <= {*names} else []
     rows = [["", "unit", *(TITLES[name] for name in names), *(f"{TITLES[name]} to Ray" for name in ours)]]
     for key, metric in (METRICS | MILLION).items():
         values = {name: results.get(name, {}).get(key) for name in names}

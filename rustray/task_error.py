@@ -204,8 +204,8 @@ def _members(kind: type) -> dict[str, Any]:
 # Tracebacks contain only the frames of the user's code. The worker turns a traceback into text. A traceback object
 # cannot be pickled, and only the worker and the kernel have the source of a notebook cell.
 
-_RUSTRAY = (os.path.dirname(os.path.abspath(__file__)) + os.sep, "rustray" + os.sep)
-"""The start of the path of each source file of RustRay. Compiled functions have relative paths."""
+_RUSTRAY = os.path.dirname(os.path.abspath(__file__)) + os.sep
+"""The start of the path of each source file of RustRay."""
 _STANDARD_LIBRARY = os.path.dirname(os.path.abspath(os.__file__)) + os.sep
 _FIRST_FRAMES, _LAST_FRAMES = 20, 30  # of a longer stack, only these frames are shown
 _MAX_CHARACTERS = 100_000  # a message may contain a whole data set

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any, Protocol
 
 Ref = Any
-NAMES = ("rustray", "compiled", "earlier", "ray", "dask", "pool", "monarch", "dragon")
-"""All systems. "compiled" is RustRay with compiled modules, and "earlier" is another version of RustRay."""
+NAMES = ("rustray", "earlier", "ray", "dask", "pool", "monarch", "dragon")
+"""All systems. "earlier" is another version of RustRay."""
 INSTALLED = ("rustray", "ray", "dask", "pool")
 """The systems that `pip install -e .[bench]` installs. The others need a Python environment of their own."""
 
@@ -59,6 +59,6 @@ class System(Protocol):
 
 def system(name: str) -> System:
     """Return the system with this name. Its method `start` imports the library."""
-    module = "rustray" if name in ("compiled", "earlier") else name
+    module = "rustray" if name == "earlier" else name
     instance: System = importlib.import_module(f"systems.{module}_system").make()
     return instance

@@ -9,30 +9,13 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from enum import Enum
 from time import monotonic
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Protocol
 
 from rustray import serialization
 from rustray.metrics.histogram import Histogram
 
-PENDING: Final = 0
-VALUE: Final = 1
-BLOCK: Final = 2
-ERROR: Final = 3
+PENDING, VALUE, BLOCK, ERROR = range(4)
 """The states of an `Entry`. Messages contain them as numbers."""
-
-_now: Final = monotonic
-
-Class = TypeVar("Class", bound=type)
-
-
-def interpreted(cls: Class) -> Class:
-    """Keep a class as an ordinary Python class in the compiled build. Its methods are compiled.
-
-    Other compiled classes do not support weak references, and interpreted classes cannot inherit from them. Do not get
-    weak references through a base class: mypyc 2.4 does not clear them when the object is deleted.
-    """
-    return cls
-
 
 _waiters_lock = threading.Lock()
 """Held while a waiter is added or removed. `settle` does not need this lock."""
@@ -53,50 +36,31 @@ def wake_all(waiters: Iterable[Callable[[], object]]) -> None:
         raise first
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Entry:
     """One object, as this process knows it. `owned` is True if this process has submitted the task or put the value."""
 
-    __slots__ = (
-        "asked",
-        "contains",
-        "count",
-        "held",
-        "id",
-        "known",
-        "no_room",
-        "node",
-        "owned",
-        "passed",
-        "payload",
-        "reading",
-        "state",
-        "task",
-        "views",
-        "waiters",
-    )
-
-    def __init__(self, id: bytes, owned: bool, task: Any = None, count: int = 0) -> None:
-        self.id = id
-        self.owned = owned
-        self.task = task  # the `Task` that creates a pending object
-        self.state: int = PENDING
-        self.payload: Any = None
-        """The packed value or error. In the state BLOCK: (segment, offset, size) in shared memory, None if unknown."""
-        self.count = count
-        """Number of `ObjectRef` instances, arguments of unfinished tasks, values that contain the object, and views."""
-        self.held = 0  # holds that the node counts for this process; each one is released once
-        self.known = False
-        """Whether the node knows the object, because its reference or its value has left this process."""
-        self.passed = False  # whether this process may have passed on the borrowed reference
-        self.asked = False  # whether this process has requested the value from the node and has no answer yet
-        self.no_room: bytes | None = None
-        """The packed error of the last request if the node had no room for the value."""
-        self.node = 0  # in the state BLOCK, the number of another node that has created the value
-        self.reading = False  # whether the node keeps the block in memory for this process
-        self.views = 0  # live views into the block
-        self.contains: tuple[Entry, ...] = ()
-        """References inside the value. They are counted as long as this entry exists."""
-        self.waiters: list[Callable[[], object]] | None = None
+    id: bytes
+    owned: bool
+    task: Any = None  # the `Task` that creates a pending object
+    count: int = 0
+    """Number of `ObjectRef` instances, arguments of unfinished tasks, values that contain the object, and views."""
+    state: int = PENDING
+    payload: Any = None
+    """The packed value or error. In the state BLOCK: (segment, offset, size) in shared memory, None if unknown."""
+    held: int = 0  # holds that the node counts for this process; each one is released once
+    known: bool = False
+    """Whether the node knows the object, because its reference or its value has left this process."""
+    passed: bool = False  # whether this process may have passed on the borrowed reference
+    asked: bool = False  # whether this process has requested the value from the node and has no answer yet
+    no_room: bytes | None = None
+    """The packed error of the last request if the node had no room for the value."""
+    node: int = 0  # in the state BLOCK, the number of another node that has created the value
+    reading: bool = False  # whether the node keeps the block in memory for this process
+    views: int = 0  # live views into the block
+    contains: tuple[Entry, ...] = ()
+    """References inside the value. They are counted as long as this entry exists."""
+    waiters: list[Callable[[], object]] | None = None
 
     @property
     def ready(self) -> bool:
@@ -125,6 +89,7 @@ class Entry:
             wake_all(waiters)
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Task:
     """A call of a remote function or of an actor's method.
 
@@ -143,60 +108,27 @@ class Task:
     thread: number of the thread that submitted the task: see `number_of`.
     """
 
-    __slots__ = (
-        "args",
-        "bound",
-        "cancelled",
-        "deps",
-        "entries",
-        "function",
-        "missing",
-        "number",
-        "parent",
-        "pins",
-        "retries",
-        "retry_exceptions",
-        "returns",
-        "sent_to",
-        "stream",
-        "submitted",
-        "target",
-        "thread",
-        "weight",
-    )
-
-    def __init__(
-        self,
-        number: int,
-        target: Any,
-        function: Any,
-        args: Any,
-        returns: int,
-        retries: int,
-        retry_exceptions: Any,
-        thread: int = 0,
-    ) -> None:
-        self.number = number
-        self.target = target
-        self.function = function
-        self.args = args
-        self.returns = returns
-        self.retries = retries
-        self.retry_exceptions = retry_exceptions
-        self.thread = thread
-        self.deps: tuple[tuple[int | str, Entry], ...] = ()
-        """Position or keyword of each argument that is a reference."""
-        self.pins: tuple[Entry, ...] = ()  # entries that the task keeps alive until it has ended
-        self.entries: tuple[Entry, ...] = ()  # the results; for a generator, only results in the object store
-        self.missing = 0  # number of arguments that are not ready
-        self.weight = 256  # approximate size of its message in bytes
-        self.sent_to: Any = None  # the lease or actor channel; None while the task is waiting in this process
-        self.bound = 0  # the number of the node to which its large arguments are being copied
-        self.submitted = _now()
-        self.parent: tuple[int, int] | None = None
-        """Lease and number of the task in this worker that submitted this one."""
-        self.cancelled = False
-        self.stream: Any = None  # the `Stream` of a generator task
+    number: int
+    target: Any
+    function: Any
+    args: Any
+    returns: int
+    retries: int
+    retry_exceptions: Any
+    thread: int = 0
+    deps: tuple[tuple[int | str, Entry], ...] = ()
+    """Position or keyword of each argument that is a reference."""
+    pins: tuple[Entry, ...] = ()  # entries that the task keeps alive until it has ended
+    entries: tuple[Entry, ...] = ()  # the results; for a generator, only results in the object store
+    missing: int = 0  # number of arguments that are not ready
+    weight: int = 256  # approximate size of its message in bytes
+    sent_to: Any = None  # the lease or actor channel; None while the task is waiting in this process
+    bound: int = 0  # the number of the node to which its large arguments are being copied
+    submitted: float = field(default_factory=monotonic)
+    parent: tuple[int, int] | None = None
+    """Lease and number of the task in this worker that submitted this one."""
+    cancelled: bool = False
+    stream: Any = None  # the `Stream` of a generator task
 
     @property
     def ended(self) -> bool:
@@ -317,7 +249,7 @@ class Target(Protocol):
     def metrics_of(self, task: Task) -> TaskMetrics: ...
 
 
-INLINE_LIMIT: Final = 100 * 1024
+INLINE_LIMIT = 100 * 1024
 """Values of this size in bytes or more are stored in shared memory. Ray has the same limit."""
 Packed = bytes | tuple[bytes, tuple[bytes, ...]]
 """A pickle, or a pickle with its out-of-band buffers."""
@@ -329,9 +261,9 @@ def inline(packed: serialization.Packed) -> Packed:
     return packed.pickle
 
 
-NUMBERS: Final = frozenset({int, float, bool, type(None)})
+NUMBERS = frozenset({int, float, bool, type(None)})
 """The types of the most frequent small values. They are pickled directly."""
-MAX_PLAIN: Final = 256
+MAX_PLAIN = 256
 """Maximum length of a plain text, and maximum number of plain arguments."""
 
 
@@ -363,7 +295,6 @@ def packed_size(packed: serialization.Packed) -> int:
 # The parts of a session that differ between drivers and workers.
 
 
-@interpreted
 class OutputReceiver:
     """Receives the output of tasks. This base class discards it."""
 

@@ -12,7 +12,7 @@ from rustray.client.borrowing import Sharing
 from rustray.client.node_link import NodeLink, UserWaits
 from rustray.client.objects import ObjectRef, ObjectTable
 from rustray.client.reactor import Waiters
-from rustray.client.records import BLOCK, ERROR, LIMIT, PENDING, VALUE, Entry, Task, inline, interpreted
+from rustray.client.records import BLOCK, ERROR, LIMIT, PENDING, VALUE, Entry, Task, inline
 from rustray.error_packing import read_summary
 from rustray.model import ids
 from rustray.model.text import counted
@@ -258,7 +258,6 @@ class ObjectRefGenerator(Iterator[ObjectRef], AsyncIterator[ObjectRef]):
         return f"ObjectRefGenerator({self.task.target.name}())"
 
 
-@interpreted
 class DynamicObjectRefGenerator:
     """The value of a task with ``num_returns="dynamic"``: one reference for each value that it has yielded.
 

@@ -12,10 +12,10 @@ from collections import Counter, deque
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from rustray.client.functions import Code
-from rustray.client.records import BLOCK, CLOSED, OPEN, REVOKED, Entry, Task, TaskMetrics, interpreted
+from rustray.client.records import BLOCK, CLOSED, OPEN, REVOKED, Entry, Task, TaskMetrics
 from rustray.model.ids import owner_node_of
 from rustray.wire.frames import Message
 
@@ -26,15 +26,14 @@ WORK_AHEAD_S = 0.005
 """Seconds of expected work that a worker may have."""
 MAX_DEPTH = 1024
 """Maximum number of tasks that a worker may have."""
-BATCH: Final = 256
+BATCH = 256
 """Number of new tasks after which the submitting thread tries to send them to busy workers."""
-BUSY_TASKS: Final = 4
+BUSY_TASKS = 4
 """If each worker has this number of short tasks, new tasks are collected and sent together."""
-MAX_FRAME_BYTES: Final = 1 << 18
-MAX_DEMAND: Final = 4096
+MAX_FRAME_BYTES = 1 << 18
+MAX_DEMAND = 4096
 
 
-@interpreted
 class SchedulingClass:
     """Tasks with the same function, resources and environment: their queue, and the demand for workers."""
 
@@ -87,11 +86,7 @@ class SchedulingClass:
                     self.dispatch()
                 self.raise_demand()
 
-    def retry(self, task: Task) -> None:
-        self.enqueue(task)
-
-    def resume(self, task: Task) -> None:
-        self.enqueue(task)
+    retry = resume = enqueue
 
     @property
     def queued(self) -> int:

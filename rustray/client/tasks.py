@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from time import monotonic
-from typing import Any, Final
+from typing import Any
 
 from rustray import error_packing, serialization
 from rustray.client.borrowing import Sharing
@@ -35,8 +35,8 @@ from rustray.client.values import Writer
 from rustray.errors import SessionError
 from rustray.model import ids
 
-_SETTLE_DROPS_EVERY: Final = 256
-VISIT_EVERY: Final = 256
+_SETTLE_DROPS_EVERY = 256
+VISIT_EVERY = 256
 """Number of submitted tasks after which the submitting thread handles results that have arrived."""
 COUNT_EVERY_S = 0.1
 """Seconds between two reports of ended tasks. `node.monitor` measures less often, so its rates are smooth."""

@@ -1,7 +1,4 @@
-"""The numbers of threads, and the protection of the main thread from Ctrl-C.
-
-This module is never compiled: signal handlers stay ordinary Python functions.
-"""
+"""The numbers of threads, and the protection of the main thread from Ctrl-C."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from rustray import error_packing, serialization
 from rustray.client.losses import failures_text
@@ -32,10 +32,8 @@ if TYPE_CHECKING:
 
 Waitable = ObjectRef | ObjectRefGenerator
 
-MANY_REFS_BYTES: Final = 512
+MANY_REFS_BYTES = 512
 """For a pickle of at least this size, the holds of all its references are sent in one message."""
-
-_deserialize: Final = serialization.deserialize
 
 
 @dataclass(eq=False, repr=False)
@@ -129,7 +127,11 @@ class Reader:
             if state == VALUE:
                 if type(payload) is tuple:
                     return self.read(*payload)
-                return _deserialize(payload) if len(payload) < MANY_REFS_BYTES else self.read(payload)
+                return (
+                    serialization.deserialize(payload)
+                    if len(payload) < MANY_REFS_BYTES
+                    else self.read(payload)
+                )
             if state == ERROR:
                 raise error_packing.unpack_error(payload)
             parts = self.block_parts(entry)
@@ -142,9 +144,9 @@ class Reader:
     def read(self, data: bytes | memoryview, buffers: Iterable[Any] = ()) -> Any:
         """Unpickle a value, and hold the objects that it refers to."""
         if len(data) < MANY_REFS_BYTES:
-            return _deserialize(data, buffers)
+            return serialization.deserialize(data, buffers)
         with self._sharing.reading():
-            return _deserialize(data, buffers)
+            return serialization.deserialize(data, buffers)
 
     def block_parts(self, entry: Entry) -> tuple[memoryview, list[memoryview]] | None:
         """Return (pickle, buffers) of an object in shared memory, or None if the block is not there."""
@@ -380,7 +382,7 @@ class Writer:
 
 def _call_site() -> str:
     """Return the user's line of code that stores a value, such as "train.py:12" or "cell 5, line 3"."""
-    frame = sys._getframe()  # compiled functions have no frames
+    frame = sys._getframe()
     while (
         frame.f_globals.get("__name__", "").startswith(("rustray.", "IPython.")) and frame.f_back is not None
     ):

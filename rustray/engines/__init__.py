@@ -15,14 +15,8 @@ from contextlib import AbstractContextManager
 from importlib import metadata, util
 from typing import Any, NamedTuple, Protocol
 
-from rustray.client import records
 from rustray.errors import UnsupportedError, VersionMismatchError
 from rustray.model.table import Column, Table
-
-if not records.__file__.endswith(".py"):  # classes of this package cannot inherit from compiled classes
-    raise ImportError(
-        "Ray and Dask clusters need RustRay without compiled modules. Run ./install.sh without --compiled."
-    )
 
 Native = Any
 """An object of the engine: a reference to a value, or a handle of an actor."""

@@ -38,21 +38,9 @@ class Parser(argparse.ArgumentParser):
     takes_expression: whether its argument is Python code. `parse_line` returns the code unchanged.
     """
 
-    def __init__(
-        self,
-        prog: str,
-        description: str | None = None,
-        epilog: str | None = None,
-        argument_default: Any = None,
-    ) -> None:
-        super().__init__(
-            prog,
-            description=description,
-            epilog=epilog,
-            argument_default=argument_default,
-            formatter_class=_HelpFormatter,
-            allow_abbrev=False,
-        )
+    def __init__(self, prog: str, **options: Any) -> None:
+        # argparse passes its own options to the parser of a subcommand, such as `color` since Python 3.14.
+        super().__init__(prog, **options, formatter_class=_HelpFormatter, allow_abbrev=False)
         self.commands: Mapping[str, Parser] = {}
         self.live_names: Mapping[str, str] = {}
         self.takes_expression = False

@@ -18,7 +18,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from functools import cache
-from typing import Any, Final
+from typing import Any
 
 COPY_BYTES = 1 << 20
 """A smaller range is copied if MAPPINGS mappings already show it."""
@@ -26,7 +26,7 @@ MAPPINGS = 2
 MOST_MAPPINGS = 64
 """The limit for one segment. A process can have about 65,000 mappings."""
 
-HUGE_PAGE: Final = 2 << 20
+HUGE_PAGE = 2 << 20
 
 _PAGE = mmap.PAGESIZE
 _PROT_NONE, _MAP_FIXED = 0, 0x10
@@ -45,7 +45,6 @@ _munmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t]
 madvise = _libc.madvise
 madvise.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int]
 _MAP_FAILED = ctypes.c_void_p(-1).value
-_usage: Final = resource.getrusage
 
 
 class PrivateViews:
@@ -205,7 +204,7 @@ def _window_type(bits: int) -> Any:
 
 
 def _page_faults() -> int:
-    return _usage(resource.RUSAGE_SELF).ru_minflt
+    return resource.getrusage(resource.RUSAGE_SELF).ru_minflt
 
 
 def _is_written(address: int, size: int) -> bool:

@@ -20,11 +20,11 @@ import threading
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from rustray.store.copy_on_write import HUGE_PAGE, Pages, PrivateViews, madvise
 
-_PAGE: Final = 4096
+_PAGE = 4096
 _MAX_VIEWS = 1024  # the limit of one call of pwritev
 _NO_ROOM = {errno.ENOSPC, errno.ENOMEM, errno.EDQUOT, errno.EFBIG}
 
@@ -117,8 +117,8 @@ def _allocate(fd: int, size: int) -> None:
 _MADV_POPULATE_READ, _MADV_POPULATE_WRITE = 22, 23
 _MADV_COLLAPSE = 25  # since Linux 6.1; it works even if the system does not use huge pages for shared memory
 _COPIES_BEFORE_HUGE_PAGES = 16
-_CHUNK_BITS: Final = 18  # the use of a segment is recorded in chunks of 256 KiB
-_BIG: Final = 1 << 20  # larger copies release the interpreter lock
+_CHUNK_BITS = 18  # the use of a segment is recorded in chunks of 256 KiB
+_BIG = 1 << 20  # larger copies release the interpreter lock
 _PARALLEL = 16 << 20
 _PIECE = 64 << 20
 _SMALLEST_PIECE = 1 << 20
@@ -361,11 +361,11 @@ def _copy_in_two_threads(address: int, source: int, size: int) -> None:
 Part: TypeAlias = bytes | bytearray | memoryview
 """A contiguous buffer. Use `.raw()` of a `pickle.PickleBuffer`."""
 
-_ALIGN: Final = 64
-_MAGIC: Final = b"RRV1"
-_HEADER: Final = struct.Struct("<4sIQ")
-_HEADER_BYTES: Final = 16
-_SIZE: Final = struct.Struct("<Q")
+_ALIGN = 64
+_MAGIC = b"RRV1"
+_HEADER = struct.Struct("<4sIQ")
+_HEADER_BYTES = 16
+_SIZE = struct.Struct("<Q")
 _PADDING = bytes(_PAGE)
 
 

@@ -16,12 +16,11 @@ from __future__ import annotations
 import mmap
 import os
 import struct
-from typing import Final
 
-_NUMBER: Final = struct.Struct("<Q")
-_STARTED_AT: Final = 0
-_PID_AT: Final = 8
-_OUTDATED_AT: Final = 16
+_NUMBER = struct.Struct("<Q")
+_STARTED_AT = 0
+_PID_AT = 8
+_OUTDATED_AT = 16
 
 
 def new_page() -> int:

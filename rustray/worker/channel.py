@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from typing import Any, Final, Protocol
+from typing import Any, Protocol
 
 from rustray.client.reactor import Waiters
 from rustray.client.records import WorkerHooks
@@ -19,9 +19,9 @@ from rustray.model import ids
 from rustray.wire.frames import Connection, Message
 from rustray.wire.page import LeasePage
 
-FLUSH_S: Final = 0.001
+FLUSH_S = 0.001
 """Maximum delay of results that are sent in batches."""
-MAX_BATCH: Final = 256
+MAX_BATCH = 256
 """Maximum number of results in a batch. If the process dies, unsent results are lost."""
 MAX_OUTPUT_CHARS = 1 << 16
 """Maximum number of characters of output that are held back."""
@@ -162,9 +162,7 @@ class Running:
         self.name = name
 
 
-running: Final[contextvars.ContextVar[Running | None]] = contextvars.ContextVar(
-    "rustray_running", default=None
-)
+running: contextvars.ContextVar[Running | None] = contextvars.ContextVar("rustray_running", default=None)
 """The task that the current thread or coroutine runs."""
 
 

@@ -10,7 +10,7 @@ import time
 import traceback
 from collections.abc import Callable, Iterator, Sequence
 from types import GeneratorType
-from typing import Any, Final, NoReturn
+from typing import Any, NoReturn
 
 from rustray import error_packing, serialization
 from rustray.actor import ActorExit
@@ -45,8 +45,6 @@ Answer = tuple[Any, ...]
 Invoke = Callable[[Running, Any, Sequence[Any], dict[str, Any]], Any]
 """Calls the user's code. Receives the task, the key of its function, and the positional and keyword arguments."""
 
-_dumps: Final = pickle.dumps
-_clock: Final = time.perf_counter
 
 KEEP_SLOT_S = 0.1
 """Seconds for which a task keeps its slot while an existing argument is copied to its node."""
@@ -143,7 +141,7 @@ class Executor:
         cancelled, partial = False, None
         if name != metrics.name:
             metrics.begin(name)
-        start = _clock()
+        start = time.perf_counter()
         try:
             answer = self._attempt(channel, message, task, invoke, lent)
         except BaseException as error:
@@ -156,7 +154,7 @@ class Executor:
             answer = self.failure(error, channel, message[0], name)
         if self.forked:
             _exit_child()
-        spent = _clock() - start
+        spent = time.perf_counter() - start
         metrics.end(name, spent, answer[1] == ERROR, cancelled, channel.client, task.number)
         if partial:
             answer = self._with_values(answer, partial, channel.client, message[4], name)
@@ -185,7 +183,7 @@ class Executor:
         if self.forked:
             _exit_child()
         if returns == 1 and type(value) in NUMBERS:
-            return message[0], VALUE, _dumps(value, 5)
+            return message[0], VALUE, pickle.dumps(value, 5)
         return self.results(value, channel, number, returns, name)
 
     def check_not_cancelled(self, client: int, number: int, name: str) -> None:

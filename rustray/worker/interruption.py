@@ -2,8 +2,6 @@
 
 The main thread is interrupted with an exception, but only while the user's code runs. A cancelled task gets a
 KeyboardInterrupt. If the process must end, its task gets a `WorkerStopped`.
-
-This module is never compiled: signal handlers stay ordinary Python functions.
 """
 
 from __future__ import annotations

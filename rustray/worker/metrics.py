@@ -18,7 +18,7 @@ import time
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Any
 
 from rustray.metrics.functions import Ran
 from rustray.metrics.histogram import SECONDS
@@ -30,7 +30,7 @@ from rustray.worker.channel import Running
 REPORT_EVERY_S = 0.25
 EVENTS = BUDGET // 2
 """Maximum number of task events in a report. The same number of failed or cancelled tasks is allowed in addition."""
-LONG_S: Final = 0.02
+LONG_S = 0.02
 """Tasks that ran longer always have an event."""
 NOTABLE_CPU_S = 0.005
 """A function without finished runs is reported if it has used at least this much CPU time."""
@@ -41,8 +41,6 @@ RUNNING = 16
 FUNCTIONS = 200
 """If there are more functions, functions without new runs are removed."""
 
-_BUCKETS: Final = SECONDS
-_bisect: Final = bisect_left
 _PAGE = os.sysconf("SC_PAGE_SIZE")
 _MAXRSS_UNIT = 1 if sys.platform == "darwin" else 1024
 
@@ -113,7 +111,7 @@ class RunMetrics:
         if cancelled:
             function.stopped += 1
         else:
-            function.counts[_bisect(_BUCKETS, spent)] += 1
+            function.counts[bisect_left(SECONDS, spent)] += 1
             function.seconds += spent
             if spent > function.longest:
                 function.longest = spent

@@ -16,7 +16,7 @@ import sys
 import threading
 import time
 from collections.abc import Sequence
-from typing import Any, Final, NoReturn
+from typing import Any, NoReturn
 
 from rustray import error_packing
 from rustray.client.cancellation import awaits_results
@@ -41,10 +41,8 @@ NO_THREAD = 75
 """Exit status of a worker that could not start its thread and has read nothing from its sockets (EX_TEMPFAIL)."""
 LAST_SEND_S = 2.0
 """Seconds within which the sockets must take the last messages of a worker that ends."""
-SHORT_QUEUE: Final = 16
+SHORT_QUEUE = 16
 """If fewer calls than this wait for an actor, each result is sent immediately. Otherwise, results are sent together."""
-
-_modules: Final = sys.modules
 
 
 class Worker:
@@ -192,7 +190,7 @@ class Worker:
             value = target(*args, **kwargs) if kwargs else target(*args)
         finally:
             interruption.allowed = False
-            if "rustray.worker.plots" in _modules:
+            if "rustray.worker.plots" in sys.modules:
                 self._output.show_figures(task)  # before packing, because the result may contain a figure
         if actor is not None:
             self._executor.check_not_cancelled(task.channel.client, task.number, task.name)

@@ -15,7 +15,6 @@ from rustray.client.session import current
 from rustray.exceptions import RustRayError, TaskCancelledError
 from rustray.worker.channel import Channel
 from tests.support import Gate, eventually, tick, ticks
-from tests.unit.helpers.builds import interpreted_only
 
 N = 1000
 """Objects of a test."""
@@ -115,7 +114,6 @@ def test_values_that_are_used_longer_than_their_refs():
     assert all(view[0] == 1 for view in views)
 
 
-@interpreted_only
 def test_a_get_that_is_interrupted_before_it_reads(monkeypatch):
     def interrupted(_segment):
         raise KeyboardInterrupt
@@ -294,7 +292,6 @@ def test_actors_that_keep_refs_and_drop_them():
     eventually(lambda: not rustray.get(keeper.drop.remote()))
 
 
-@interpreted_only
 def test_actors_killed_before_they_send_their_result():
     @rustray.remote
     class Last:
@@ -311,7 +308,6 @@ def test_actors_killed_before_they_send_their_result():
             rustray.get(actor.make.remote())
 
 
-@interpreted_only
 def test_workers_killed_before_they_send_their_result(tmp_path):
     @rustray.remote(max_retries=1)
     def make(path):

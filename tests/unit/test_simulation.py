@@ -11,10 +11,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.unit.helpers.builds import interpreted_only
-
 ROOT = Path(__file__).parents[2]
-pytestmark = interpreted_only
 
 
 def simulate(*arguments: str) -> subprocess.CompletedProcess[str]:

@@ -20,7 +20,6 @@ from rustray.error_packing import pack_error
 from rustray.errors import OptionError
 from rustray.model.text import rate_text, time_left
 from rustray.util.tqdm import tqdm, trange
-from tests.unit.helpers.builds import interpreted_only
 from tests.unit.helpers.leases import scheduling_class
 
 # -- estimates -----------------------------------------------------------------------------------------------
@@ -50,7 +49,6 @@ def a_task(number: int, name: str, where: Any = None) -> tuple[Any, Task]:
     return SimpleNamespace(_entry=entry), task
 
 
-@interpreted_only
 def test_tasks_are_counted_by_their_states() -> None:
     lease = SimpleNamespace(page=SimpleNamespace(started=2))
     tasks = [a_task(1, "f", lease), a_task(2, "f", lease), a_task(3, "f")]
@@ -191,7 +189,6 @@ def test_in_a_narrow_terminal_a_bar_keeps_its_numbers_longest(columns: int, show
     assert bars.cut_line(line, columns) == shown and len(shown) < columns
 
 
-@interpreted_only
 def test_a_bar_closes_with_its_task() -> None:
     taken: list[tuple[str, str]] = []
     session_output = Output(lambda kind, text, *_whose: taken.append((kind, text)))

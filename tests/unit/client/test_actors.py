@@ -14,9 +14,6 @@ from rustray.client.actors import ActorChannel
 from rustray.client.records import VALUE
 from rustray.wire.frames import Connection, ConnectionClosed, Message
 from rustray.wire.page import LeasePage, new_page
-from tests.unit.helpers.builds import interpreted_only
-
-pytestmark = interpreted_only
 
 ACTOR, FIRST, SECOND = b"actor", 7, 8
 

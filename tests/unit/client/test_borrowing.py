@@ -10,9 +10,6 @@ import pytest
 from rustray.client.borrowing import Sharing
 from rustray.client.objects import ObjectTable
 from rustray.client.records import BLOCK, VALUE, Entry
-from tests.unit.helpers.builds import interpreted_only
-
-pytestmark = interpreted_only
 
 
 @pytest.fixture

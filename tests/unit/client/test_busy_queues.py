@@ -11,9 +11,6 @@ import pytest
 
 from rustray.client.cancellation import unfinished_tasks
 from rustray.client.task_queue import SchedulingClass, bind_to_nodes, bring_forward, bytes_by_node
-from tests.unit.helpers.builds import interpreted_only
-
-pytestmark = interpreted_only
 
 
 def task(number: int) -> SimpleNamespace:

@@ -12,9 +12,6 @@ import pytest
 from rustray.client import values
 from rustray.serialization import Packed
 from rustray.store.shared_memory import block_parts, create_segment, size_of
-from tests.unit.helpers.builds import interpreted_only
-
-pytestmark = interpreted_only
 
 
 def test_a_client_closes_its_oldest_mappings(monkeypatch: pytest.MonkeyPatch) -> None:

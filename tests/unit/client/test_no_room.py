@@ -10,9 +10,6 @@ from rustray.client.objects import ObjectTable
 from rustray.client.records import BLOCK, Entry
 from rustray.client.values import Reader
 from rustray.errors import ObjectStoreFullError
-from tests.unit.helpers.builds import interpreted_only
-
-pytestmark = interpreted_only
 
 
 def test_an_object_without_room_can_be_requested_again() -> None:

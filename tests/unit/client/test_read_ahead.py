@@ -10,9 +10,6 @@ from rustray.client.borrowing import Sharing
 from rustray.client.objects import ObjectRef, ObjectTable
 from rustray.client.records import BLOCK
 from rustray.client.values import AHEAD, MAX_AHEAD_BYTES, ReadAhead
-from tests.unit.helpers.builds import interpreted_only
-
-pytestmark = interpreted_only
 
 
 def test_a_group_of_objects_is_requested_when_one_of_them_is_read() -> None:

@@ -9,9 +9,6 @@ import pytest
 
 from rustray.client.objects import ObjectRef, ObjectTable
 from rustray.client.records import BLOCK, ERROR, PENDING, VALUE, Entry
-from tests.unit.helpers.builds import interpreted_only
-
-pytestmark = interpreted_only
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from rustray.client.node_link import Reply, UserWaits
-from tests.unit.helpers.builds import interpreted_only
 
 
 class Node:
@@ -40,7 +39,6 @@ class Node:
         yield
 
 
-@interpreted_only
 @pytest.mark.parametrize(
     ("has_object", "requested", "lent", "syncs"),
     [(True, True, 0, 1), (False, True, 1, 1), (False, False, 1, 0)],

@@ -10,9 +10,6 @@ import pytest
 
 from rustray.client.streams import Stream
 from rustray.worker.channel import Inbox
-from tests.unit.helpers.builds import interpreted_only
-
-pytestmark = interpreted_only
 
 
 def a_stream() -> Stream:

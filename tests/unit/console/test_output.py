@@ -24,7 +24,6 @@ from rustray.console.transcript import (
 from rustray.worker import displays
 from rustray.worker.channel import Channel
 from rustray.worker.output import BAR_S, OpenLine
-from tests.unit.helpers.builds import interpreted_only
 
 FOREVER = float("inf")
 
@@ -304,7 +303,6 @@ class Sent:
         self.messages.append(messages)
 
 
-@interpreted_only
 def test_the_first_lines_are_sent_at_once_and_a_flood_in_batches() -> None:
     sent: Any = Sent()
     page: Any = SimpleNamespace()

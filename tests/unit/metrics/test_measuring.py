@@ -23,7 +23,6 @@ from rustray.node.monitor import GpuUsage, Rates
 from rustray.worker.channel import Running
 from rustray.worker.metrics import EVENTS, FUNCTIONS, LONG_S, RunMetrics
 from tests.support import eventually
-from tests.unit.helpers.builds import interpreted_only
 from tests.unit.metrics.test_functions import owned, ran
 
 # -- rates
@@ -280,7 +279,6 @@ def test_worker_reports_four_times_a_second() -> None:
     assert [at(now) for now in (1.0, 1.1, 1.2, 1.3, 1.4)] == [True, False, False, True, False]
 
 
-@interpreted_only
 def test_long_running_task_is_reported_until_it_ends() -> None:
     receiver = Node()
     metrics = RunMetrics(receiver.send)
@@ -355,7 +353,6 @@ def test_worker_with_many_functions_keeps_few_and_reports_all() -> None:
 # -- an owner
 
 
-@interpreted_only
 def test_answer_counts_for_all_its_tasks() -> None:
     metrics = TaskMetrics()
     first: Any = SimpleNamespace(submitted=10.0)

@@ -11,9 +11,6 @@ import pytest
 
 from rustray.client.records import WorkerHooks
 from rustray.worker.channel import Inbox, SlotLending
-from tests.unit.helpers.builds import interpreted_only
-
-pytestmark = interpreted_only
 
 
 class Interrupts:
