@@ -18,7 +18,9 @@ _COMMENT = re.compile(r"""('[^']*'|"[^"]*")|(?:^|(?<=\s))#.*""")
 class _HelpFormatter(argparse.HelpFormatter):
     """Keeps the paragraphs of a description apart."""
 
-    def __init__(self, prog: str, **options: Any) -> None:
+    def __init__(
+        self, prog: str, description: str | None = None, epilog: str | None = None, **options: Any
+    ) -> None:
         super().__init__(prog, max_help_position=28, **options)
         self._action_max_length = 15  # argparse underestimates the width of subcommands
 
@@ -38,9 +40,13 @@ class Parser(argparse.ArgumentParser):
     takes_expression: whether its argument is Python code. `parse_line` returns the code unchanged.
     """
 
-    def __init__(self, prog: str, **options: Any) -> None:
+    def __init__(
+        self, prog: str, description: str | None = None, epilog: str | None = None, **options: Any
+    ) -> None:
         # argparse passes its own options to the parser of a subcommand, such as `color` since Python 3.14.
-        super().__init__(prog, **options, formatter_class=_HelpFormatter, allow_abbrev=False)
+        super().__init__(
+            prog, description=description, **options, formatter_class=_HelpFormatter, allow_abbrev=False
+        )
         self.commands: Mapping[str, Parser] = {}
         self.live_names: Mapping[str, str] = {}
         self.takes_expression = False
