@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
 # Installs RustRay into the folder .venv next to this file.
 #
-#   ./install.sh             install
-#   ./install.sh demo        install, then run notebooks/quickstart.ipynb with a new cluster
-#   ./install.sh test        install with the test tools, then run ruff, mypy and pytest
-#   ./install.sh test all    the same, and then the tests with real clusters of other software, such as Slurm
+#   ./install.sh           install, with JupyterLab
+#   ./install.sh demo      install what notebooks/quickstart.ipynb needs, then run it with a new cluster
+#   ./install.sh test      install with the test tools, then run ruff, mypy and the tests that are not marked as slow
+#   ./install.sh test all  run all tests, also with other libraries and with real clusters of Ray, Dask, Slurm and Kubernetes
 #
-# It needs Python 3.11 or newer. pip downloads the packages from its configured index. If Python's venv module is missing,
-# apt-get installs it. `test` also installs Chromium; without it, the browser tests are skipped. `test all` also installs Slurm,
-# an SSH server, and with micromamba, Kubernetes and Helm. Only root can run their tests.
+# It uses the newest Python on PATH, from 3.11 to 3.15. The variable PYTHON chooses another one. pip downloads the packages
+# from its configured index. If Python's venv module is missing, apt-get installs it. `test` also installs Chromium; without
+# it, the browser tests are skipped. `test all` also installs Slurm, an SSH server, and with micromamba, Kubernetes and Helm.
+# Only root can run their tests. `test all` fails if a package is missing.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 
@@ -23,10 +24,14 @@ die() { printf 'install.sh: %s\n' "$*" >&2; exit 1; }
 is_python() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; }
 makes_venvs() { "$1" -c 'import ensurepip, venv' >/dev/null 2>&1; }
 
-# Prints the newest Python for which the pinned packages have wheels.
+# Prints the path of PYTHON, or of the newest Python for which the pinned packages have wheels.
 find_python() {
-    local name bare=""
-    for name in python3.14 python3.13 python3.12 python3.11 python3 /usr/bin/python3; do
+    local name bare="" names=(python3.15 python3.14 python3.13 python3.12 python3.11 python3 /usr/bin/python3)
+    if [ -n "${PYTHON:-}" ]; then
+        is_python "$PYTHON" || die "PYTHON=$PYTHON is not a Python 3.11 or newer"
+        names=("$PYTHON")
+    fi
+    for name in "${names[@]}"; do
         is_python "$name" || continue
         if makes_venvs "$name"; then command -v "$name"; return; fi
         bare=${bare:-$name}
@@ -51,37 +56,51 @@ add_venv_module() {
     makes_venvs "$1" || die "$1 still has no venv module after installing $package"
 }
 
-# Prints a hash of everything that an installation depends on. The path of this folder is included, because a virtual
-# environment cannot be moved. JupyterLab's sidebar is included, because it is copied into the environment.
-fingerprint() {
-    { pwd; cat pyproject.toml constraints.txt jupyter_ext/rustray_jupyter/labextension/package.json; } \
-        | sha256sum | cut -d ' ' -f 1
+# Prints the installation that a Python, or a virtual environment, is based on.
+base_of() { "$1" -c 'import os, sys; print(os.path.realpath(sys.base_prefix), sys.version)' 2>/dev/null; }
+
+# Creates the virtual environment, unless it exists for this folder and this Python. An environment cannot be moved.
+create_venv() {
+    local python
+    if [ "$(cat "$venv/made-in" 2>/dev/null)" = "$PWD" ] && is_python "$venv/bin/python"; then
+        if [ -z "${PYTHON:-}" ] || [ "$(base_of "$PYTHON")" = "$(base_of "$venv/bin/python")" ]; then return; fi
+    fi
+    if [ -e "$venv" ] && [ ! -f "$venv/made-in" ]; then
+        die "$PWD/$venv was not created by this script. Move it away, or install into it: pip install '.[jupyter]'"
+    fi
+    python=$(find_python)
+    say "Creating $venv with $("$python" --version)"
+    rm -rf "$venv"
+    mkdir "$venv"
+    printf '%s' "$PWD" >"$venv/made-in"
+    "$python" -m venv "$venv" || { rm -rf "$venv"; die "$python cannot create $venv"; }
 }
 
-# install KIND EXTRAS: installs RustRay, unless the file of this KIND contains the current hash.
-install() {
-    local stamp="$venv/installed-$1" print python quiet=""
-    print=$(fingerprint)
-    if [ -x "$venv/bin/python" ] && [ "$(cat "$stamp" 2>/dev/null)" = "$print" ]; then
-        "$venv/bin/python" -m compileall -qq rustray
-        return
-    fi
-    if [ "$(cat "$venv/made-in" 2>/dev/null)" != "$PWD" ] || ! "$venv/bin/python" -c '' 2>/dev/null; then
-        python=$(find_python)
-        say "Creating $venv with $("$python" --version)"
-        rm -rf "$venv"
-        "$python" -m venv "$venv"
-        printf '%s' "$PWD" >"$venv/made-in"
-    fi
-    say "Installing RustRay with $2. The first time takes one or two minutes"
+# Without --no-compile, pip would compile every module, on one core. That takes longer than the rest of the installation.
+pip_install() {
+    local quiet=""
     if [ ! -t 1 ]; then quiet=-qq; fi  # keep the 400 lines of pip out of log files
-    "$venv/bin/python" -m pip install $quiet --disable-pip-version-check -c constraints.txt -e ".[$2]"
-    say "Compiling the packages, so that Python starts faster"
-    # Compile all packages, if pip has not done this. Errors are ignored, because some packages contain templates with
-    # names like *.py that are not Python. Errors in RustRay are not ignored.
-    "$venv/bin/python" -m compileall -qq -j 0 "$venv"/lib/python3*/site-packages >/dev/null 2>&1 || true
+    "$venv/bin/python" -m pip install $quiet --disable-pip-version-check --no-compile "$@"
+}
+
+# install EXTRAS: installs RustRay with these extras, unless they are installed and their description has not changed.
+# JupyterLab's sidebar is a part of the description, because it is copied into the environment.
+install() {
+    local stamp="$venv/installed-$1" checksum
+    checksum=$(cat pyproject.toml constraints.txt jupyter_ext/rustray_jupyter/labextension/package.json | cksum)
+    create_venv
+    if [ "$(cat "$stamp" 2>/dev/null)" != "$checksum" ]; then
+        say "Installing RustRay with $1"
+        pip_install -c constraints.txt -e ".[$1]"
+        printf '%s' "$checksum" >"$stamp"
+    fi
     "$venv/bin/python" -m compileall -qq rustray
-    printf '%s' "$print" >"$stamp"
+}
+
+# Python compiles a module at its first import. This compiles all of them now, except the tests of the packages. Errors
+# are ignored, because some packages contain templates with names like *.py that are not Python.
+compile_packages() {
+    "$venv/bin/python" -m compileall -qq -j 0 -x 'site-packages/.*/tests/' "$venv"/lib/python3*/site-packages >/dev/null 2>&1 || true
 }
 
 # Installs the browser for the browser tests. Without a browser, pytest skips these tests.
@@ -93,7 +112,7 @@ add_chromium() {
     add_packages chromium
 }
 
-# Installs the servers for tests/launchers. Without them, pytest skips these tests.
+# Installs the servers for tests/launchers.
 add_servers() {
     if ! command -v slurmctld >/dev/null; then add_packages slurmctld slurmd slurm-client; fi
     if ! command -v sshd >/dev/null; then add_packages openssh-server openssh-client; fi
@@ -104,28 +123,43 @@ add_servers() {
 # Debian has no package of the Kubernetes servers, but conda-forge has one.
 add_kubernetes() {
     local folder="$venv/kubernetes"
-    command -v micromamba >/dev/null || { say "micromamba is missing, so the tests with Kubernetes are skipped"; return; }
+    command -v micromamba >/dev/null || { say "micromamba is missing, so Kubernetes cannot be installed"; return; }
     say "Installing Kubernetes"
     rm -rf "$folder"
     micromamba create -y -q -p "$folder" -c conda-forge etcd "kubernetes-server=1.34" "kubernetes-client=1.34" \
         "kubernetes-helm=4" >/dev/null 2>&1 \
-        || { rm -rf "$folder"; say "Cannot install Kubernetes, so its tests are skipped"; }
+        || { rm -rf "$folder"; say "Cannot install Kubernetes"; }
 }
 
 add_packages() {
     command -v apt-get >/dev/null || return 0
     say "Installing $*"
     { as_root apt-get install -y -q "$@" || { as_root apt-get update -q && as_root apt-get install -y -q "$@"; }; } \
-        </dev/null >/dev/null 2>&1 || say "Cannot install $*, so their tests are skipped"
+        </dev/null >/dev/null 2>&1 || say "Cannot install $*, so their tests cannot run"
 }
 
-# Installs the oldest supported ipykernel in addition to the current one, for tests/integration/test_oldest_ipykernel.py.
-# Without this version, pytest skips the test.
-add_oldest_ipykernel() {
-    local folder="$venv/ipykernel-6.29"
-    if [ -d "$folder/ipykernel" ]; then return; fi
-    "$venv/bin/python" -m pip install -qq --disable-pip-version-check --no-deps --target "$folder" "ipykernel==6.29.*" \
-        || { rm -rf "$folder"; say "Cannot install ipykernel 6.29, so the tests with it are skipped"; }
+# add_old_versions FOLDER ARGUMENTS: installs old versions of packages beside the current ones, for the tests that use them.
+add_old_versions() {
+    local folder="$venv/$1" checksum
+    shift
+    checksum=$({ echo "$@"; cat tests/lowest-versions.txt; } | cksum)
+    if [ "$(cat "$folder/installed" 2>/dev/null)" = "$checksum" ]; then return; fi
+    rm -rf "$folder"
+    pip_install --no-deps --target "$folder" "$@"
+    mkdir -p "$folder"
+    printf '%s' "$checksum" >"$folder/installed"
+}
+
+# On Linux, the default build of PyTorch brings several GB of libraries for GPUs. The CPU build has its own package index.
+add_pytorch() {
+    if "$venv/bin/python" -m pip show -qq torch; then return; fi
+    say "Installing PyTorch"
+    if [ "$(uname)" = Linux ]; then
+        if pip_install -c constraints.txt "torch==2.13.0+cpu" 2>/dev/null; then return; fi
+        say "pip does not find the CPU build of PyTorch, so it installs the default build, which has several GB."
+        say "To avoid this, set PIP_EXTRA_INDEX_URL to PyTorch's index of CPU builds."
+    fi
+    pip_install -c constraints.txt torch
 }
 
 # Runs a command as root. It fails if sudo would ask for a password.
@@ -144,43 +178,44 @@ check_source() {
     return "$failed"
 }
 
+# run_tests ARGUMENTS: runs ruff, mypy, and pytest with these arguments.
 run_tests() {
     local checks failed=0
     check_source &  # in the background, because mypy uses only one core
     checks=$!
-    "$venv/bin/python" -m pytest "${in_parallel[@]}" || failed=$?
+    "$venv/bin/python" -m pytest "${in_parallel[@]}" "$@" || failed=$?
     wait "$checks" || { failed=1; say "ruff or mypy reported errors, see above"; }
     return "$failed"
 }
 
-run_all_tests() {
-    local failed=0
-    run_tests || failed=$?
-    # pytest runs these tests only if their folders are named.
-    "$venv/bin/python" -m pytest tests/engines tests/launchers || failed=$?
-    return "$failed"
-}
-
-case "${1:-}" in
+case "$*" in
     "")
-        install user jupyter,examples
+        install jupyter,examples
+        compile_packages
         say "RustRay is installed. Next: $venv/bin/jupyter rustray start --lab"
         ;;
     demo)
-        install user jupyter,examples
-        exec "$venv/bin/python" examples/demo.py
+        install notebook
+        "$venv/bin/python" examples/demo.py
+        say "To use RustRay in JupyterLab: ./install.sh && $venv/bin/jupyter rustray start --lab"
         ;;
     test)
-        [ "${2:-all}" = all ] || die "usage: ./install.sh test [all]"
-        if [ "${2:-}" = all ]; then
-            install test-all jupyter,examples,test,engines,launchers
-            add_servers
-        else
-            install test jupyter,examples,test
-        fi
+        install jupyter,examples,test
         add_chromium
-        add_oldest_ipykernel
-        if [ "${2:-}" = all ]; then run_all_tests; else run_tests; fi
+        run_tests -m "not slow"
+        ;;
+    "test all")
+        install jupyter,examples,test,libraries,engines,launchers
+        add_pytorch
+        add_old_versions ipykernel-6.29 "ipykernel==6.29.*"
+        add_old_versions lowest -r tests/lowest-versions.txt
+        add_chromium
+        add_servers
+        failed=0
+        run_tests --need-packages || failed=$?
+        # pytest runs these tests only if their folders are named.
+        "$venv/bin/python" -m pytest --need-packages tests/engines tests/launchers || failed=$?
+        exit "$failed"
         ;;
     *)
         die "usage: ./install.sh [demo|test|test all]"
