@@ -27,7 +27,16 @@ SETTLE = 30.0  # seconds after the last test in which all its processes must end
 # All processes of the tests inherit this environment variable. So daemons are found too.
 MARK = "RUSTRAY_TEST_SESSION"
 
+Report = pytest.CollectReport | pytest.TestReport
 real_stderr: IO[str]
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--need-packages",
+        action="store_true",
+        help="fail instead of skipping a test whose package is missing",
+    )
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -69,6 +78,25 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> object:
     from tests.scheduling import Scheduling
 
     return Scheduling(config, log) if config.getvalue("dist") == "loadfile" else None
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, Report, Report]:
+    return check_skip((yield), collector.config)
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Report, Report]:
+    return check_skip((yield), item.config)
+
+
+def check_skip(report: Report, config: pytest.Config) -> Report:
+    """With --need-packages, turn a skip for a missing package into a failure."""
+    if report.skipped and config.getoption("need_packages") and isinstance(report.longrepr, tuple):
+        reason = report.longrepr[2]
+        if "could not import" in reason or "not installed" in reason:
+            report.outcome, report.longrepr = "failed", f"A package is missing. {reason}"
+    return report
 
 
 def pytest_collection_finish() -> None:

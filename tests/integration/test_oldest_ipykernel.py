@@ -14,11 +14,13 @@ import pytest
 from tests.notebook import OPEN, STOP_S, STOPPED, Notebook
 
 FOLDER = Path(sys.prefix) / "ipykernel-6.29"
-"""`./install.sh test` installs it."""
-pytestmark = pytest.mark.skipif(
-    not (FOLDER / "ipykernel").is_dir(),
-    reason=f"ipykernel 6.29 is not in {FOLDER}: ./install.sh test puts it there",
-)
+"""`./install.sh test all` installs it."""
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(
+        not (FOLDER / "ipykernel").is_dir(), reason=f"ipykernel 6.29 is not installed in {FOLDER}"
+    ),
+]
 
 
 @pytest.fixture(scope="module")

@@ -44,11 +44,11 @@ def python_of(notebook: Path) -> str:
 
 @pytest.mark.parametrize("path", sorted((ROOT / "notebooks").glob("*.ipynb")), ids=lambda path: path.stem)
 def test_extras_contain_the_imports_of_notebooks(path: Path) -> None:
-    extras = ["jupyter"] if path.stem == "quickstart" else ["jupyter", "examples"]
+    extras = ["notebook"] if path.stem == "quickstart" else ["notebook", "examples"]
     assert imported(python_of(path)) <= provided(*extras)
 
 
 @pytest.mark.parametrize("path", sorted((ROOT / "examples").glob("*.py")), ids=lambda path: path.stem)
 def test_extras_contain_the_imports_of_examples(path: Path) -> None:
     examples = {other.stem for other in path.parent.glob("*.py")}
-    assert imported(path.read_text()) - examples <= provided("jupyter", "examples")
+    assert imported(path.read_text()) - examples <= provided("notebook", "examples")
