@@ -18,7 +18,7 @@ import psutil
 from rustray.clusters import processes
 from rustray.clusters.registry import Process
 from rustray.errors import ClusterStartError, OptionError
-from rustray.os_files import create_time
+from rustray.system.processes import create_time
 
 __all__ = ["Cluster", "ClusterProcess", "Head", "Host", "Node"]
 

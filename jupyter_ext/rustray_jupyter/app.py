@@ -23,7 +23,7 @@ from jupyter_core.application import JupyterApp
 from jupyter_core.paths import jupyter_runtime_dir
 
 import rustray.clusters
-from rustray import cli, os_files
+from rustray import cli
 from rustray.cli import clusters, status
 from rustray.cli.common import echo
 from rustray.cli.start import add_resource_options
@@ -31,6 +31,7 @@ from rustray.clusters.registry import ADDRESS_VARIABLE
 from rustray.errors import ClusterStartError, OptionError
 from rustray.model.command_line import Parser
 from rustray.model.text import counted
+from rustray.system.files import write_private
 
 PAGE_TIMEOUT_S = 3.0
 DASHBOARD = "rustray/dashboard"
@@ -187,7 +188,7 @@ def open_in_browser(url: str) -> None:
     """
     path = os.path.join(jupyter_runtime_dir(), "rustray-open.html")
     try:
-        os_files.write_private(
+        write_private(
             path, f'<!doctype html><meta http-equiv="refresh" content="0; url={html.escape(url)}">\n'
         )
         webbrowser.open(Path(path).as_uri())

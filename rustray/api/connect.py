@@ -11,8 +11,8 @@ import warnings
 from collections.abc import Callable
 from typing import Any, Literal
 
-from rustray import os_files, serialization
 from rustray import runtime_env as runtime_envs
+from rustray import serialization
 from rustray.api.functions import driver_environment
 from rustray.client.session import Session, current, current_or_none, set_auto_init, set_current
 from rustray.clusters import discovery, processes, registry
@@ -27,6 +27,7 @@ from rustray.model.option_checks import plain
 from rustray.model.options import job_options
 from rustray.model.resources import check_labels
 from rustray.model.table import html_table
+from rustray.system.limits import raise_file_limit
 
 CONNECT_TIMEOUT_S = 30.0
 ENGINES = ("ray", "dask")
@@ -313,7 +314,7 @@ def _connect(
     log_to_driver: bool,
     terms: dict[str, Any],
 ) -> Session:
-    os_files.raise_file_limit()  # not earlier, because the workers of a new server need the original limit
+    raise_file_limit()  # not earlier, because the workers of a new server need the original limit
     sock = discovery.connect_to_node(path)
     hello: dict[str, Any] = {
         "pid": os.getpid(),

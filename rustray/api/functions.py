@@ -19,7 +19,7 @@ from rustray.client.session import Session
 from rustray.client.task_queue import SchedulingClass
 from rustray.model.options import ActorOptions, TaskOptions
 from rustray.model.strategies import PlacementGroupSchedulingStrategy, constraint_of
-from rustray.os_files import module_path
+from rustray.system.files import module_path
 from rustray.wire.security import TOKEN_VARIABLE
 
 KEY_BYTES = 16

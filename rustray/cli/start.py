@@ -13,7 +13,6 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from rustray import os_files
 from rustray.cli.common import echo
 from rustray.clusters import discovery, processes, registry
 from rustray.clusters.discovery import TLS_VARIABLE, TOKEN_FILE_VARIABLE
@@ -22,6 +21,7 @@ from rustray.errors import ClusterStartError, OptionError
 from rustray.model.command_line import Parser
 from rustray.model.resources import is_shown
 from rustray.model.text import short_duration
+from rustray.system.files import check_private_folder
 from rustray.wire.security import (
     CA_KEY_FILE,
     join_address,
@@ -341,7 +341,7 @@ def _stored_token(storage: str) -> str | None:
     Raises ClusterStartError if other users can access the folder.
     """
     try:
-        os_files.check_private_folder(storage)
+        check_private_folder(storage)
     except FileNotFoundError:
         return None  # the head will create it
     except OSError as error:

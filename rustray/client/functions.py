@@ -26,7 +26,7 @@ from rustray.client.records import GATHERED, STREAM, count_of, limited
 from rustray.errors import SerializationError
 from rustray.log_settings import LoggerSettings, read_loggers, use_loggers
 from rustray.model.options import MethodOptions
-from rustray.os_files import module_path
+from rustray.system.files import module_path
 
 STORED_BYTES = 1 << 20
 """Code of this size or more is stored as an object. In a message, it would delay later messages."""

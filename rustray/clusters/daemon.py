@@ -20,10 +20,10 @@ from collections.abc import Callable
 from logging.handlers import RotatingFileHandler
 from typing import TYPE_CHECKING, Any
 
-from rustray import os_files
 from rustray.clusters import registry
 from rustray.errors import RustRayError
-from rustray.os_files import set_process_name
+from rustray.system.limits import raise_file_limit
+from rustray.system.processes import set_process_name
 
 if TYPE_CHECKING:
     import asyncio
@@ -169,7 +169,7 @@ class Daemon:
         gc.freeze()  # the imported modules are never freed, so the garbage collector need not visit them
         gc.enable()
         faulthandler.enable()
-        os_files.raise_file_limit()
+        raise_file_limit()
         # systemd-tmpfiles deletes old files in /tmp, but not in locked folders. The lock ends with the process.
         fcntl.flock(os.open(self.folder, os.O_RDONLY), fcntl.LOCK_SH)
         for number in (signal.SIGTERM, signal.SIGINT):

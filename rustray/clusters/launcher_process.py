@@ -25,7 +25,6 @@ from collections.abc import Callable, Mapping, Sequence, Set
 from functools import partial
 from typing import Any
 
-from rustray import os_files
 from rustray.clusters import processes, registry
 from rustray.clusters.autoscaler import Autoscaler, LaunchedNode, Request
 from rustray.clusters.connection import Contact, reach
@@ -34,6 +33,8 @@ from rustray.clusters.launchers import Launcher, Membership, Slurm, Ssh, Target
 from rustray.clusters.registry import Process
 from rustray.errors import ClusterStartError, OptionError, RustRayError
 from rustray.model.text import counted
+from rustray.system.files import write_private
+from rustray.system.processes import set_process_name
 from rustray.wire.security import (
     CA_FILE,
     CERTIFICATE_FILE,
@@ -129,10 +130,10 @@ def _write_secrets(cluster_id: str, group: Sequence[Process]) -> None:
     try:
         for path in (os.path.dirname(folder), folder, os.path.join(folder, "tls")):
             os.makedirs(path, mode=0o700, exist_ok=True)
-        os_files.write_private(os.path.join(folder, "token"), head.token)
+        write_private(os.path.join(folder, "token"), head.token)
         for file in (CA_FILE, CERTIFICATE_FILE, KEY_FILE) if head.tls_folder else ():
             with open(os.path.join(head.tls_folder, file), "rb") as source:
-                os_files.write_private(os.path.join(folder, "tls", file), source.read())
+                write_private(os.path.join(folder, "tls", file), source.read())
     except OSError as error:
         raise ClusterStartError(f"Cannot write the secrets of the cluster to {folder}: {error}.") from error
 
@@ -203,7 +204,7 @@ def _read(folder: str, file: str) -> dict[str, Any]:
 
 
 def _write(folder: str, file: str, content: Mapping[str, Any]) -> None:
-    os_files.write_private(os.path.join(folder, file), json.dumps(content))
+    write_private(os.path.join(folder, file), json.dumps(content))
 
 
 def _locked(name: str) -> contextlib.AbstractContextManager[None]:
@@ -236,7 +237,7 @@ def main() -> None:
     gc.enable()
     name, folder, group = json.load(sys.stdin)
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
-    os_files.set_process_name("rustray-launcher")
+    set_process_name("rustray-launcher")
     # The lock ends with the process. It also protects the folder from programs that delete old files in /tmp.
     lock = os.open(folder, os.O_RDONLY)
     try:

@@ -29,9 +29,10 @@ from typing import ClassVar
 from rustray import errors
 from rustray.clusters import registry
 from rustray.errors import ClusterStartError, OptionError
-from rustray.limits import memory, usable_cpus
 from rustray.model.option_checks import amount, plain
-from rustray.os_files import create_time, is_in_memory, this_place
+from rustray.system.files import is_in_memory
+from rustray.system.limits import memory, usable_cpus
+from rustray.system.processes import create_time, this_place
 from rustray.wire.frames import PYTHON
 
 STOP_TIMEOUT_S = 10.0

@@ -22,10 +22,10 @@ import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from rustray import os_files
 from rustray.errors import ClusterStartError, OptionError
 from rustray.model.option_checks import suggestion
-from rustray.os_files import Place, create_time, this_place
+from rustray.system.files import file_lock, write_private
+from rustray.system.processes import Place, create_time, this_place
 
 CONNECTION_FILE = "cluster.json"
 TOKEN_FILE = "token"
@@ -53,7 +53,7 @@ class Process(NamedTuple):
     pid: int
     create_time: float | None  # a later process can have the same pid
     hostname: str
-    system: str  # with `hostname`, the machine and container in which the pid is valid: see `os_files.Place`
+    system: str  # with `hostname`, the machine and container in which the pid is valid: see `Place`
     role: str  # "head", "node", or "embedded" (head and node in one process, for one driver)
     started: float  # seconds since the epoch
     token: str
@@ -96,7 +96,7 @@ def register(process: Process, fresh: bool = True) -> None:
     """Write a process's file. Raises OSError if it cannot be written, or if `fresh` and the file exists."""
     content = process._asdict()
     del content["folder"]
-    os_files.write_private(os.path.join(process.folder, CONNECTION_FILE), json.dumps(content), fresh)
+    write_private(os.path.join(process.folder, CONNECTION_FILE), json.dumps(content), fresh)
 
 
 def read(folder: str) -> Process:
@@ -111,7 +111,7 @@ def read(folder: str) -> Process:
 
 def update(folder: str, **changes: Any) -> None:
     """Change fields of a process's file. Raises OSError if it cannot be written."""
-    with os_files.locked(os.path.join(folder, "lock"), CHANGE_TIMEOUT_S):
+    with file_lock(os.path.join(folder, "lock"), CHANGE_TIMEOUT_S):
         register(read(folder)._replace(**changes), fresh=False)
 
 
@@ -337,7 +337,7 @@ def locked(name: str, timeout: float, problem: str) -> Iterator[None]:
     path = os.path.join(runtime_folder(), f"{name}.lock")
     with contextlib.ExitStack() as stack:
         try:
-            stack.enter_context(os_files.locked(path, timeout))
+            stack.enter_context(file_lock(path, timeout))
         except TimeoutError:
             raise ClusterStartError(
                 f"{problem}, and has not finished after {timeout:g} s. Find this program with: fuser {path}"
@@ -401,4 +401,4 @@ def store_token(storage: str, token: str) -> None:
     with contextlib.suppress(FileNotFoundError), open(path) as file:
         if file.read() == content:
             return  # a head can restart while its disk is full
-    os_files.write_private(path, content)
+    write_private(path, content)

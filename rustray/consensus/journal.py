@@ -24,7 +24,7 @@ from typing import Any, NamedTuple
 from zlib import crc32
 
 from rustray.errors import ClusterStateError
-from rustray.os_files import sync_folder
+from rustray.system.files import allocate, sync_file, sync_folder
 
 SEGMENT_BYTES = 4 << 20
 
@@ -135,7 +135,7 @@ class Journal:
             while data:
                 count = os.pwrite(self._file, data, offset)
                 data, offset = data[count:], offset + count
-            os.fdatasync(self._file)
+            sync_file(self._file, data_only=True)
         except OSError as error:
             if error.errno in _NO_SPACE:
                 if self._spare is not None:  # there is not even space for data in an allocated file
@@ -171,7 +171,7 @@ class Journal:
         path = self._path(sequence)
         file = os.open(self._spare, os.O_RDWR | os.O_CLOEXEC)
         os.pwrite(file, pack_header(segment), 0)
-        os.fsync(file)
+        sync_file(file)
         os.rename(self._spare, path)
         sync_folder(self.folder)
         self._spare = None
@@ -199,7 +199,7 @@ class Journal:
         try:
             if os.fstat(file).st_size > self.segment_bytes:
                 os.ftruncate(file, self.segment_bytes)
-            os.posix_fallocate(file, 0, self.segment_bytes)
+            allocate(file, self.segment_bytes)
         except OSError as error:
             if error.errno not in _NO_SPACE:
                 raise
@@ -234,7 +234,7 @@ class Journal:
         self.segment_bytes = header.length  # type: ignore[union-attr]
         if data[end:].strip(b"\0"):  # otherwise old bytes after a new record could be read as records
             os.pwrite(file, bytes(len(data) - end), end)
-        os.fsync(file)  # data from a killed process may be only in memory
+        sync_file(file)  # data from a killed process may be only in memory
         self._durable = self._segment.position + end - SEGMENT_HEADER
 
     def _replay_record(self, record: Record, sequence: int) -> None:

@@ -33,7 +33,7 @@ from typing import IO, Any, NamedTuple
 from rustray.consensus.journal import Entry, Journal, JournalFull
 from rustray.consensus.membership import BLANK, Membership
 from rustray.errors import ClusterStartError, ClusterStateError
-from rustray.os_files import sync_folder
+from rustray.system.files import sync_file, sync_folder
 
 MAGIC = b"RRAYSNP1"
 SNAPSHOT = "snapshot"
@@ -79,7 +79,7 @@ def write_durably(path: Path, data: bytes) -> None:
         with open(path, "wb", opener=_open_private) as file:
             file.write(data)
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
     except OSError:
         path.unlink(missing_ok=True)  # on a full disk, an incomplete file would use the last space
         raise
@@ -207,7 +207,7 @@ class Snapshots:
         self._incoming.write(chunk)
         if last:
             self._incoming.flush()
-            os.fsync(self._incoming.fileno())
+            sync_file(self._incoming.fileno())
             self._close_incoming()
         return last
 

@@ -14,7 +14,6 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from rustray import os_files
 from rustray.error_packing import unpack_error
 from rustray.model.ids import node_of, owner_of
 from rustray.node.actors import Actors
@@ -29,6 +28,7 @@ from rustray.node.object_store import StoreService, default_spill_folder
 from rustray.node.relays import Relays
 from rustray.node.spawner import Spawner
 from rustray.node.worker_pool import WorkerLogs, WorkerPool
+from rustray.system.limits import can_open_files
 from rustray.wire.frames import Message
 from rustray.wire.schema import ErrorBoundary
 
@@ -216,7 +216,7 @@ class NodeAgent:
 
     def from_head(self, message: Message) -> None:
         """Handle a message from the head. A failure does not affect later messages."""
-        if message[0] in OPENS_FILES and (self._waiting or not os_files.can_open_files()):
+        if message[0] in OPENS_FILES and (self._waiting or not can_open_files()):
             if not self._waiting:
                 self.on_delayed(TOO_MANY_FILES)
             self._waiting.append(message)
@@ -330,7 +330,7 @@ class NodeAgent:
 
     def tick(self) -> None:
         """Do the periodic work. Called ten times a second, or once a second while the node is idle."""
-        while self._waiting and os_files.can_open_files():
+        while self._waiting and can_open_files():
             self._handle_from_head(self._waiting.popleft())
             if not self._waiting:
                 self.on_delayed("")

@@ -23,8 +23,8 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from rustray.os_files import sync_folder
 from rustray.store.shared_memory import StoreError, create_segment
+from rustray.system.files import sync_file, sync_folder
 
 log = logging.getLogger(__name__)
 
@@ -150,7 +150,7 @@ class DurableStore:
                     checksum = zlib.crc32(piece, checksum)
                     file.write(piece)
                 file.flush()
-                os.fsync(file.fileno())
+                sync_file(file.fileno())
         return marshal.dumps((record, size, checksum, small))
 
     def open(self, key: bytes) -> int:

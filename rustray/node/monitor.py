@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any
 
 import psutil
 
-from rustray.limits import memory, usable_cpus
 from rustray.node.worker_pool import resident_memory
-from rustray.os_files import this_place
+from rustray.system.limits import memory, usable_cpus
+from rustray.system.processes import this_place
 
 if TYPE_CHECKING:
     from rustray.node.agent import NodeAgent

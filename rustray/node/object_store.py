@@ -17,10 +17,8 @@ from typing import TYPE_CHECKING, Any
 from rustray import error_packing
 from rustray.client.records import BLOCK, ERROR
 from rustray.errors import ObjectStoreFullError
-from rustray.limits import memory
 from rustray.model.ids import NODE_SHIFT
 from rustray.node.transfer import Place, Puller, Source
-from rustray.os_files import is_in_memory
 from rustray.store.ledger import Ledger
 from rustray.store.records import (
     IN_BLOCK,
@@ -42,6 +40,8 @@ from rustray.store.records import (
     Spill,
 )
 from rustray.store.shared_memory import SegmentFile, StoreError, copy_range, create_segment
+from rustray.system.files import is_in_memory
+from rustray.system.limits import memory
 from rustray.wire.frames import Message
 
 if TYPE_CHECKING:

@@ -20,10 +20,10 @@ import time
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, NamedTuple
 
-from rustray import os_files
 from rustray.node.clients import Clients, Setting, WorkerProcess
 from rustray.node.spawner import Spawner
 from rustray.node.zygote import JOB_VARIABLE, signal_group
+from rustray.system.files import write_private
 
 log = logging.getLogger(__name__)
 
@@ -400,7 +400,7 @@ def cut(path: str, keep: int) -> None:
             file.seek(max(0, end - keep))
             kept = file.read(keep)
             file.truncate(0)
-        os_files.write_private(f"{path}.1", kept)
+        write_private(f"{path}.1", kept)
     except OSError:
         pass  # the file was removed, or the disk is full
 

@@ -31,7 +31,7 @@ from collections.abc import Callable
 from typing import Any, NoReturn
 
 from rustray.errors import RustRayError
-from rustray.os_files import set_process_name
+from rustray.system.processes import set_process_name
 from rustray.wire.frames import SHORTAGE_PAUSE_S, Connection, ConnectionClosed
 
 

@@ -23,6 +23,7 @@ from contextlib import suppress
 from typing import TypeAlias
 
 from rustray.store.copy_on_write import HUGE_PAGE, Pages, PrivateViews, madvise
+from rustray.system.memory import disk_file, memory_file, memory_folder, send_range
 
 _PAGE = 4096
 _MAX_VIEWS = 1024  # the limit of one call of pwritev
@@ -36,33 +37,23 @@ class StoreError(Exception):
 def create_segment(directory: str | None, size: int) -> int:
     """Create a segment on disk, or in memory without a `directory`. Return its file descriptor.
 
-    The size of /dev/shm, which is 64 MiB in Docker, does not matter. On disk, everything is allocated now, so a full
-    disk is an error here and not a crash (SIGBUS) of the process that writes. Raises StoreError if there is not enough
-    space, or the folder cannot be used.
+    The size of /dev/shm, which is 64 MiB in Docker, does not matter. Raises StoreError if there is not enough space, or
+    the folder cannot be used.
     """
-    place = directory or "the memory of this machine"
+    place = directory or memory_folder() or "the memory of this machine"
     try:
-        fd = _open_unnamed_file(directory)
+        return memory_file("rustray-objects", size) if directory is None else disk_file(directory, size)
     except OSError as error:
-        raise StoreError(f"cannot create a segment in {place}: {error}") from error
-    try:
-        if directory is None:
-            os.ftruncate(fd, size)
-        else:
-            _allocate(fd, size)
-    except OSError as error:
-        os.close(fd)
         if error.errno in _NO_ROOM:
             raise StoreError(f"{place} has no space for {size:,} bytes ({error.strerror})") from error
-        raise StoreError(f"cannot allocate a segment in {place}: {error}") from error
-    return fd
+        raise StoreError(f"cannot create a segment in {place}: {error}") from error
 
 
 def copy_range(source: int, offset: int, size: int, target: int, target_offset: int) -> None:
     """Copy bytes from one segment to another. Blocks, so call it in a thread. Raises StoreError."""
     try:
         try:
-            _send_range(source, offset, size, target, target_offset)
+            send_range(source, offset, size, target, target_offset)
         except OSError as error:
             if error.errno in _NO_ROOM:
                 raise
@@ -71,44 +62,6 @@ def copy_range(source: int, offset: int, size: int, target: int, target_offset: 
             _write_file(target, target_offset, [memoryview(memory)])
     except OSError as error:
         raise StoreError(f"cannot copy {size:,} bytes to another segment: {error}") from error
-
-
-def _send_range(source: int, offset: int, size: int, target: int, target_offset: int) -> None:
-    """Let the system copy bytes between files. This needs half the processor time of reading and writing them."""
-    file = os.open(f"/proc/self/fd/{target}", os.O_WRONLY | os.O_CLOEXEC)  # has its own position
-    try:
-        os.lseek(file, target_offset, os.SEEK_SET)
-        end = offset + size
-        while offset < end:
-            offset += os.sendfile(file, source, offset, end - offset)
-    finally:
-        os.close(file)
-
-
-def _open_unnamed_file(directory: str | None) -> int:
-    if directory is None and hasattr(os, "memfd_create"):
-        return os.memfd_create("rustray-objects", os.MFD_CLOEXEC)
-    if directory is not None and hasattr(os, "O_TMPFILE"):
-        try:
-            return os.open(directory, os.O_TMPFILE | os.O_RDWR | os.O_CLOEXEC, 0o600)
-        except OSError as error:
-            if error.errno not in (errno.EOPNOTSUPP, errno.EISDIR, errno.ENOENT):
-                raise
-    import tempfile
-
-    fd, path = tempfile.mkstemp(prefix="rustray-", dir=directory)
-    os.unlink(path)
-    return fd
-
-
-def _allocate(fd: int, size: int) -> None:
-    if hasattr(os, "posix_fallocate"):
-        os.posix_fallocate(fd, 0, size)
-        return
-    # On macOS, Python has no function to allocate a file, but writing it has the same effect.
-    zeros = bytes(1 << 20)
-    for offset in range(0, size, len(zeros)):
-        os.pwrite(fd, zeros[: size - offset], offset)
 
 
 # Mappings

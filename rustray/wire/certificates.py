@@ -16,8 +16,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from rustray import os_files
 from rustray.errors import ClusterStartError
+from rustray.system.files import check_private_folder, write_private
 from rustray.wire.security import CA_FILE, CA_KEY_FILE, CERTIFICATE_FILE, KEY_FILE, TLS_NAME
 
 VALID_DAYS = 3650
@@ -45,14 +45,14 @@ def make(folder: str, hosts: Sequence[str]) -> list[str]:
     pem = serialization.Encoding.PEM
     try:
         os.makedirs(folder, mode=0o700, exist_ok=True)
-        os_files.check_private_folder(folder)  # before its files are trusted
+        check_private_folder(folder)  # before its files are trusted
         os.chmod(folder, 0o700)
         authority, authority_key = _authority(folder)
         key = ec.generate_private_key(ec.SECP256R1())
         certificate = _certificate([*names, TLS_NAME], key, authority, authority_key)
-        os_files.write_private(os.path.join(folder, KEY_FILE), _pem_of(key))
-        os_files.write_private(os.path.join(folder, CERTIFICATE_FILE), certificate.public_bytes(pem))
-        os_files.write_private(os.path.join(folder, CA_FILE), authority.public_bytes(pem))
+        write_private(os.path.join(folder, KEY_FILE), _pem_of(key))
+        write_private(os.path.join(folder, CERTIFICATE_FILE), certificate.public_bytes(pem))
+        write_private(os.path.join(folder, CA_FILE), authority.public_bytes(pem))
     except (OSError, ValueError) as error:
         raise ClusterStartError(
             f"The certificates could not be created in {folder}: {error}. Remove the cause, or choose another folder."
@@ -94,7 +94,7 @@ def _authority(folder: str) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKe
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(new.public_key()), critical=False)
         .sign(new, hashes.SHA256())
     )
-    os_files.write_private(os.path.join(folder, CA_KEY_FILE), _pem_of(new))
+    write_private(os.path.join(folder, CA_KEY_FILE), _pem_of(new))
     return authority, new
 
 

@@ -17,6 +17,8 @@ import mmap
 import os
 import struct
 
+from rustray.system.memory import memory_file
+
 _NUMBER = struct.Struct("<Q")
 _STARTED_AT = 0
 _PID_AT = 8
@@ -25,15 +27,7 @@ _OUTDATED_AT = 16
 
 def new_page() -> int:
     """Create a page and return its file descriptor. The memory is freed when no process maps it."""
-    if hasattr(os, "memfd_create"):
-        fd = os.memfd_create("rustray-page", os.MFD_CLOEXEC)
-    else:
-        import tempfile
-
-        fd, path = tempfile.mkstemp()
-        os.unlink(path)
-    os.ftruncate(fd, mmap.PAGESIZE)
-    return fd
+    return memory_file("rustray-page", mmap.PAGESIZE)
 
 
 class LeasePage:

@@ -11,7 +11,7 @@ import os
 import sys
 
 from rustray import serialization
-from rustray.os_files import set_process_name
+from rustray.system.processes import set_process_name
 from rustray.worker import process
 
 if __name__ == "__main__":

@@ -24,7 +24,7 @@ from rustray.metrics.functions import Ran
 from rustray.metrics.histogram import SECONDS
 from rustray.metrics.task_events import BUDGET, CANCELLED, FAILED, OK
 from rustray.model import ids
-from rustray.os_files import set_process_title
+from rustray.system.processes import set_process_title
 from rustray.worker.channel import Running
 
 REPORT_EVERY_S = 0.25

@@ -17,7 +17,7 @@ from rustray.clusters import Cluster, processes, registry
 from rustray.clusters.connection import reach
 from rustray.errors import ClusterStartError, OptionError
 from rustray.notebook import connect
-from rustray.os_files import create_time
+from rustray.system.processes import create_time
 from rustray.testing import family, wait_until_gone
 from tests.support import Gate, eventually, is_running, run_program, rustray_command
 from tests.unit.helpers.registry import register

@@ -213,7 +213,7 @@ class Kernel:
         thing = self._things[fileno]
         return Socket(self, thing, fileno)
 
-    def memfd_create(self, _name: str, _flags: int) -> int:
+    def memory_file(self, _name: str, _size: int) -> int:
         return self.open(Page(64))
 
     def mmap(self, fd: int, _size: int, prot: int) -> Page:
@@ -280,9 +280,6 @@ def installed(kernel: Kernel, dial: Callable[..., Any]) -> Iterator[None]:
         close=kernel.close,
         killpg=kernel.signal,
         kill=kernel.signal,
-        memfd_create=kernel.memfd_create,
-        ftruncate=lambda _fd, _size: None,
-        MFD_CLOEXEC=1,
         environ={},
         path=SimpleNamespace(join=lambda *parts: "/".join(parts)),
         stat=lambda _path: SimpleNamespace(st_size=0),
@@ -297,7 +294,7 @@ def installed(kernel: Kernel, dial: Callable[..., Any]) -> Iterator[None]:
             for name, value in values.items():
                 stack.enter_context(mock.patch.object(module, name, value))
 
-        put(page, os=os, mmap=mmap)
+        put(page, os=os, mmap=mmap, memory_file=kernel.memory_file)
         put(agent, os=os, time=time, StoreService=Store)
         put(client_messages, Connection=Connection, peer_is_me=lambda _sock: True)
         put(node_leases, os=os, socket=socket, time=time, has_file_lock=lambda _group: False)

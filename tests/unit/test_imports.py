@@ -18,6 +18,7 @@ PACKAGE = Path(__file__).resolve().parents[2] / "rustray"
 # entry. A module may import from its own entry and from lower layers, but not from other entries of the same layer.
 # "rustray" is only rustray/__init__.py.
 LAYERS: tuple[tuple[str, ...], ...] = (
+    ("rustray.system",),
     ("rustray.task_error",),
     ("rustray.errors",),
     ("rustray.exceptions",),
@@ -26,7 +27,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
     ("rustray.runtime_env",),
     ("rustray.serialization",),
     ("rustray.error_packing",),
-    ("rustray.cloudpickle", "rustray.limits", "rustray.log_settings", "rustray.os_files"),
+    ("rustray.cloudpickle", "rustray.log_settings"),
     ("rustray.wire",),
     ("rustray.store", "rustray.scheduler", "rustray.consensus"),
     ("rustray.head.records",),
@@ -76,6 +77,7 @@ PURE = (
     "rustray.head.state",
 )
 PURE_MAY_IMPORT = (
+    "rustray.system",  # for the segments of the store
     "rustray.model",
     "rustray.task_error",
     "rustray.errors",

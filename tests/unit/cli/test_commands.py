@@ -65,7 +65,7 @@ def test_status_shows_stopped_nodes_for_a_minute_and_dead_ones_longer() -> None:
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="only Linux has names of processes")
 def test_the_name_of_a_process() -> None:
     program = (
-        "from rustray import os_files as pids; pids.set_process_name('rustray-node'); "
+        "from rustray.system import processes; processes.set_process_name('rustray-node'); "
         "print(open('/proc/self/comm').read())"
     )
     assert subprocess.check_output([sys.executable, "-c", program], text=True).strip() == "rustray-node"

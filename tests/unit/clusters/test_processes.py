@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from rustray import os_files
 from rustray.clusters import processes, registry
 from rustray.errors import ClusterStartError, OptionError
+from rustray.system.files import is_in_memory
 
 
 def test_a_process_that_cannot_be_registered_is_stopped(
@@ -42,7 +42,7 @@ def test_a_folder_for_spilled_objects_is_created(tmp_path: Path) -> None:
 
 
 def test_a_folder_for_spilled_objects_that_is_in_memory_gets_a_warning() -> None:
-    if not os_files.is_in_memory("/dev/shm"):
+    if not is_in_memory("/dev/shm"):
         pytest.skip("/dev/shm is not a tmpfs")
     with pytest.warns(UserWarning, match="in memory"):
         processes.check_spilling_directory("/dev/shm")

@@ -12,7 +12,7 @@ import pytest
 from rustray.clusters import registry
 from rustray.clusters.registry import NameTakenError, check_name, is_name
 from rustray.errors import ClusterStartError, OptionError
-from rustray.os_files import create_time, this_place
+from rustray.system.processes import create_time, this_place
 from tests.unit.helpers.registry import UNUSED_PID, register
 
 pytestmark = pytest.mark.usefixtures("runtime_folder")

@@ -197,10 +197,10 @@ def test_a_full_disk_leaves_a_reserve(tmp_path: Path, monkeypatch: pytest.Monkey
     journal = reopened(tmp_path)
     assert not journal.full
 
-    def no_room(file: int, offset: int, length: int) -> None:
+    def no_room(file: int, size: int) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr(journal_module.os, "posix_fallocate", no_room)
+    monkeypatch.setattr(journal_module, "allocate", no_room)
     index = 0
     while not journal.full:
         index += 1

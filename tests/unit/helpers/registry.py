@@ -7,7 +7,7 @@ from typing import Any
 
 from rustray.clusters import registry
 from rustray.clusters.registry import Process
-from rustray.os_files import create_time, this_place
+from rustray.system.processes import create_time, this_place
 
 UNUSED_PID = 2**22 + 1
 """More than any pid."""

@@ -10,13 +10,14 @@ import pytest
 
 from rustray.node.durable_store import MAX_IN_DATABASE, DurableStore, FolderInUse, open_existing, open_new
 from rustray.store.shared_memory import StoreError
+from rustray.system.memory import memory_file
 from tests.support import small_disk
 
 
 @pytest.fixture
 def memory() -> int:
     """A file with random bytes, like a segment of the object store."""
-    file = os.memfd_create("test")
+    file = memory_file("test", 1)
     os.write(file, os.urandom(4 * MAX_IN_DATABASE))
     return file
 

@@ -39,16 +39,6 @@ def test_a_segment_has_no_name_and_is_fully_allocated(tmp_path: Path) -> None:
     os.close(fd)
 
 
-def test_a_segment_without_support_for_unnamed_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr(os, "O_TMPFILE", raising=False)
-    monkeypatch.delattr(os, "posix_fallocate", raising=False)
-    fd = shared_memory.create_segment(str(tmp_path), MIB + 4096)
-    result = os.fstat(fd)
-    assert result.st_size == MIB + 4096 and result.st_nlink == 0 and result.st_mode & 0o777 == 0o600
-    assert os.listdir(tmp_path) == []
-    os.close(fd)
-
-
 def test_a_full_filesystem_is_an_error(small_disk: str) -> None:
     fd = shared_memory.create_segment(small_disk, MIB)
     with pytest.raises(StoreError, match="2,097,152 bytes"):

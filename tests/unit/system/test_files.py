@@ -9,10 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from rustray import os_files
 from rustray.clusters import registry
 from rustray.errors import ClusterStartError
-from rustray.os_files import locked
+from rustray.system.files import check_private_folder, file_lock, write_private
 from rustray.wire import certificates
 
 
@@ -31,7 +30,7 @@ def test_a_file_that_others_can_read_is_replaced(folder: Path) -> None:
     token.write_text("planted")
     token.chmod(0o666)
     with open(token) as reader:  # another process has opened the old file
-        os_files.write_private(str(token), "secret")
+        write_private(str(token), "secret")
         assert reader.read() == "planted"
     assert token.read_text() == "secret" and mode(token) == 0o600
     assert os.listdir(folder) == ["token"]
@@ -46,7 +45,7 @@ def test_a_link_is_not_followed(folder: Path, tmp_path_factory: pytest.TempPathF
     assert (folder / "token").read_text() == "secret\n"
     (folder / "fresh").symlink_to(folder / "nowhere")
     with pytest.raises(FileExistsError):
-        os_files.write_private(str(folder / "fresh"), "secret", fresh=True)
+        write_private(str(folder / "fresh"), "secret", fresh=True)
     assert not (folder / "nowhere").exists()
 
 
@@ -54,7 +53,7 @@ def test_a_link_is_not_followed(folder: Path, tmp_path_factory: pytest.TempPathF
 def test_a_folder_that_others_can_write_to_is_refused(folder: Path, allowed: int) -> None:
     folder.chmod(allowed)
     with pytest.raises(PermissionError, match="chmod go-w"):
-        os_files.check_private_folder(str(folder))
+        check_private_folder(str(folder))
     with pytest.raises(ClusterStartError, match="writable for you only"):
         certificates.make(str(folder), [])
     assert os.listdir(folder) == []
@@ -64,15 +63,15 @@ def test_a_folder_that_others_can_write_to_is_refused(folder: Path, allowed: int
 def test_a_folder_of_another_user_is_refused(folder: Path) -> None:
     os.chown(folder, 12345, -1)
     with pytest.raises(PermissionError, match="must belong to you"):
-        os_files.write_private(str(folder / "token"), "secret")
+        write_private(str(folder / "token"), "secret")
     assert os.listdir(folder) == []
 
 
 def test_a_file_that_must_be_new_does_not_replace_another(folder: Path) -> None:
     path = folder / "connection"
-    os_files.write_private(str(path), b"first", fresh=True)
+    write_private(str(path), b"first", fresh=True)
     with pytest.raises(FileExistsError):
-        os_files.write_private(str(path), b"second", fresh=True)
+        write_private(str(path), b"second", fresh=True)
     assert path.read_bytes() == b"first" and os.listdir(folder) == ["connection"]
 
 
@@ -81,13 +80,13 @@ def test_a_lock_waits_until_its_timeout(folder: Path) -> None:
     entered = threading.Event()
 
     def next_one() -> None:
-        with locked(path, 10.0):
+        with file_lock(path, 10.0):
             entered.set()
 
     waiting = threading.Thread(target=next_one)
-    with locked(path, 1.0):
+    with file_lock(path, 1.0):
         with pytest.raises(TimeoutError, match="has been locked for 0.02 s"):
-            with locked(path, 0.02):
+            with file_lock(path, 0.02):
                 raise AssertionError("the lock was taken twice")
         waiting.start()
         assert not entered.is_set()
@@ -99,6 +98,6 @@ def test_a_lock_waits_until_its_timeout(folder: Path) -> None:
 def test_a_lock_that_is_a_link_is_refused(folder: Path) -> None:
     (folder / "lock").symlink_to(folder / "nowhere")
     with pytest.raises(OSError, match="symbolic links"):
-        with locked(str(folder / "lock"), 1.0):
+        with file_lock(str(folder / "lock"), 1.0):
             raise AssertionError("somebody else's file was locked")
     assert not (folder / "nowhere").exists()

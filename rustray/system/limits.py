@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import resource
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -126,3 +127,33 @@ def _number(text: str) -> int | None:
     """Return a positive number, or None for other text, such as "max" or "-1"."""
     text = text.strip()
     return int(text) if text.isdigit() else None
+
+
+# The limit of open files. A client needs two descriptors for each worker or actor that it calls, and a node needs
+# several for each worker. The usual limit is 1024, but a process can raise it up to the hard limit, which is much
+# higher.
+
+MAX_OPEN_FILES = 1 << 16
+"""The limit is not set higher, because some programs close every possible descriptor when they start a process."""
+
+
+def raise_file_limit() -> None:
+    """Raise the limit of open files for this process and its children."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = MAX_OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, MAX_OPEN_FILES)
+    if soft != resource.RLIM_INFINITY and soft < wanted:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+
+
+def can_open_files() -> bool:
+    """Return whether this process can open 16 more files now."""
+    probes: list[int] = []
+    try:
+        for _ in range(16):
+            probes.append(os.dup(2))
+    except OSError:
+        return False
+    finally:
+        for probe in probes:
+            os.close(probe)
+    return True

@@ -1,18 +1,16 @@
-"""Files and processes of the operating system: files with secrets, file locks, process ids, descriptor limits."""
+"""Files with secrets, file locks, durable writes, and space on a disk."""
 
 from __future__ import annotations
 
 import contextlib
+import errno
 import fcntl
-import functools
 import os
-import resource
-import socket
 import stat
+import struct
 import sys
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass
 
 
 def module_path() -> list[str]:
@@ -73,13 +71,54 @@ def _open_own(path: str) -> int:
     return folder
 
 
+_UNSUPPORTED = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY)
+"""How file systems refuse an operation that they do not have."""
+
+
+def sync_file(fd: int, data_only: bool = False) -> None:
+    """Make the content of a file survive a loss of power. With `data_only`, its time stamps may be lost."""
+    if sys.platform == "darwin":
+        try:
+            fcntl.fcntl(fd, fcntl.F_FULLFSYNC)  # here, fsync leaves the data in the cache of the drive
+        except OSError as error:
+            if error.errno not in _UNSUPPORTED:
+                raise
+            os.fsync(fd)  # network file systems have nothing stronger
+    elif data_only:
+        os.fdatasync(fd)
+    else:
+        os.fsync(fd)
+
+
 def sync_folder(folder: str | os.PathLike[str]) -> None:
     """Make the names of the files in a folder durable."""
     file = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(file)
+        sync_file(file)
     finally:
         os.close(file)
+
+
+_F_PREALLOCATE, _F_ALLOCATEALL, _F_PEOFPOSMODE = 42, 4, 3
+"""From sys/fcntl.h of macOS."""
+
+
+def allocate(fd: int, size: int) -> None:
+    """Extend a file without holes to `size` bytes, and reserve their space. Raises OSError if the disk is full."""
+    start = os.fstat(fd).st_size
+    try:
+        if sys.platform != "darwin":
+            os.posix_fallocate(fd, 0, size)
+        elif start < size:
+            request = struct.pack("Iiqqq", _F_ALLOCATEALL, _F_PEOFPOSMODE, 0, size - start, 0)  # fstore_t
+            fcntl.fcntl(fd, _F_PREALLOCATE, request)
+            os.ftruncate(fd, size)
+    except OSError as error:
+        if error.errno not in _UNSUPPORTED:
+            raise
+        zeros = memoryview(bytes(1 << 20))
+        while start < size:
+            start += os.pwrite(fd, zeros[: size - start], start)
 
 
 def is_in_memory(path: str) -> bool:
@@ -95,7 +134,7 @@ def is_in_memory(path: str) -> bool:
 
 
 @contextlib.contextmanager
-def locked(path: str, timeout: float) -> Iterator[None]:
+def file_lock(path: str, timeout: float) -> Iterator[None]:
     """Hold the lock of a file, which is created if necessary. The lock also ends with the process.
 
     Raises TimeoutError if another process holds the lock for `timeout` seconds, and OSError if the file is a link.
@@ -114,99 +153,3 @@ def locked(path: str, timeout: float) -> Iterator[None]:
         yield
     finally:
         os.close(fd)
-
-
-@dataclass(frozen=True, slots=True)
-class Place:
-    """A machine and a namespace of process ids. Process ids can only be compared within the same place."""
-
-    host: str
-    system: str  # "BOOT_ID PID_NAMESPACE". Containers on one machine share only the boot id.
-
-    @property
-    def machine(self) -> str:
-        """The boot id, or else the name of the machine. It is the same in all containers of a machine."""
-        return self.system.partition(" ")[0] or self.host
-
-    def was_rebooted(self, here: Place) -> bool:
-        """Return whether this is an earlier boot of the machine of `here`."""
-        return self.host == here.host and self.machine != here.machine
-
-
-@functools.cache
-def this_place() -> Place:
-    """Return the place of this process."""
-    try:
-        with open("/proc/sys/kernel/random/boot_id") as file:
-            system = f"{file.read().strip()} {os.readlink('/proc/self/ns/pid')}"
-    except OSError:
-        system = ""  # some sandboxes do not have these files
-    return Place(socket.gethostname(), system)
-
-
-def create_time(pid: int) -> float | None:
-    """Return the start of a process in seconds since the boot. None if it has ended or is a zombie."""
-    try:
-        with open(f"/proc/{pid}/stat") as file:
-            fields = file.read().rpartition(")")[2].split()
-    except OSError:
-        return None
-    if fields[0] in "ZX":
-        return None
-    return int(fields[19]) / os.sysconf("SC_CLK_TCK")
-
-
-def set_process_name(name: str) -> None:
-    """Set the name that `ps -o comm` and `top` show, of up to 15 characters."""
-    with contextlib.suppress(OSError), open("/proc/self/comm", "w") as file:  # /proc can be read-only
-        file.write(name)
-
-
-@functools.cache
-def _title_place(_pid: int) -> tuple[int, int]:
-    """Return the address and the size of this process's command line in memory."""
-    with open("/proc/self/stat", "rb") as file:
-        fields = file.read().rpartition(b")")[2].split()
-    return int(fields[45]), int(fields[46]) - int(fields[45])
-
-
-def set_process_title(title: str) -> None:
-    """Replace the command line that `ps` shows, up to its present length. This only works on Linux."""
-    import ctypes
-
-    try:
-        address, size = _title_place(os.getpid())
-    except (OSError, IndexError):
-        return
-    if address and size > 0:
-        ctypes.memmove(address, title.encode(errors="replace")[: size - 1].ljust(size, b"\0"), size)
-
-
-# The limit of open files. A client needs two descriptors for each worker or actor that it calls, and a node needs
-# several for each worker. The usual limit is 1024, but a process can raise it up to the hard limit, which is much
-# higher.
-
-MAX_OPEN_FILES = 1 << 16
-"""The limit is not set higher, because some programs close every possible descriptor when they start a process."""
-
-
-def raise_file_limit() -> None:
-    """Raise the limit of open files for this process and its children."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = MAX_OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, MAX_OPEN_FILES)
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-
-
-def can_open_files() -> bool:
-    """Return whether this process can open 16 more files now."""
-    probes: list[int] = []
-    try:
-        for _ in range(16):
-            probes.append(os.dup(2))
-    except OSError:
-        return False
-    finally:
-        for probe in probes:
-            os.close(probe)
-    return True

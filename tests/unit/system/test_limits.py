@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from rustray import limits
+from rustray.system import limits
 
 GIB = 1 << 30
 
