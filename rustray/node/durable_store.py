@@ -16,6 +16,7 @@ import fcntl
 import logging
 import marshal
 import os
+import re
 import shutil
 import uuid
 import zlib
@@ -227,6 +228,10 @@ def open_existing(folder: str) -> DurableStore | None:
     first: DurableStore | None = None
     for name in sorted(os.listdir(folder)) if os.path.isdir(folder) else ():
         path = os.path.join(folder, name)
+        if not re.fullmatch("[0-9a-f]{8}", name) or not all(
+            os.path.exists(os.path.join(path, part)) for part in ("lock", "files", "database/CURRENT")
+        ):
+            continue  # RustRay has not created this folder
         try:
             store = DurableStore(path)
             if first is None:
