@@ -48,7 +48,7 @@ from rustray.api.progress import progress
 from rustray.api.status import status, timeline
 from rustray.client.objects import ObjectRef
 from rustray.client.streams import DynamicObjectRefGenerator, ObjectRefGenerator
-from rustray.log_settings import LoggingConfig
+from rustray.integrations.logging import LoggingConfig
 from rustray.model.ids import ActorID, JobID, NodeID, PlacementGroupID, TaskID, UniqueID, WorkerID
 from rustray.runtime_context import get_gpu_ids, get_runtime_context
 

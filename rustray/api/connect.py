@@ -21,7 +21,7 @@ from rustray.console import cells, wait_warnings
 from rustray.console.cells import program_name
 from rustray.console.output import Output, terminal
 from rustray.errors import OptionError, SessionError
-from rustray.log_settings import LoggingConfig
+from rustray.integrations.logging import LoggingConfig
 from rustray.model import option_checks
 from rustray.model.option_checks import plain
 from rustray.model.options import job_options

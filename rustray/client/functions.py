@@ -24,7 +24,7 @@ from rustray import serialization
 from rustray.client.objects import ObjectRef
 from rustray.client.records import GATHERED, STREAM, count_of, limited
 from rustray.errors import SerializationError
-from rustray.log_settings import LoggerSettings, read_loggers, use_loggers
+from rustray.integrations.logging import LoggerSettings, read_loggers, use_loggers
 from rustray.model.options import MethodOptions
 from rustray.system.files import module_path
 

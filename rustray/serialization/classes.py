@@ -27,9 +27,8 @@ from weakref import WeakKeyDictionary
 
 from cloudpickle import cloudpickle
 
-from rustray.serialization.declared_classes import is_declared, reduce_declared, update_declared
+from rustray.integrations import check_class, integration
 from rustray.serialization.hooks import collecting
-from rustray.serialization.libraries import reduce_compiled_class, reduce_struct
 
 Snapshot = list[Any]
 """Objects and ids. Two snapshots of an unchanged class are equal."""
@@ -52,10 +51,6 @@ _ENUM_INTERNALS = frozenset(
     }
 )
 _MEMBER_INTERNALS = frozenset({"_value_", "_name_", "__objclass__", "_sort_order_"})
-_OPTIONS = ("__slots__", "_pack_", "_align_", "_layout_", "_anonymous_")
-"""Attributes that have an effect only when a class is created. All but `__slots__` are for structures of ctypes."""
-_COMPILED = "numba.experimental.jitclass.base"
-"""The module of the metaclass of compiled classes."""
 _MEMBERS = "attributes of enum members"
 
 _HEAP_TYPE = 1 << 9
@@ -102,9 +97,10 @@ def travels_by_value(cls: type) -> bool:
 
 def reduce_class(cls: type, complete: bool) -> tuple[Any, ...]:
     """Return how to pickle a class by value, as `__reduce__` does. With `complete`, do not use its last pickle."""
+    if cls.__module__ == "pint" and hasattr(cls, "_REGISTRY"):
+        return tuple(integration("pint").reduce_class(cls))
+    check_class(cls)
     identity = cloudpickle._get_or_create_tracker_id(cls)
-    if is_declared(cls) and (declared := reduce_declared(cls)) is not None:
-        return _find_or_make, (identity, *declared[:2]), declared[2], None, None, update_declared
     received = _received.get(cls)
     if received is not None:
         revision, versions = received.revision, received.versions.copy()
@@ -132,10 +128,6 @@ def reduce_class(cls: type, complete: bool) -> tuple[Any, ...]:
     make: Any
     if issubclass(cls, Enum):
         make, arguments = _make_enum, _enum_arguments(cls)
-    elif type(cls).__module__ == "msgspec._core":
-        make, arguments = reduce_struct(cls)
-    elif type(cls).__module__ == _COMPILED:
-        make, arguments = reduce_compiled_class(cls)
     else:
         make, arguments = _make_class, _class_arguments(cls)
     return _find_or_make, (identity, make, arguments), (revision, versions, state), None, None, _update
@@ -215,8 +207,6 @@ def _update(cls: type, arrived: tuple[int, Versions, dict[str, Any]]) -> None:
 
 
 def _state(cls: type) -> dict[str, Any]:
-    if type(cls).__module__ == _COMPILED:
-        return {}  # its methods are attributes of its base
     return _enum_state(cls) if issubclass(cls, Enum) else _class_state(cls)
 
 
@@ -224,9 +214,8 @@ def _class_arguments(cls: type) -> tuple[Any, ...]:
     kind, name, bases, namespace, *_tracking = cloudpickle._class_getnewargs(cls)
     if typing.NamedTuple in bases:  # this base would create a tuple without fields
         bases = cls.__bases__
-    for option in _OPTIONS:
-        if option in cls.__dict__:
-            namespace[option] = cls.__dict__[option]
+    if "__slots__" in cls.__dict__:
+        namespace["__slots__"] = cls.__dict__["__slots__"]
     return kind, name, bases, {**namespace, "__qualname__": cls.__qualname__}
 
 
@@ -236,9 +225,8 @@ def _class_state(cls: type) -> dict[str, Any]:
     return {
         name: value
         for name, value in state.items()
-        if name not in _OPTIONS
+        if name != "__slots__"
         and not (isinstance(value, types.MemberDescriptorType) and value.__objclass__ is cls)
-        and type(value).__module__ != "_ctypes"  # ctypes makes the descriptors of a structure from `_fields_`
     }
 
 

@@ -26,9 +26,9 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from cloudpickle import cloudpickle
 
+from rustray.integrations import find_reducer, integration
 from rustray.serialization.classes import reduce_class, travels_by_value
 from rustray.serialization.hooks import is_bare_array, is_common, reduce_common, reducers
-from rustray.serialization.libraries import find_reducer, reduce_array, reduce_generated
 
 # -- decorators and annotations ------------------------------------------------------------------------------
 # Decorators and annotations create objects from functions and classes that a worker cannot import. cloudpickle fails
@@ -277,13 +277,13 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
             return _with_source(value, super().reducer_override(value))
         if issubclass(kind, type):
             if travels_by_value(value):
-                return reduce_generated(value) or reduce_class(value, complete=value is self.complete)
+                return reduce_class(value, complete=value is self.complete)
             return super().reducer_override(value)
         reducer = reducers.get(kind)
         if reducer is not None:
             return reducer(value)
         if is_bare_array(value, kind):
-            return reduce_common(value) if is_common(value) else reduce_array(value)
+            return reduce_common(value) if is_common(value) else integration("numpy").reduce_array(value)
         return NotImplemented
 
 

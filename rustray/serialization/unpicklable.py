@@ -16,6 +16,7 @@ from typing import Any
 from cloudpickle import cloudpickle
 
 from rustray.errors import SerializationError
+from rustray.integrations import NotSendable
 from rustray.serialization.hooks import collecting
 from rustray.serialization.pickler import dumps
 from rustray.task_error import without_rustray
@@ -26,8 +27,13 @@ _PICKLABLE = (int, float, complex, str, bytes, bytearray, bool, type(None))
 
 
 def serialization_error(value: Any, name: str, error: Exception) -> SerializationError:
-    path, reason, _part, _parent = find_unpicklable(value)
+    path, reason, _part, _parent = find_unpicklable(
+        value, str(error) if isinstance(error, NotSendable) else ""
+    )
     reason = reason or _reason(error)
+    place = f"{name} -> {path}" if path else name
+    if isinstance(error, NotSendable):  # it has its own advice
+        return SerializationError(f"{place}: {error}", path=path, reason=str(error))
     if isinstance(error, RecursionError):
         advice = "Use a flat structure such as a list, or increase the limit with sys.setrecursionlimit()."
     else:
@@ -35,7 +41,6 @@ def serialization_error(value: Any, name: str, error: Exception) -> Serializatio
             "Create this object in the task or in an actor, leave it out with __getstate__, or define how to send it "
             "with rustray.util.register_serializer()."
         )
-    place = f"{name} -> {path}" if path else name
     return SerializationError(f"{place}: {reason}. {advice}", path=path, reason=reason)
 
 
@@ -44,10 +49,11 @@ def visible_cause(error: Exception) -> Exception | None:
     return None if without_rustray(error.__traceback__) is None else error
 
 
-def find_unpicklable(value: Any) -> tuple[str, str, Any, Any]:
+def find_unpicklable(value: Any, only_reason: str = "") -> tuple[str, str, Any, Any]:
     """Return the path to the innermost part that cannot be pickled, the reason, the part, and its parent.
 
     The path looks like "['db'].conn", and is "" for the value itself. The reason is "" if the value can be pickled.
+    With `only_reason`, the search ignores parts that fail for another reason.
     """
     parent = None
     reason = _failure(value)
@@ -64,7 +70,7 @@ def find_unpicklable(value: Any) -> tuple[str, str, Any, Any]:
                 continue
             trials += 1
             child_reason = _failure(child)
-            if child_reason:
+            if child_reason and only_reason in ("", child_reason):
                 seen.add(id(child))
                 path, reason, value, parent = path + step, child_reason, child, value
                 break

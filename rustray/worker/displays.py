@@ -17,16 +17,11 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any
 
+from rustray.integrations import WITH_SETTINGS, WITH_WORKER_SETUP, Publish, integration
 from rustray.worker import library_settings
 
 MAX_CHARS = 10 << 20
 """Maximum size of a display as JSON, with images in base64."""
-
-Publish = Callable[..., None]
-"""Called with the type and the content of a Jupyter message."""
-
-BACKEND = "module://rustray.worker.plots"
-INLINE = "matplotlib_inline.backend_inline"
 
 publish: Publish
 """Set by `install`. It is global, because matplotlib loads the backend by its name."""
@@ -45,56 +40,15 @@ def install(send: Publish) -> None:
 
         TaskShell.install(send)
 
-    def after_matplotlib() -> None:
-        import matplotlib
-
-        # Workers inherit the variable from the driver. Keep a backend that the user has chosen, but not the inline
-        # backend of the driver's kernel.
-        if os.environ.get("MPLBACKEND", "").removeprefix("module://") in ("", "inline", INLINE):
-            matplotlib.rcParams["backend"] = BACKEND
-        library_settings.on_import("matplotlib")
-
-    def after_comm() -> None:
-        """Send the messages of widgets to the notebook: see `console.cells`."""
-        import comm
-        from comm.base_comm import BaseComm
-
-        class TaskComm(BaseComm):
-            def publish_msg(
-                self,
-                msg_type: str,
-                data: Any = None,
-                metadata: Any = None,
-                buffers: Any = None,
-                **others: Any,
-            ) -> None:
-                content = {"comm_id": self.comm_id, "data": data or {}, "metadata": metadata or {}}
-                send(msg_type, {**content, "buffers": buffers or [], **others})
-
-        comm.create_comm = TaskComm
-
-    def after_tqdm() -> None:
-        """Replace the bars for notebooks, which are widgets, by bars of text."""
-        from tqdm import notebook, std
-
-        notebook.tqdm = notebook.tqdm_notebook = std.tqdm
-        notebook.trange = notebook.tnrange = std.trange
-
-    def after_joblib() -> None:
-        """Let `parallel_config("rustray")` work in a task, although only the program has imported the backend."""
-        backends = getattr(sys.modules["joblib.parallel"], "EXTERNAL_BACKENDS", {})
-        backends["rustray"] = backends["ray"] = partial(__import__, "rustray.util.joblib")
+    def after_library(name: str) -> None:
+        if name in WITH_WORKER_SETUP:
+            integration(name).set_up_worker(send)
+        library_settings.on_import(name)
 
     calls: dict[str, Callable[[], None]] = {
-        name: partial(library_settings.on_import, name) for name in library_settings.LIBRARIES
+        name: partial(after_library, name) for name in (*WITH_SETTINGS, *WITH_WORKER_SETUP)
     }
-    calls |= {
-        "IPython": after_ipython,
-        "matplotlib": after_matplotlib,
-        "comm": after_comm,
-        "joblib.parallel": after_joblib,
-        "tqdm.notebook": after_tqdm,
-    }
+    calls["IPython"] = after_ipython
     hook = AfterImport(calls)
     sys.meta_path.insert(0, hook)
 

@@ -11,7 +11,7 @@ from IPython.core.formatters import DisplayFormatter
 from IPython.core.interactiveshell import InteractiveShell
 from traitlets.config import SingletonConfigurable
 
-from rustray.worker.displays import Publish
+from rustray.integrations import Publish
 
 
 class TaskPublisher(DisplayPublisher):

@@ -5,7 +5,6 @@ The tests of libraries that RustRay does not need are skipped if the library is 
 
 from __future__ import annotations
 
-import sqlite3
 import subprocess
 import sys
 import threading
@@ -152,25 +151,6 @@ def test_a_slice_of_annotated_data() -> None:
     data = anndata.AnnData(np.arange(100.0).reshape(10, 10))
     back = through_pickle(data[:3], 10_000)
     assert not back.is_view and (back.X == data.X[:3]).all()
-
-
-def test_connections_to_database_files(tmp_path: Path) -> None:
-    connection = sqlite3.connect(tmp_path / "a file.db")
-    connection.row_factory = sqlite3.Row
-    with connection:
-        connection.execute("CREATE TABLE points AS SELECT 3 AS x")
-    assert through_pickle(connection).execute("SELECT x FROM points").fetchone()["x"] == 3
-    with pytest.raises(SerializationError):
-        serialize(sqlite3.connect(":memory:"))
-
-
-def test_engines_of_sqlalchemy(tmp_path: Path) -> None:
-    sqlalchemy = pytest.importorskip("sqlalchemy")
-    engine = through_pickle(sqlalchemy.create_engine(f"sqlite:///{tmp_path / 'file.db'}"))
-    with engine.connect() as connection:
-        assert connection.scalar(sqlalchemy.text("SELECT 3")) == 3
-    with pytest.raises(SerializationError):
-        serialize(sqlalchemy.create_engine("sqlite://"))
 
 
 def test_gradients_of_pytorch() -> None:

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from rustray.errors import OptionError
+from rustray.integrations import SettingsAccess
 
 
 class _Settings(NamedTuple):
@@ -168,3 +169,6 @@ def use_loggers(settings: LoggerSettings) -> None:
             handler.setFormatter(printing[1])
             logger.addHandler(handler)
     _used = settings
+
+
+SETTINGS = SettingsAccess(read_loggers, use_loggers)

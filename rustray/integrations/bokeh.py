@@ -1,0 +1,41 @@
+"""Bokeh: figures travel in Bokeh's own format, and cells show them if the notebook does."""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+
+from rustray.integrations import Reducer, Settings, SettingsAccess
+
+
+def find_reducer(kind: type) -> Reducer | None:
+    models = sys.modules.get("bokeh.model")
+    is_model = models is not None and issubclass(kind, models.Model)
+    return _reduce_drawing if is_model and kind.__reduce__ is object.__reduce__ else None
+
+
+def _reduce_drawing(model: Any) -> Any:
+    """Reduce a model of Bokeh, such as a figure, with everything that it refers to."""
+    from bokeh.core.serialization import Serializer
+
+    return _drawing, (Serializer().serialize(model),)
+
+
+def _drawing(serialized: Any) -> Any:
+    from bokeh.core.serialization import Deserializer
+
+    return Deserializer().deserialize(serialized)
+
+
+def _state() -> Any:
+    return sys.modules["bokeh.io.state"].curstate()
+
+
+def _apply_settings(settings: Settings) -> None:
+    if settings:
+        _state().output_notebook()
+    else:
+        _state().reset()
+
+
+SETTINGS = SettingsAccess(lambda: {"notebook": True} if _state().notebook else {}, _apply_settings)

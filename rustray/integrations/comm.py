@@ -1,0 +1,21 @@
+"""comm: workers send the messages of widgets to the notebook. See `console.cells`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import comm
+from comm.base_comm import BaseComm
+
+from rustray.integrations import Publish
+
+
+def set_up_worker(publish: Publish) -> None:
+    class TaskComm(BaseComm):
+        def publish_msg(
+            self, msg_type: str, data: Any = None, metadata: Any = None, buffers: Any = None, **others: Any
+        ) -> None:
+            content = {"comm_id": self.comm_id, "data": data or {}, "metadata": metadata or {}}
+            publish(msg_type, {**content, "buffers": buffers or [], **others})
+
+    comm.create_comm = TaskComm

@@ -1,0 +1,22 @@
+"""ipywidgets: a widget travels as the values that its page shows, without its callbacks."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ipywidgets import Widget
+
+from rustray.integrations import Reducer
+
+
+def find_reducer(kind: type) -> Reducer | None:
+    return _reduce_widget if issubclass(kind, Widget) and kind.__reduce__ is object.__reduce__ else None
+
+
+def _reduce_widget(widget: Any) -> Any:
+    """Reduce a widget of ipywidgets to the values that its page shows. The receiver creates a new, working widget."""
+    return _widget, (type(widget), {name: getattr(widget, name) for name in widget.keys if name[0] != "_"})
+
+
+def _widget(kind: Any, values: dict[str, Any]) -> Any:
+    return kind(**values)

@@ -1,0 +1,24 @@
+"""JAX: readers share the data of arrays."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import jax
+import numpy as np
+
+from rustray.integrations import Reducer, class_name
+
+
+def find_reducer(kind: type) -> Reducer | None:
+    return _reduce_jax if class_name(kind) == "jaxlib._jax.ArrayImpl" else None
+
+
+def _reduce_jax(array: Any) -> Any:
+    if array.weak_type or not array.is_fully_addressable:
+        return array.__reduce_ex__(5)
+    return _jax, (np.asarray(array),)
+
+
+def _jax(array: np.ndarray) -> Any:
+    return jax.device_put(array)

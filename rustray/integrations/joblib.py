@@ -1,0 +1,13 @@
+"""joblib: `parallel_config("rustray")` works in a task, although only the program has imported the backend."""
+
+from __future__ import annotations
+
+import sys
+from functools import partial
+
+from rustray.integrations import Publish
+
+
+def set_up_worker(_publish: Publish) -> None:
+    backends = getattr(sys.modules["joblib.parallel"], "EXTERNAL_BACKENDS", {})
+    backends["rustray"] = backends["ray"] = partial(__import__, "rustray.util.joblib")

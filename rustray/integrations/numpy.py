@@ -1,0 +1,110 @@
+"""NumPy: the data of arrays travels in buffers next to the pickle, so that readers share it."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+from typing import Any
+
+import cloudpickle
+import numpy as np
+from numpy.lib.stride_tricks import as_strided
+
+from rustray.integrations import Reducer, Settings, SettingsAccess, class_name, pickles_like, set_attributes
+from rustray.serialization.hooks import collecting, is_common, reduce_common, repeats_memory
+
+
+def find_reducer(kind: type) -> Reducer | None:
+    if not issubclass(kind, np.ndarray) or kind is np.ndarray:
+        return None
+    if class_name(kind) in ("numpy.ma.MaskedArray", "numpy.ma.core.MaskedArray"):
+        return _reduce_masked
+    return reduce_subclass if pickles_like(kind, np.ndarray) else None
+
+
+def reduce_array(array: np.ndarray) -> Any:
+    """Reduce an array that `reduce_common` does not support. NumPy might copy its data into the pickle."""
+    if not array.flags.forc:
+        if repeats_memory(array):
+            return _reduce_repeating(array)
+        array = array.copy()
+        if is_common(array):
+            return reduce_common(array)
+    # NumPy shares the memory of dates, and of types of other packages such as bfloat16, only if the type is changed.
+    kind = array.dtype
+    if kind.kind in "mM" or kind.isbuiltin == 2:
+        return _view, (array.view("i8" if kind.kind in "mM" else f"V{kind.itemsize}"), kind)
+    return array.__reduce_ex__(5)
+
+
+def _reduce_repeating(array: np.ndarray) -> tuple[Any, ...]:
+    """Reduce a view that repeats its memory. The memory is sent once, with the shape and strides of the view."""
+    steps = ((length - 1) * abs(stride) for length, stride in zip(array.shape, array.strides, strict=True))
+    length = sum(steps) // array.itemsize + 1
+    memory = as_strided(_ascending(array, array.strides), (length,), (array.itemsize,))
+    return _repeat, (memory, array.shape, array.strides, array.flags.writeable)
+
+
+def _ascending(array: np.ndarray, strides: tuple[int, ...]) -> np.ndarray:
+    """Reverse the axes that have a negative stride."""
+    return array[tuple(slice(None, None, -1 if stride < 0 else 1) for stride in strides)]
+
+
+def _repeat(
+    memory: np.ndarray, shape: tuple[int, ...], strides: tuple[int, ...], writeable: bool
+) -> np.ndarray:
+    view = as_strided(memory, shape, [abs(stride) for stride in strides], writeable=writeable)
+    return _ascending(view, strides)
+
+
+def _view(array: np.ndarray, kind: Any) -> np.ndarray:
+    return array.view(kind)
+
+
+def reduce_subclass(array: np.ndarray) -> tuple[Any, ...]:
+    """Reduce an instance of a subclass with its attributes. NumPy itself would lose them."""
+    attributes = {
+        name: value for name, value in getattr(array, "__dict__", {}).items() if _is_picklable(value)
+    }
+    if isinstance(array, np.memmap):  # the receiver gets an array in memory, without the file
+        attributes = {}
+    data = np.ndarray.view(array, np.ndarray)  # the subclass may have its own method `view`
+    return _subclass, (type(array), data), attributes or None, None, None, set_attributes
+
+
+def _subclass(kind: type[np.ndarray], data: np.ndarray) -> np.ndarray:
+    """Create the instance as pickle does: `__array_finalize__` gets None, and not an array without the attributes."""
+    if data.flags.forc and not data.dtype.hasobject:
+        return np.ndarray.__new__(kind, data.shape, data.dtype, data, 0, data.strides)
+    array = np.ndarray.__new__(kind, data.shape, data.dtype)
+    np.ndarray.view(array, np.ndarray)[...] = data
+    return array
+
+
+def _is_picklable(value: Any) -> bool:
+    with collecting(), contextlib.suppress(Exception):
+        cloudpickle.Pickler(io.BytesIO(), 5, buffer_callback=lambda buffer: None).dump(value)
+        return True
+    return False
+
+
+def _reduce_masked(array: Any) -> Any:
+    if array.dtype.hasobject:
+        return array.__reduce_ex__(5)
+    mask = None if array.mask is np.ma.nomask else array.mask
+    # The property `fill_value` would store the default, which then stays when the type of the array changes.
+    return _masked, (array.data, mask, array._fill_value, array.hardmask)
+
+
+def _masked(data: np.ndarray, mask: np.ndarray | None, fill_value: Any, is_hard: bool) -> Any:
+    array: Any = np.ma.MaskedArray(data, np.ma.nomask if mask is None else mask, hard_mask=is_hard)
+    array._fill_value = fill_value
+    return array
+
+
+def _apply_settings(settings: Settings) -> None:
+    np.seterr(**settings["errors"])
+    np.set_printoptions(**settings["printing"])
+
+
+SETTINGS = SettingsAccess(lambda: {"errors": np.geterr(), "printing": np.get_printoptions()}, _apply_settings)

@@ -1,0 +1,84 @@
+"""pint: quantities keep their registry, and the units that the user has defined.
+
+A unit registry cannot be pickled. In its own process, it stays the same object. Other processes use their application
+registry in its place, as pint does for quantities, and add the units that the user has defined.
+"""
+
+from __future__ import annotations
+
+import functools
+from pathlib import Path
+from typing import Any
+from weakref import WeakKeyDictionary
+
+import cloudpickle
+import pint
+
+from rustray.integrations import Reducer, class_name
+
+
+def find_reducer(kind: type) -> Reducer | None:
+    if class_name(kind) in ("pint.Measurement", "pint.Quantity", "pint.Unit"):
+        return _reduce_measured
+    return _reduce_units if kind in (pint.ApplicationRegistry, pint.LazyRegistry, pint.UnitRegistry) else None
+
+
+def reduce_class(cls: Any) -> tuple[Any, ...]:
+    """Reduce a class that a registry has created, such as `registry.Quantity`."""
+    return getattr, (cls._REGISTRY, cls.__name__)
+
+
+_received_units: dict[str, set[str]] = {}
+"""The definitions that this process has added for each registry of another process."""
+
+_defined_units: WeakKeyDictionary[Any, tuple[tuple[Any, ...], frozenset[Any]]] = WeakKeyDictionary()
+"""The entries of each registry when it was last pickled, and which of them the user has defined."""
+
+
+def _reduce_units(registry: Any) -> tuple[Any, ...]:
+    if type(registry).__name__ == "ApplicationRegistry":
+        registry = registry.get()
+    entries = *registry._units.maps[-1].values(), *registry._prefixes.values()
+    earlier, definitions = _defined_units.get(registry, ((), frozenset()))
+    if entries != earlier:
+        definitions = frozenset(getattr(entry, "raw", None) for entry in entries) - _units_of_pint()
+        _defined_units[registry] = entries, definitions
+    identity = cloudpickle.cloudpickle._get_or_create_tracker_id(registry)
+    return _units, (identity, definitions, registry.formatter.default_format)
+
+
+@functools.cache
+def _units_of_pint() -> frozenset[str | None]:
+    """Return the definitions in pint's own files. Units with a prefix, such as "kilometre", have None."""
+    folder = Path(pint.__file__).parent
+    files = [folder / name for name in ("default_en.txt", "constants_en.txt")]
+    lines = [line for file in files for line in file.read_text(encoding="utf-8").splitlines()]
+    return frozenset([None, *(line.partition("#")[0].strip() for line in lines)])
+
+
+def _units(identity: str, definitions: frozenset[str], number_format: str) -> Any:
+    registry = cloudpickle.cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID.get(identity)
+    if registry is not None and identity not in _received_units:
+        return registry
+    registry = pint.application_registry.get()
+    registry.formatter.default_format = number_format
+    cloudpickle.cloudpickle._lookup_class_or_track(identity, registry)
+    defined = _received_units.setdefault(identity, set())
+    for definition in definitions - defined:
+        registry.define(definition)
+    defined |= definitions
+    return registry
+
+
+def _reduce_measured(value: Any) -> tuple[Any, ...]:
+    """Reduce a quantity, unit or measurement of pint with its registry."""
+    _restore, (_kind, *arguments) = value.__reduce__()
+    return _measured, (value._REGISTRY, type(value).__name__, *arguments)
+
+
+def _measured(registry: Any, kind: str, *arguments: Any) -> Any:
+    for argument in arguments:
+        if type(argument).__name__ == "UnitsContainer":
+            for name in argument:
+                registry.parse_units(name)  # this adds units such as "kilometre" to the registry
+    return getattr(registry, kind)(*arguments)

@@ -1,0 +1,30 @@
+"""Polars: readers share the data of large data frames and series."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import Any
+
+import polars
+
+from rustray.integrations import SMALL_BYTES, Reducer
+
+
+def find_reducer(kind: type) -> Reducer | None:
+    return _reduce_polars if kind in (polars.DataFrame, polars.Series) else None
+
+
+def _reduce_polars(frame: Any) -> Any:
+    """Reduce a large Polars data frame or series to an Arrow table with the same memory. Polars would copy the data."""
+    if frame.estimated_size() > SMALL_BYTES:
+        with contextlib.suppress(Exception):  # pyarrow is missing, or has no such type
+            columns = frame if isinstance(frame, polars.DataFrame) else frame.to_frame()
+            table = columns.to_arrow(compat_level=polars.CompatLevel.newest())
+            if _polars(table, False).schema == columns.schema:
+                return _polars, (table, columns is not frame)
+    return frame.__reduce_ex__(5)
+
+
+def _polars(table: Any, is_series: bool) -> Any:
+    frame: Any = polars.from_arrow(table, rechunk=False)
+    return frame.to_series() if is_series else frame

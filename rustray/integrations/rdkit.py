@@ -1,0 +1,46 @@
+"""RDKit: molecules keep their properties and exact coordinates, and cells draw them as the notebook does."""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+
+from rustray.integrations import Reducer, Settings, SettingsAccess, class_name
+
+
+def find_reducer(kind: type) -> Reducer | None:
+    return (
+        _reduce_molecule if class_name(kind) in ("rdkit.Chem.rdchem.Mol", "rdkit.Chem.rdchem.RWMol") else None
+    )
+
+
+def _reduce_molecule(molecule: Any) -> Any:
+    """Reduce a molecule of RDKit. By default, RDKit omits the properties and rounds the coordinates."""
+    from rdkit.Chem import PropertyPickleOptions
+
+    kind, _packed, *attributes = molecule.__reduce__()
+    options = int(PropertyPickleOptions.AllProps) | int(PropertyPickleOptions.CoordsAsDouble)
+    return kind, (molecule.ToBinary(options),), *attributes
+
+
+_OPTIONS = ("molSize", "ipython_useSVG", "ipython_3d", "ipython_maxProperties")
+
+
+def _read_settings() -> Settings:
+    """Return how RDKit draws molecules in this notebook, or {} if the notebook has not enabled drawings."""
+    drawing = sys.modules.get("rdkit.Chem.Draw.IPythonConsole")
+    return {} if drawing is None else {name: getattr(drawing, name) for name in _OPTIONS}
+
+
+def _apply_settings(settings: Settings) -> None:
+    from rdkit.Chem.Draw import IPythonConsole
+
+    if not settings:
+        IPythonConsole.UninstallIPythonRenderer()
+        return
+    for name, value in settings.items():
+        setattr(IPythonConsole, name, value)
+    IPythonConsole.InstallIPythonRenderer()
+
+
+SETTINGS = SettingsAccess(_read_settings, _apply_settings)
