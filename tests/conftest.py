@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import compileall
 import faulthandler
 import gc
@@ -54,15 +55,20 @@ def pytest_configure(config: pytest.Config) -> None:
         # With PYTHONDONTWRITEBYTECODE, each of the many processes would compile RustRay again, for about 0.5 s.
         compileall.compile_dir(PACKAGE, quiet=2)
     # Tests must not find or stop other clusters of this user.
-    os.environ["RUSTRAY_RUNTIME_DIR"] = tempfile.mkdtemp(prefix="rr-")
-    config.add_cleanup(lambda: shutil.rmtree(os.environ["RUSTRAY_RUNTIME_DIR"], ignore_errors=True))
+    os.environ["RUSTRAY_RUNTIME_DIR"] = folder_until_exit("rr-")
     os.environ["RUSTRAY_DATA_DIR"] = os.path.join(os.environ["RUSTRAY_RUNTIME_DIR"], "data")
-    os.environ["JUPYTER_RUNTIME_DIR"] = tempfile.mkdtemp(prefix="rustray-tests-jupyter-")
-    config.add_cleanup(lambda: shutil.rmtree(os.environ["JUPYTER_RUNTIME_DIR"], ignore_errors=True))
+    os.environ["JUPYTER_RUNTIME_DIR"] = folder_until_exit("rr-jupyter-")
     # Kernels of parallel tests must not wait for each other's lock on the history, or read the user's settings.
     os.environ["IPYTHONDIR"] = os.path.join(os.environ["JUPYTER_RUNTIME_DIR"], "ipython")
     os.mkdir(os.environ["IPYTHONDIR"])
     use_own_ports(int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:]))
+
+
+def folder_until_exit(prefix: str) -> str:
+    """Return a new folder. It is removed after the exit handlers of the tests, such as IPython's for its history."""
+    folder, owner = tempfile.mkdtemp(prefix=prefix), os.getpid()
+    atexit.register(lambda: os.getpid() == owner and shutil.rmtree(folder, ignore_errors=True))
+    return folder
 
 
 def use_own_ports(worker: int) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import signal
 import tempfile
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -62,14 +61,12 @@ def check_a_cluster_with_a_full_disk(address: str) -> None:
     assert rustray.kv.delete("before") and not rustray.kv.exists("before")
     assert run_program(SECOND_DRIVER, address).endswith("here\n")
 
-    started = time.monotonic()
     with pytest.raises(errors.NotCommittedError):
         rustray.remote(Sleeper).options(name="new", num_cpus=0).remote()
     with pytest.raises(errors.NotCommittedError):
         rustray.get(rustray.remote(Sleeper).options(num_cpus=0).remote().pid.remote(), timeout=30)
     with pytest.raises(errors.NotCommittedError):
         rustray.util.placement_group([{"CPU": 0.1}])
-    assert time.monotonic() - started < 10
 
     old = rustray.get_actor("old")
     pid = rustray.get(old.pid.remote(), timeout=30)

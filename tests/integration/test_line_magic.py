@@ -146,13 +146,15 @@ def test_progress_shows_a_bar_and_returns_the_refs(notebook: Notebook) -> None:
     assert "width:100.0%;background:#14976f" in html
 
 
-def test_progress_is_updated_while_a_cell_runs(notebook: Notebook) -> None:
-    shown = notebook.run(
-        "refs = [nap.remote(0.1) for _ in range(20)]\nrustray.progress(refs, block=False)\nrustray.get(refs);"
-        "time.sleep(0.6)"  # longer than the time between two updates
+def test_progress_is_updated_while_a_cell_runs(notebook: Notebook, tmp_path: Path) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    cell = notebook.start(
+        "refs = [rustray.remote(time.sleep).remote(0.1) for _ in range(20)]\n"
+        "rustray.progress(refs, block=False)\ngate.wait()"
     )
-    (text,) = shown.cards.values()
-    assert "20 of 20" in text
+    notebook.read(lambda _message: any("20 of 20" in text for text in notebook.shown[cell].cards.values()))
+    gate.open()
+    assert "20 of 20" in notebook.finish(cell).card
 
 
 def test_progress_after_an_interrupt(notebook: Notebook) -> None:

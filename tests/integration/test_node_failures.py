@@ -32,18 +32,20 @@ def alive() -> set[str]:
     return {node["NodeID"] for node in rustray.nodes() if node["Alive"]}
 
 
-def test_tasks_of_a_dead_node_run_again_on_another_node(cluster):
-    killed = cluster.nodes[1]
+def test_tasks_of_a_dead_node_run_again_on_another_node(cluster, tmp_path):
+    killed, gate = cluster.nodes[1], Gate(tmp_path / "gate")
 
     @rustray.remote(max_retries=3)
     def work(i):
-        time.sleep(0.2)  # still running when the node dies
+        if i >= 3:
+            gate.wait()
         return i
 
     refs = [work.remote(i) for i in range(20)]
-    rustray.wait(refs, num_returns=3, timeout=30)
+    gate.wait_for_waiters()
     cluster.add_node(num_cpus=2)
     cluster.kill_node(killed)
+    gate.open()
     assert rustray.get(refs, timeout=40) == list(range(20))
     eventually(lambda: killed.name not in alive())
 

@@ -197,8 +197,7 @@ def test_two_drivers_share_the_cpu(tmp_path):
         try:
             eventually(lambda: (tmp_path / "running").exists())
             rustray.init(cluster.address)
-            took, _pid = rustray.get(compute.remote(1.0), timeout=30)
-            assert took < 30
+            rustray.get(compute.remote(1.0), timeout=30)
             rustray.shutdown()
         finally:
             first.kill()

@@ -66,8 +66,7 @@ def test_each_bar_closes_once_even_if_its_worker_dies() -> None:
             rustray.get(dies.remote())
         except rustray.exceptions.WorkerCrashedError:
             pass
-        deadline = time.monotonic() + 10
-        while rustray.client.session.current().output.bars and time.monotonic() < deadline:
+        while rustray.client.session.current().output.bars:
             time.sleep(0.05)
         """
     )

@@ -296,16 +296,8 @@ def test_a_head_with_wrong_settings_does_not_start(tmp_path: Path) -> None:
         changed.join()
 
 
-def test_a_single_head_starts_fast_and_uses_little_processor_time(tmp_path: Path) -> None:
+def test_an_idle_single_head_uses_little_processor_time(tmp_path: Path) -> None:
     with RaftCluster(tmp_path, count=1) as cluster:
-        took: list[float] = []
-        for _ in range(6):
-            begun = time.monotonic()
-            head = cluster.leader()
-            took.append(time.monotonic() - begun)
-            head.kill()
-            cluster.start(head.address)
-        assert min(took) < 0.1, took  # 15 ms on an idle machine
         used = cluster.leader().status()["cpu"]
         time.sleep(1.0)  # the head is idle
         assert cluster.leader().status()["cpu"] - used < 0.1

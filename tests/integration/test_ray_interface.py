@@ -24,7 +24,7 @@ from rustray.util.metrics import Counter, Gauge, Histogram
 from rustray.util.queue import Queue
 from rustray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 from rustray.util.state import list_tasks
-from tests.support import eventually
+from tests.support import Gate, eventually
 
 DEVICES = "4,7"
 
@@ -502,15 +502,19 @@ def test_refs_can_be_pickled_with_cloudpickle() -> None:
     assert (rustray.get(restored), function()) == ({"a": 1}, 2)
 
 
-def test_a_timeout_while_an_actor_runs_a_call() -> None:
+def test_a_timeout_while_an_actor_runs_a_call(tmp_path: Path) -> None:
+    gate = Gate(tmp_path / "gate")
+
     @rustray.remote
     class Slow:
         def wait(self) -> None:
-            time.sleep(1)
+            gate.wait()
 
     ref = Slow.remote().wait.remote()
+    gate.wait_for_waiters()
     with pytest.raises(exceptions.GetTimeoutError):
-        rustray.get(ref, timeout=0.5)
+        rustray.get(ref, timeout=0.05)
+    gate.open()
     rustray.get(ref)
 
 

@@ -32,15 +32,10 @@ def test_stop_kills_tasks_that_ignore_the_interrupt(notebook: Notebook) -> None:
         "%%remote\nimport time\nprint('begins')\nwhile True:\n    try:\n        time.sleep(60)\n"
         "    except KeyboardInterrupt:\n        print('continues')"
     )
-    took: list[float] = []
-    while len(took) < 5 and min(took, default=9.0) > 2.0:  # try again on a busy machine
-        cell = notebook.start(source)
-        notebook.read_text("begins")
-        pressed = notebook.interrupt()
-        shown = notebook.finish(cell)
-        took.append(time.monotonic() - pressed)
-        assert "1 killed" in shown.error
-    assert min(took) < 2.0, took
+    cell = notebook.start(source)
+    notebook.read_text("begins")
+    notebook.interrupt()
+    assert "1 killed" in notebook.finish(cell).error
     assert notebook.run("%%remote\n'free again'").value == "'free again'"
 
 

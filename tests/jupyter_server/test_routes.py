@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import time
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -14,6 +15,7 @@ from tornado.httpclient import HTTPClientError
 import rustray
 from rustray import clusters
 from rustray.clusters import Cluster
+from tests.support import WAIT_S, Gate
 
 from .conftest import NAME, Fetch
 
@@ -237,7 +239,7 @@ async def test_clusters_keep_running_after_the_server_stops(
 
 
 async def test_running_tasks_count_as_activity_but_polling_does_not(
-    jp_fetch: Fetch, jp_serverapp: Any, session: None
+    jp_fetch: Fetch, jp_serverapp: Any, session: None, tmp_path: Path
 ) -> None:
     app = jp_serverapp.web_app
     extension = jp_serverapp.extension_manager.extension_points["rustray_jupyter"].app
@@ -245,16 +247,14 @@ async def test_running_tasks_count_as_activity_but_polling_does_not(
     await jp_fetch(*API, NAME)
     assert app.last_activity() == before
 
-    @rustray.remote
-    def nap() -> None:
-        time.sleep(1.2)
-
-    ref = nap.remote()
-    async with asyncio.timeout(20):
+    gate = Gate(tmp_path / "gate")
+    ref = rustray.remote(Gate.wait).remote(gate)
+    async with asyncio.timeout(WAIT_S):
         while app.last_activity() == before:
             await extension.note_activity()
             await asyncio.sleep(0.1)
     assert (app.last_activity() - before).total_seconds() > 0
+    gate.open()
     rustray.get(ref)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import threading
 import time
 from collections.abc import Iterator
@@ -15,6 +16,7 @@ import rustray
 from rustray.actor import exit_actor
 from rustray.errors import ActorDiedError, ActorUnavailableError, TaskCancelledError
 from rustray.util import list_named_actors
+from rustray.worker.process import Worker
 from tests.support import Gate, eventually
 
 TIMEOUT = 30.0
@@ -140,9 +142,10 @@ def test_a_blocked_concurrency_group_delays_no_other_group(tmp_path: Path) -> No
     blocked = actor.block.remote(gate)
     gate.wait_for_waiters()
     waiting = actor.block.remote(gate)
-    names = rustray.get([actor.quick.remote(), actor.default.remote()], timeout=TIMEOUT)
+    rustray.get(actor.default.remote(), timeout=TIMEOUT)  # the worker has received the waiting call
     rustray.cancel(waiting)
-    time.sleep(0.3)  # the worker receives the cancellation
+    # The worker receives these calls after the cancellation.
+    names = rustray.get([actor.quick.remote(), actor.default.remote()], timeout=TIMEOUT)
     gate.open()
     assert len({*names, rustray.get(blocked)}) == 3
     with pytest.raises(TaskCancelledError):
@@ -275,13 +278,19 @@ def test_a_constructor_can_be_a_coroutine() -> None:
 
 
 class SlowToRead:
-    """Unpickling waits for the gate."""
+    """Unpickling opens the gate, and then waits until the worker has received a cancellation."""
 
     def __init__(self, gate: Gate) -> None:
         self.gate = gate
 
     def __reduce__(self) -> Any:
-        return Gate.wait, (self.gate,)
+        return wait_for_a_cancellation, (self.gate,)
+
+
+def wait_for_a_cancellation(gate: Gate) -> None:
+    (worker,) = (one for one in gc.get_objects() if isinstance(one, Worker))
+    gate.open()
+    eventually(lambda: worker._interruption.cancelled is not None or worker._hooks.cancelled_calls)
 
 
 @pytest.mark.parametrize("concurrency", [0, 1, 2])
@@ -299,10 +308,8 @@ def test_a_call_that_is_cancelled_while_its_arguments_are_read_does_not_run(
     else:
         function = rustray.remote(lambda _argument: ran.touch())
     ref = function.remote(SlowToRead(gate))
-    gate.wait_for_waiters()
+    eventually(gate.path.exists)
     rustray.cancel(ref)
-    time.sleep(0.3)  # the worker receives the cancellation
-    gate.open()
     with pytest.raises(TaskCancelledError):
         rustray.get(ref, timeout=TIMEOUT)
     assert not ran.exists()

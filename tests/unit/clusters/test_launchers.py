@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import signal
 from pathlib import Path
 
 import pytest
@@ -85,4 +87,7 @@ def test_programs_that_hang_or_fail_are_errors() -> None:
         run(["sh", "-c", "echo no such queue >&2; exit 3"])
     with pytest.raises(ClusterStartError, match="installed"):
         run(["/missing/sbatch"])
-    assert run(["sh", "-c", "sleep 5 & cat"], timeout=2, data=b"text") == "text"
+    # A process that the command leaves behind, such as a shared connection of ssh, must not delay the result.
+    pid, text = run(["sh", "-c", "sleep 600 & echo $!; cat"], timeout=60, data=b"text").split()
+    os.kill(int(pid), signal.SIGKILL)
+    assert text == "text"

@@ -291,9 +291,11 @@ def test_node_pauses_while_the_system_has_no_memory(pair: Pair) -> None:
     peer = Peer(loop, ours, lambda _messages: None, lambda: None)
     sock, failing = ours.sock, FailingSocket(ours.sock, errno.ETOOMANYREFS)
     ours.sock = failing  # type: ignore[assignment]
+    started = loop.time()
     peer.send(("lease",))
-    loop.run_until_complete(asyncio.sleep(0.1))  # there is no event to wait for
-    assert 2 <= failing.tries <= 2 + 0.1 / SHORTAGE_PAUSE_S
+    while failing.tries < 6:
+        loop.run_until_complete(asyncio.sleep(0.001))
+    assert loop.time() - started >= 3 * SHORTAGE_PAUSE_S
     ours.sock = sock
     loop.run_until_complete(asyncio.sleep(2 * SHORTAGE_PAUSE_S))
     assert theirs.receive() == [("lease",)]
