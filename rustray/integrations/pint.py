@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Any
 from weakref import WeakKeyDictionary
 
-import cloudpickle
 import pint
 
 from rustray.integrations import Reducer, class_name
+from rustray.integrations.cloudpickle import by_identity, identity_of, track
 
 
 def find_reducer(kind: type) -> Reducer | None:
@@ -43,7 +43,7 @@ def _reduce_units(registry: Any) -> tuple[Any, ...]:
     if entries != earlier:
         definitions = frozenset(getattr(entry, "raw", None) for entry in entries) - _units_of_pint()
         _defined_units[registry] = entries, definitions
-    identity = cloudpickle.cloudpickle._get_or_create_tracker_id(registry)
+    identity = identity_of(registry)
     return _units, (identity, definitions, registry.formatter.default_format)
 
 
@@ -57,12 +57,12 @@ def _units_of_pint() -> frozenset[str | None]:
 
 
 def _units(identity: str, definitions: frozenset[str], number_format: str) -> Any:
-    registry = cloudpickle.cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID.get(identity)
+    registry = by_identity.get(identity)
     if registry is not None and identity not in _received_units:
         return registry
     registry = pint.application_registry.get()
     registry.formatter.default_format = number_format
-    cloudpickle.cloudpickle._lookup_class_or_track(identity, registry)
+    track(identity, registry)
     defined = _received_units.setdefault(identity, set())
     for definition in definitions - defined:
         registry.define(definition)

@@ -33,7 +33,7 @@ from rustray.notebook.connect import notebook_session
 from rustray.notebook.line_magic import documented, short_errors
 from rustray.notebook.sent_variables import begin_cell, pickled
 from rustray.notebook.worker_cell import GLOBALS_NAME, PickledValue
-from rustray.serialization.pickler import names_in_text
+from rustray.serialization.global_names import names_in_text
 from rustray.worker import library_settings
 
 

@@ -17,7 +17,7 @@ from typing import Any
 
 from IPython.core.inputtransformer2 import TransformerManager
 
-from rustray.serialization.pickler import names_in_text
+from rustray.serialization.global_names import names_in_text
 
 _DEFINITIONS = (ast.Import, ast.ImportFrom, ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 
@@ -29,7 +29,7 @@ class CellCode:
     Attributes
     ----------
     reads: global names that it may read before it assigns them, in the order of their use.
-    mentions: other names in its texts, which libraries may use: see `serialization.pickler.names_in_text`.
+    mentions: other names in its texts, which libraries may use: see `serialization.global_names.names_in_text`.
     binds: global names that it may assign.
     imports: for each name that an import assigns, the import statement.
     made: the functions and classes that it defines. classes: only the classes.

@@ -22,12 +22,22 @@ import typing
 from dataclasses import dataclass, field
 from enum import Enum
 from hashlib import blake2b
+from itertools import chain
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from cloudpickle import cloudpickle
-
 from rustray.integrations import check_class, integration
+from rustray.integrations.cloudpickle import (
+    by_identity,
+    class_arguments,
+    class_attributes,
+    identity_of,
+    known_identity,
+    set_class_attributes,
+    track,
+    travels_by_name,
+)
+from rustray.serialization.global_names import global_names
 from rustray.serialization.hooks import collecting
 
 Snapshot = list[Any]
@@ -88,11 +98,11 @@ _received: WeakKeyDictionary[type, _Received] = WeakKeyDictionary()
 
 def received_classes() -> list[type]:
     """Return the classes of the program's `__main__` that have arrived in this worker."""
-    return [cls for cls in cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID.values() if cls.__module__ == "__main__"]
+    return [cls for cls in by_identity.values() if cls.__module__ == "__main__"]
 
 
 def travels_by_value(cls: type) -> bool:
-    return cls.__module__ != "builtins" and not cloudpickle._should_pickle_by_reference(cls)
+    return cls.__module__ != "builtins" and not travels_by_name(cls)
 
 
 def reduce_class(cls: type, complete: bool) -> tuple[Any, ...]:
@@ -100,7 +110,7 @@ def reduce_class(cls: type, complete: bool) -> tuple[Any, ...]:
     if cls.__module__ == "pint" and hasattr(cls, "_REGISTRY"):
         return tuple(integration("pint").reduce_class(cls))
     check_class(cls)
-    identity = cloudpickle._get_or_create_tracker_id(cls)
+    identity = identity_of(cls)
     received = _received.get(cls)
     if received is not None:
         revision, versions = received.revision, received.versions.copy()
@@ -156,7 +166,7 @@ def _digest(value: Any) -> bytes:
 
 
 def _unpack(identity: str, revision: int, packed: bytes) -> type:
-    cls: type | None = cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID.get(identity)
+    cls: type | None = by_identity.get(identity)
     if cls is not None:
         received = _received.get(cls)
         if received is None or received.revision >= revision:
@@ -167,12 +177,12 @@ def _unpack(identity: str, revision: int, packed: bytes) -> type:
 
 
 def _find_or_make(identity: str, make: Any, arguments: tuple[Any, ...]) -> type:
-    cls: type | None = cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID.get(identity)
+    cls: type | None = by_identity.get(identity)
     if cls is not None:
         return cls
     made: type = make(*arguments)
     with _lock:
-        kept: type = cloudpickle._lookup_class_or_track(identity, made)
+        kept: type = track(identity, made)
         if kept is made:
             _received[made] = _Received()
     return kept
@@ -201,7 +211,13 @@ def _update(cls: type, arrived: tuple[int, Versions, dict[str, Any]]) -> None:
                 delattr(cls, name)
         for name, attributes in changed.pop(_MEMBERS, {}).items():
             cls.__members__[name].__dict__.update(attributes)  # type: ignore[attr-defined]
-        cloudpickle._class_setstate(cls, (changed, {}))
+        for name in [name for name, value in changed.items() if value is _Inherited]:
+            base = _base_with(cls, name)
+            if base is None:  # the attributes of the base arrive later in this pickle
+                del changed[name]
+            else:
+                changed[name] = vars(base)[name]
+        set_class_attributes(cls, changed)
         applied.update({name: max(version, applied.get(name, 0)) for name, version in versions.items()})
         received.revision = max(revision, received.revision)
 
@@ -211,7 +227,7 @@ def _state(cls: type) -> dict[str, Any]:
 
 
 def _class_arguments(cls: type) -> tuple[Any, ...]:
-    kind, name, bases, namespace, *_tracking = cloudpickle._class_getnewargs(cls)
+    kind, name, bases, namespace = class_arguments(cls)
     if typing.NamedTuple in bases:  # this base would create a tuple without fields
         bases = cls.__bases__
     if "__slots__" in cls.__dict__:
@@ -220,7 +236,13 @@ def _class_arguments(cls: type) -> tuple[Any, ...]:
 
 
 def _class_state(cls: type) -> dict[str, Any]:
-    state, _slots = cloudpickle._class_getstate(cls)
+    found = class_attributes(cls)
+    state = {  # in the order of the definition
+        name: found[name] if name in found else _repeated(cls, name, value)
+        for name, value in vars(cls).items()
+        if name in found or (name not in _GENERATED and _is_repeated(cls, name, value))
+    }
+    state |= found
     state.pop("__slotnames__", None)  # a cache of copyreg
     return {
         name: value
@@ -228,6 +250,26 @@ def _class_state(cls: type) -> dict[str, Any]:
         if name != "__slots__"
         and not (isinstance(value, types.MemberDescriptorType) and value.__objclass__ is cls)
     }
+
+
+class _Inherited:
+    """Stands for an attribute whose value is the object that the class would also inherit."""
+
+
+def _is_repeated(cls: type, name: str, value: object) -> bool:
+    return any(vars(base).get(name, _Inherited) is value for base in cls.__bases__)
+
+
+def _repeated(cls: type, name: str, value: object) -> object:
+    """Return what to send for an attribute that a base has, too. A shared list or marker must not become a copy."""
+    base = _base_with(cls, name)
+    if base is None or vars(base)[name] is not value or _add_constant(value, []):
+        return value
+    return value if method_code(value) is not None and travels_by_value(base) else _Inherited
+
+
+def _base_with(cls: type, name: str) -> type | None:
+    return next((base for base in cls.__mro__[1:] if name in vars(base)), None)
 
 
 def _make_class(kind: type, name: str, bases: tuple[type, ...], namespace: dict[str, Any]) -> type:
@@ -321,7 +363,7 @@ def identify_methods(attributes: dict[str, Any]) -> Snapshot:
             code = method_code(part)
             if code is not None:
                 function: Any = getattr(part, "__func__", part)
-                used = cloudpickle._extract_code_globals(code)
+                used = chain(*global_names(function))
                 items += name, code, *(id(function.__globals__.get(global_name)) for global_name in used)
     return items
 
@@ -340,9 +382,7 @@ def _add_class(cls: type, items: Snapshot, seen: set[int]) -> bool:
         return False
     items.append(id(cls))
     for base in cls.__bases__:
-        if not (base is object or cloudpickle._should_pickle_by_reference(base)) and not _add_class(
-            base, items, seen
-        ):
+        if not (base is object or travels_by_name(base)) and not _add_class(base, items, seen):
             return False
     for name, value in cls.__dict__.items():
         if name in _GENERATED:
@@ -388,7 +428,7 @@ def _add_function(function: Any, items: Snapshot, seen: set[int]) -> bool:
         if not _add_reference(content, items, seen):
             return False
     variables = function.__globals__
-    for name in cloudpickle._extract_code_globals(code):
+    for name in chain(*global_names(function)):
         if name in variables and not _add_reference(variables[name], items, seen):
             return False
     return True
@@ -398,9 +438,9 @@ def _add_reference(value: Any, items: Snapshot, seen: set[int]) -> bool:
     """Add an object that a method uses. Return False if it is not code, because other code may replace its value."""
     if isinstance(value, types.ModuleType):
         items.append(id(value))
-        return bool(cloudpickle._should_pickle_by_reference(value))
+        return travels_by_name(value)
     if isinstance(value, (type, types.FunctionType)):
-        if cloudpickle._should_pickle_by_reference(value):
+        if travels_by_name(value):
             items.append(id(value))
             return True
         return (
@@ -445,7 +485,7 @@ def class_digests(pickled: bytes) -> dict[str, bytes]:
     identities = {
         cls: identity
         for cls in _main_classes()
-        if (identity := cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS.get(cls)) and identity.encode() in pickled
+        if (identity := known_identity(cls)) and identity.encode() in pickled
     }
     return {identity: _class_digest(cls) for cls, identity in identities.items()}
 
@@ -455,14 +495,16 @@ def reuse_classes(digests: dict[str, bytes]) -> None:
 
     The main program may define a class after a value was restored, or define it again. Later values use the new class.
     """
-    classes, tracked = _main_classes(), cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID
+    classes = _main_classes()
     present = set(map(id, classes))
     unknown = {
-        digest: identity for identity, digest in digests.items() if id(tracked.get(identity)) not in present
+        digest: identity
+        for identity, digest in digests.items()
+        if id(by_identity.get(identity)) not in present
     }
     for cls in classes if unknown else ():
         if (identity := unknown.get(_class_digest(cls))) is not None:
-            tracked[identity] = cls
+            by_identity[identity] = cls
 
 
 def _main_classes() -> list[type]:

@@ -7,7 +7,6 @@ notebook cell. With the source, a traceback in a worker shows the user's lines.
 
 from __future__ import annotations
 
-import ast
 import copyreg
 import dataclasses
 import functools
@@ -15,20 +14,28 @@ import importlib
 import linecache
 import os
 import pickle
-import re
 import typing
-import warnings
 from collections.abc import Callable
 from io import BytesIO
-from types import CodeType, FunctionType, MethodType
+from types import CodeType, FunctionType, MethodType, SimpleNamespace
 from typing import Any
-from weakref import WeakKeyDictionary, WeakValueDictionary
+from weakref import WeakValueDictionary
 
-from cloudpickle import cloudpickle
+import cloudpickle
 
 from rustray.integrations import find_reducer, integration
+from rustray.integrations.cloudpickle import (
+    REDUCERS,
+    identity_of,
+    is_importable,
+    reduce_code,
+    sent_globals,
+    track,
+)
 from rustray.serialization.classes import reduce_class, travels_by_value
-from rustray.serialization.hooks import is_bare_array, is_common, reduce_common, reducers
+from rustray.serialization.global_names import global_names
+from rustray.serialization.hooks import collecting, is_bare_array, is_common, reduce_common, reducers
+from rustray.serialization.random_generators import GENERATORS, reduce_generator
 
 # -- decorators and annotations ------------------------------------------------------------------------------
 # Decorators and annotations create objects from functions and classes that a worker cannot import. cloudpickle fails
@@ -55,12 +62,6 @@ def _fill_dispatcher(function: Any, state: tuple[dict[type, Callable[..., Any]],
     for cls, run in implementations.items():
         function.register(cls, run)
     function.__dict__.update(attributes)
-
-
-def is_importable(value: Any, name: str | None = None) -> bool:
-    """Return whether a worker can import the object. `name` is its name in the module, by default `__qualname__`."""
-    place = cloudpickle._lookup_module_and_qualname(value, name)  # the module and the name in it
-    return place is not None and not cloudpickle._is_registered_pickle_by_value(place[0])
 
 
 def _reduce_cached(function: Any) -> Any:
@@ -104,11 +105,11 @@ def _reduce_parameter(value: Any) -> Any:
         for name in ("bound", "covariant", "contravariant")
         if getattr(value, f"__{name}__", None)
     }
-    return _parameter, (type(value), value.__name__, options, cloudpickle._get_or_create_tracker_id(value))
+    return _parameter, (type(value), value.__name__, options, identity_of(value))
 
 
 def _parameter(kind: Any, name: str, options: dict[str, Any], identity: str) -> Any:
-    return cloudpickle._lookup_class_or_track(identity, kind(name, **options))
+    return track(identity, kind(name, **options))
 
 
 def _reduce_alias(value: Any) -> Any:
@@ -119,16 +120,6 @@ def _reduce_alias(value: Any) -> Any:
 
 def _alias(name: str, value: Any, parameters: tuple[Any, ...]) -> Any:
     return typing.TypeAliasType(name, value, type_params=parameters)  # type: ignore[attr-defined]
-
-
-_FILE_NAME = 10
-"""The position of the file name in the arguments of `CodeType`."""
-
-
-def _reduce_code(code: CodeType) -> tuple[Any, ...]:
-    """Reduce code with its file name, which tracebacks need. cloudpickle 3.1.3 replaces the name."""
-    make, arguments = cloudpickle._code_reduce(code)
-    return make, (*arguments[:_FILE_NAME], code.co_filename, *arguments[_FILE_NAME + 1 :])
 
 
 def _reduce_method(method: MethodType) -> tuple[Any, ...]:
@@ -146,7 +137,7 @@ def _shell_of_receiver() -> Any:
 
 
 _reducers: dict[type, Callable[[Any], Any]] = {
-    CodeType: _reduce_code,
+    CodeType: reduce_code,
     MethodType: _reduce_method,
     type(functools.lru_cache(lambda: None)): _reduce_cached,
     functools.cached_property: _reduce_descriptor,
@@ -173,79 +164,7 @@ class _DispatchTable(dict[type, Callable[[Any], Any]]):
         return reducer
 
 
-dispatch_table = _DispatchTable({**cloudpickle.Pickler._dispatch_table, **_reducers})
-
-
-# -- names in texts ------------------------------------------------------------------------------------------
-# Some libraries find variables of the caller by names in a text: `df.query("a > @limit")`, formulas of statsmodels, or
-# SQL of DuckDB and Polars. The compiler does not see these names.
-
-MAX_TEXT = 10_000
-"""Texts with more characters are not searched for names."""
-_CALL = re.compile(r"\b(\w+)\(")
-_QUERY = re.compile(r"\s*(select|from|with|summarize|describe|pivot|insert|create|copy)\b", re.IGNORECASE)
-_TABLES = re.compile(r"\b(?:from|join|summarize|describe|pivot)\s+([\w\s,]+)", re.IGNORECASE)
-_CODE = ast.Call, ast.Compare, ast.BoolOp, ast.Add, ast.Mult, ast.Pow, ast.BitAnd, ast.BitOr
-"""An expression without any of these is not searched for names. It may be a path, such as "data/new-model.pt"."""
-_SENT_WITH_TEXT = (FunctionType, int, float, str, bool, tuple, list, set, dict)
-_LIBRARIES_WITH_TEXT = frozenset({"datetime", "numpy", "pandas"})
-"""A variable whose name is only in a text is sent if its type is listed here or comes from these libraries. Nearly all
-such values can be pickled."""
-
-
-def names_in_expression(text: str) -> set[str]:
-    """Return the variables in a text that is an expression of Python or a formula. Other texts have none."""
-    if len(text) > MAX_TEXT or not text.strip() or text.isidentifier():
-        return set()
-    names = set(re.findall(r"@(\w+)", text))  # pandas
-    try:
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore")
-            tree = ast.parse(text.strip().replace("~", "-").replace("@", ""), mode="eval")
-    except (SyntaxError, ValueError, RecursionError, MemoryError):
-        return names
-    nodes = list(ast.walk(tree))
-    if "~" in text or any(isinstance(node, _CODE) for node in nodes):
-        names.update(node.id for node in nodes if isinstance(node, ast.Name))
-    return names
-
-
-def names_in_text(text: str) -> set[str]:
-    """Return the variables that a text may name as an expression, a formula, a part of a formula or a query."""
-    if len(text) > MAX_TEXT:
-        return set()
-    tables = _TABLES.findall(text) if _QUERY.match(text) else []
-    return names_in_expression(text).union(
-        _CALL.findall(text), *(re.findall(r"\w+", part) for part in tables)
-    )
-
-
-_text_names: WeakKeyDictionary[CodeType, set[str]] = WeakKeyDictionary()
-
-
-def _names_in_texts(code: CodeType) -> set[str]:
-    names = _text_names.get(code)
-    if names is None:
-        names = _text_names[code] = set()
-        for constant in code.co_consts:
-            if isinstance(constant, str):
-                names |= names_in_expression(constant)
-            elif isinstance(constant, CodeType):
-                names |= _names_in_texts(constant)
-    return names
-
-
-def _include_names_in_texts(function: FunctionType) -> None:
-    """Let cloudpickle send the global variables whose names are only in the texts of a function."""
-    if names := _names_in_texts(function.__code__):
-        used = cloudpickle._extract_code_globals(function.__code__)  # the cached dict
-        for name in sorted(names - used.keys()):
-            value = function.__globals__.get(name)
-            if (
-                isinstance(value, _SENT_WITH_TEXT)
-                or type(value).__module__.partition(".")[0] in _LIBRARIES_WITH_TEXT
-            ):
-                used[name] = None
+dispatch_table = _DispatchTable({**REDUCERS, **_reducers})
 
 
 # -- the pickler ---------------------------------------------------------------------------------------------
@@ -273,8 +192,11 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
                 return value.__qualname__ if is_importable(value) else reduce_dispatcher(value)
             if self.globals_ref is None:
                 self.globals_ref = {}
-            _include_names_in_texts(value)
-            return _with_source(value, super().reducer_override(value))
+            reduced = super().reducer_override(value)
+            if reduced is NotImplemented:  # the worker can import the function
+                return reduced
+            self._add_globals(value, sent_globals(reduced))
+            return _with_source(value, reduced)
         if issubclass(kind, type):
             if travels_by_value(value):
                 return reduce_class(value, complete=value is self.complete)
@@ -284,7 +206,24 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
             return reducer(value)
         if is_bare_array(value, kind):
             return reduce_common(value) if is_common(value) else integration("numpy").reduce_array(value)
-        return NotImplemented
+        return reduce_generator(value) if kind.__name__ in GENERATORS else NotImplemented
+
+    def _add_globals(self, function: FunctionType, sent: dict[str, Any]) -> None:
+        """Add the global variables that cloudpickle does not find."""
+        variables, names = function.__globals__, global_names(function)
+        for name in (*names.used, *names.mentioned):
+            if name in variables and name not in sent:
+                if name in names.used or self._sends_mentioned(variables[name]):
+                    sent[name] = variables[name]
+
+    def _sends_mentioned(self, value: object) -> bool:
+        """Return whether to send a variable that only a text names. The text may have another meaning."""
+        try:
+            with collecting():
+                _TrialPickler(SimpleNamespace(update=len)).dump(value)
+        except Exception:  # if the task needs the variable, its library reports the missing name
+            return False
+        return True
 
 
 def dumps_class(cls: type) -> bytes:
@@ -324,9 +263,14 @@ class DigestPickler(ByValuePickler):
     def reducer_override(self, value: Any) -> Any:
         if issubclass(type(value), type):
             if travels_by_value(value):
-                return str, (cloudpickle._get_or_create_tracker_id(value),)
+                return str, (identity_of(value),)
             return cloudpickle.Pickler.reducer_override(self, value)
         return super().reducer_override(value)
+
+
+class _TrialPickler(DigestPickler):
+    def _sends_mentioned(self, value: object) -> bool:
+        return False  # functions may name each other
 
 
 class _Feed:
@@ -345,8 +289,6 @@ def dumps(
 
 
 def _with_source(function: FunctionType, reduced: Any) -> Any:
-    if reduced is NotImplemented:  # the worker can import the function
-        return reduced
     filename = function.__code__.co_filename
     source = _source_without_file(filename)
     if source is None and function.__module__ != "__main__":

@@ -13,10 +13,9 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any
 
-from cloudpickle import cloudpickle
-
 from rustray.errors import SerializationError
 from rustray.integrations import NotSendable
+from rustray.serialization.global_names import global_names
 from rustray.serialization.hooks import collecting
 from rustray.serialization.pickler import dumps
 from rustray.task_error import without_rustray
@@ -151,7 +150,7 @@ def _function_children(function: types.FunctionType) -> Iterator[tuple[str, Any]
             yield f" closure variable {name!r} of {function_name}", cell.cell_contents
         except ValueError:
             continue  # the variable has no value yet
-    for name in sorted(cloudpickle._extract_code_globals(function.__code__)):
+    for name in sorted(global_names(function).used):
         if name in function.__globals__:
             yield f" global {name!r} used by {function_name}", function.__globals__[name]
     for index, item in enumerate(function.__defaults__ or ()):

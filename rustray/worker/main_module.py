@@ -19,8 +19,9 @@ from typing import Any
 from rustray import serialization
 from rustray.client.session import current
 from rustray.errors import RustRayError
+from rustray.integrations.cloudpickle import is_importable
 from rustray.serialization.classes import received_classes
-from rustray.serialization.pickler import dumps, is_importable, received_functions
+from rustray.serialization.pickler import dumps, received_functions
 
 ANSWER_S = 10.0
 """Seconds to wait until the program sends a function or class."""

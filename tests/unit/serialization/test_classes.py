@@ -393,3 +393,40 @@ def test_an_unchanged_class_has_the_same_pickle(tmp_path: Path) -> None:
         assert serialize(Reader).pickle != first
         """,
     )
+
+
+def test_a_subclass_keeps_the_attributes_that_it_repeats(tmp_path: Path) -> None:
+    run_program(
+        tmp_path,
+        """
+        class Step:
+            retries, label, registry = 1, None, []
+            def run(self):
+                return "step"
+
+        class Careful(Step):
+            retries, label, registry, run = 1, None, Step.registry, Step.run
+
+        class Other:
+            def run(self):
+                return "other"
+
+        class Left(Other):
+            pass
+
+        class Both(Left, Step):
+            run = Step.run
+
+        def change():
+            Step.retries, Step.label = 5, "changed"
+
+        def look():
+            shared = Careful.registry is Step.registry
+            Step.registry, Step.run = None, None
+            own = [name for name in vars(Careful) if name[0] != "_"]
+            return Careful.retries, Careful.label, shared, Careful.registry, Careful().run(), Both().run(), own
+
+        worker.run(change)
+        assert worker.run(look) == (1, None, True, [], "step", "step", ["retries", "label", "registry", "run"])
+        """,
+    )

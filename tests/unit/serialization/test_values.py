@@ -27,7 +27,7 @@ from rustray.serialization import (
     serialize,
     serialize_call,
 )
-from rustray.serialization.pickler import names_in_text
+from rustray.serialization.global_names import names_in_text
 from rustray.serialization.unpicklable import find_unpicklable
 
 

@@ -1,0 +1,35 @@
+"""Pickles the global random generators by name, so that the receiver uses its own global generator.
+
+`from random import random`, `numpy.random.normal` and the distributions of SciPy refer to these generators. With a
+copy, all tasks would draw the same numbers, and a seed that a task sets would have no effect.
+"""
+
+from __future__ import annotations
+
+import importlib
+import sys
+from collections.abc import Callable
+from types import ModuleType
+from typing import Any
+
+GENERATORS: dict[str, tuple[str, Callable[[ModuleType], object]]] = {
+    "Random": ("random", lambda random: random.getstate.__self__),
+    "RandomState": ("numpy.random", lambda random: random.get_state.__self__),
+    "MT19937": ("numpy.random", lambda random: random.get_bit_generator()),
+    "Generator": ("torch", lambda torch: torch.default_generator),
+}
+"""By the name of the generator's class: its module, and a function that finds the generator in the module."""
+
+
+def reduce_generator(value: object) -> Any:
+    """Reduce a global generator. Return NotImplemented for other values whose class has a name in `GENERATORS`."""
+    name = type(value).__name__
+    module, find = GENERATORS[name]
+    if module in sys.modules and value is find(sys.modules[module]):
+        return _generator, (name,)
+    return NotImplemented
+
+
+def _generator(name: str) -> object:
+    module, find = GENERATORS[name]
+    return find(importlib.import_module(module))
