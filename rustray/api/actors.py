@@ -14,6 +14,7 @@ from rustray.client.session import Session, auto_init, current
 from rustray.errors import OptionError, PendingCallsLimitExceeded
 from rustray.model import ids
 from rustray.model.options import ActorOptions, MethodOptions
+from rustray.serialization.annotations import lazy_signature
 
 if TYPE_CHECKING:
     from rustray.client.actors import ActorChannel
@@ -143,7 +144,7 @@ class ActorClass:
 
     def _check_arguments(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         try:
-            signature = inspect.signature(self._cls)
+            signature = lazy_signature(self._cls)
         except ValueError:
             return  # some compiled classes have no signature
         try:

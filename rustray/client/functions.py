@@ -26,6 +26,7 @@ from rustray.client.records import GATHERED, STREAM, count_of, limited
 from rustray.errors import SerializationError
 from rustray.integrations.logging import LoggerSettings, read_loggers, use_loggers
 from rustray.model.options import MethodOptions
+from rustray.serialization.annotations import lazy_signature
 from rustray.system.files import module_path
 
 STORED_BYTES = 1 << 20
@@ -307,7 +308,7 @@ def signature_of(function: Callable[..., Any]) -> tuple[inspect.Signature | None
     for compiled functions. Decorators are not followed, because they may change the parameters.
     """
     try:
-        signature = inspect.signature(function, follow_wrapped=False)
+        signature = lazy_signature(function, follow_wrapped=False)
     except (ValueError, TypeError):
         return None, 0, math.inf
     least, most = 0.0, 0.0

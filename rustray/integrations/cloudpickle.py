@@ -60,11 +60,17 @@ def reduce_code(code: CodeType) -> tuple[Any, ...]:
     return make, (*arguments[:_FILE_NAME], code.co_filename, *arguments[_FILE_NAME + 1 :])
 
 
-def sent_globals(reduced: tuple[Any, ...]) -> dict[str, Any]:
-    """Return the global variables in the result of cloudpickle's reducer for a function. The caller may add more."""
-    _attributes, slots = reduced[2]
-    variables: dict[str, Any] = slots["__globals__"]
-    return variables
+def function_slots(reduced: tuple[Any, ...]) -> dict[str, Any]:
+    """Return the special attributes in the result of cloudpickle's reducer for a function. The caller may add more.
+
+    "__globals__" has the global variables that are sent.
+    """
+    slots: dict[str, Any] = reduced[2][1]
+    return slots
+
+
+SUBMODULES = "_cloudpickle_submodules"
+"""The key in `function_slots` with a list of modules that the receiver imports."""
 
 
 def names_in_instructions(code: CodeType) -> Collection[str]:

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import ast
 import contextlib
+import copy
 import re
 import symtable
+import sys
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from types import CodeType
@@ -115,7 +117,7 @@ def _magic_code(text: str) -> list[ast.stmt]:
 
 def _names(statement: ast.stmt) -> tuple[list[str], set[str]]:
     """Return the global names that a statement may read, and the names that it may assign."""
-    module = _ExplicitReads().visit(ast.Module([statement], []))
+    module = _ExplicitReads().visit(ast.Module([copy.deepcopy(statement)], []))
     top = symtable.symtable(ast.unparse(ast.fix_missing_locations(module)), "<cell>", "exec")
     reads, binds = [], set()
     for symbol in top.get_symbols():
@@ -187,7 +189,29 @@ def _assignment(target: ast.expr) -> ast.stmt:
 
 
 class _ExplicitReads(ast.NodeTransformer):
-    """Rewrites `x += 1` and `del x`, so that the symbol table shows that they read x."""
+    """Rewrites a statement, so that its symbol table shows the names that it reads on every version of Python.
+
+    `x += 1` and `del x` read x. Since Python 3.12, only a generator expression has a table for its own variables, so
+    all comprehensions become generator expressions. Since Python 3.14, `symtable` refuses `await` outside a function.
+    """
+
+    def visit_ListComp(self, node: ast.ListComp | ast.SetComp | ast.DictComp) -> ast.AST:
+        parts = [node.key, node.value] if isinstance(node, ast.DictComp) else [node.elt]
+        element = ast.Tuple(
+            [part for part in parts if part is not None], ast.Load()
+        )  # `{**d for d in x}` has one
+        return self.generic_visit(ast.GeneratorExp(element, node.generators))
+
+    visit_SetComp = visit_DictComp = visit_ListComp
+
+    def visit_Await(self, node: ast.Await) -> ast.AST:
+        return self.generic_visit(ast.UnaryOp(ast.UAdd(), node.value))
+
+    def visit_AsyncFor(self, node: ast.AsyncFor) -> ast.AST:
+        return self.generic_visit(ast.For(node.target, node.iter, node.body, node.orelse))
+
+    def visit_AsyncWith(self, node: ast.AsyncWith) -> ast.AST:
+        return self.generic_visit(ast.With(node.items, node.body))
 
     def visit_AugAssign(self, node: ast.AugAssign) -> ast.AST:
         self.generic_visit(node)
@@ -217,6 +241,8 @@ def _always_bound(statement: ast.stmt) -> set[str]:
             return {name}
         case ast.Import(names=names) | ast.ImportFrom(names=names):
             return {alias.asname or alias.name.partition(".")[0] for alias in names}
+        case _ if sys.version_info >= (3, 12) and isinstance(statement, ast.TypeAlias):
+            return {statement.name.id}
         case _:
             return set()
 

@@ -211,12 +211,12 @@ def _is_plain(value: Any, kind: type, depth: int) -> bool:
 def _by_parameter(
     args: tuple[Any, ...], kwargs: Mapping[str, Any], function: Callable[..., Any]
 ) -> Iterable[tuple[str, Any]]:
-    import inspect
+    from rustray.serialization.annotations import lazy_signature
 
     try:
         names = [
             parameter.name
-            for parameter in inspect.signature(function).parameters.values()
+            for parameter in lazy_signature(function).parameters.values()
             if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD)
         ]
     except (TypeError, ValueError):  # a compiled function without a signature

@@ -37,6 +37,7 @@ from rustray.integrations.cloudpickle import (
     track,
     travels_by_name,
 )
+from rustray.serialization.annotations import CLASS_ANNOTATIONS, add_class_annotations, identify_annotations
 from rustray.serialization.global_names import global_names
 from rustray.serialization.hooks import collecting
 
@@ -230,6 +231,8 @@ def _class_arguments(cls: type) -> tuple[Any, ...]:
     kind, name, bases, namespace = class_arguments(cls)
     if typing.NamedTuple in bases:  # this base would create a tuple without fields
         bases = cls.__bases__
+    elif typing.is_typeddict(cls):  # Python 3.11 does not keep the bases of a subclass
+        bases = tuple(typing.TypedDict if base is dict else base for base in bases)
     if "__slots__" in cls.__dict__:
         namespace["__slots__"] = cls.__dict__["__slots__"]
     return kind, name, bases, {**namespace, "__qualname__": cls.__qualname__}
@@ -244,6 +247,7 @@ def _class_state(cls: type) -> dict[str, Any]:
     }
     state |= found
     state.pop("__slotnames__", None)  # a cache of copyreg
+    add_class_annotations(cls, state)
     return {
         name: value
         for name, value in state.items()
@@ -380,12 +384,12 @@ def _add_class(cls: type, items: Snapshot, seen: set[int]) -> bool:
     seen.add(id(cls))
     if type(cls) is not type:
         return False
-    items.append(id(cls))
+    items += id(cls), *identify_annotations(cls)
     for base in cls.__bases__:
         if not (base is object or travels_by_name(base)) and not _add_class(base, items, seen):
             return False
     for name, value in cls.__dict__.items():
-        if name in _GENERATED:
+        if name in _GENERATED or name in CLASS_ANNOTATIONS:
             continue
         items.append(name)
         if name in _DESCRIPTIONS:
@@ -531,6 +535,10 @@ def _without_place(code: types.CodeType) -> types.CodeType:
     def plain(value: Any) -> Any:
         if isinstance(value, frozenset):  # the order of its items differs between processes
             return sorted(map(repr, value))
+        if isinstance(
+            value, slice
+        ):  # a constant since Python 3.14, which this format of marshal does not have
+            return [repr(value)]
         return _without_place(value) if isinstance(value, types.CodeType) else value
 
     constants = tuple(map(plain, code.co_consts))

@@ -111,6 +111,9 @@ def _names_in_classes(code: CodeType) -> Iterator[str]:
                 assigned.add(instruction.argval)
             elif instruction.opname == "LOAD_NAME" and instruction.argval not in assigned:
                 yield instruction.argval
+    elif "__classdict__" in code.co_freevars:  # annotations and type parameters inside a class
+        instructions = dis.get_instructions(code)
+        yield from (one.argval for one in instructions if one.opname == "LOAD_FROM_DICT_OR_GLOBALS")
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
             yield from _names_in_classes(constant)

@@ -26,11 +26,16 @@ import cloudpickle
 from rustray.integrations import find_reducer, integration
 from rustray.integrations.cloudpickle import (
     REDUCERS,
+    function_slots,
     identity_of,
     is_importable,
     reduce_code,
-    sent_globals,
-    track,
+)
+from rustray.serialization.annotations import (
+    LAZY_REDUCERS,
+    add_lazy_parts,
+    reduce_annotate,
+    without_annotations,
 )
 from rustray.serialization.classes import reduce_class, travels_by_value
 from rustray.serialization.global_names import global_names
@@ -96,32 +101,6 @@ def _new_type(name: str, supertype: Any, module: str) -> Any:
     return made
 
 
-def _reduce_parameter(value: Any) -> Any:
-    """Reduce a ParamSpec or TypeVarTuple. Each process restores it only once, as cloudpickle does for TypeVar."""
-    if is_importable(value, value.__name__):
-        return value.__name__
-    options = {
-        name: getattr(value, f"__{name}__")
-        for name in ("bound", "covariant", "contravariant")
-        if getattr(value, f"__{name}__", None)
-    }
-    return _parameter, (type(value), value.__name__, options, identity_of(value))
-
-
-def _parameter(kind: Any, name: str, options: dict[str, Any], identity: str) -> Any:
-    return track(identity, kind(name, **options))
-
-
-def _reduce_alias(value: Any) -> Any:
-    if is_importable(value, value.__name__):
-        return value.__name__
-    return _alias, (value.__name__, value.__value__, value.__type_params__)
-
-
-def _alias(name: str, value: Any, parameters: tuple[Any, ...]) -> Any:
-    return typing.TypeAliasType(name, value, type_params=parameters)  # type: ignore[attr-defined]
-
-
 def _reduce_method(method: MethodType) -> tuple[Any, ...]:
     """Reduce a method. Functions with magics refer to the method `get_ipython` of the notebook's shell."""
     if method.__name__ == "get_ipython" and type(method.__self__).__module__.startswith(_SHELLS):
@@ -143,15 +122,12 @@ _reducers: dict[type, Callable[[Any], Any]] = {
     functools.cached_property: _reduce_descriptor,
     functools.singledispatchmethod: _reduce_descriptor,
     typing.NewType: _reduce_new_type,
-    typing.ParamSpec: _reduce_parameter,
-    typing.TypeVarTuple: _reduce_parameter,
     # Markers that code compares by identity. Their names are the names of the module's variables.
     type(dataclasses.MISSING): lambda _marker: "MISSING",
     type(dataclasses.KW_ONLY): lambda _marker: "KW_ONLY",
     dataclasses._HAS_DEFAULT_FACTORY_CLASS: lambda _marker: "_HAS_DEFAULT_FACTORY",  # type: ignore[attr-defined]
+    **LAZY_REDUCERS,  # last: since Python 3.15, the first two markers are sentinels
 }
-if hasattr(typing, "TypeAliasType"):
-    _reducers[typing.TypeAliasType] = _reduce_alias
 
 
 class _DispatchTable(dict[type, Callable[[Any], Any]]):
@@ -190,12 +166,16 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
         if kind is FunctionType:
             if value.__code__ is DISPATCHER:
                 return value.__qualname__ if is_importable(value) else reduce_dispatcher(value)
+            if (annotate := reduce_annotate(value)) is not None:
+                return annotate
             if self.globals_ref is None:
                 self.globals_ref = {}
-            reduced = super().reducer_override(value)
+            reduced = super().reducer_override(without_annotations(value))
             if reduced is NotImplemented:  # the worker can import the function
                 return reduced
-            self._add_globals(value, sent_globals(reduced))
+            slots = function_slots(reduced)
+            self._add_globals(value, slots["__globals__"])
+            add_lazy_parts(value, slots)
             return _with_source(value, reduced)
         if issubclass(kind, type):
             if travels_by_value(value):

@@ -325,7 +325,7 @@ async def dial(
     )
     try:
         async with asyncio.timeout(timeout):
-            accepted = dict(await call.initial_metadata() or ())
+            accepted = _as_dict(await call.initial_metadata())
             if _VERSION_KEY not in accepted:
                 raise _refusal(address, await call.code(), await call.details() or "", security)
     except TimeoutError:
@@ -340,7 +340,7 @@ async def dial(
 
     async def read() -> Any:
         batch = await call.read()
-        if batch is grpc.aio.EOF and (reason := dict(await call.trailing_metadata() or ()).get(_REASON_KEY)):
+        if batch is grpc.aio.EOF and (reason := _as_dict(await call.trailing_metadata()).get(_REASON_KEY)):
             raise ConnectionClosed(reason.decode())
         return batch
 
@@ -354,6 +354,10 @@ async def dial(
     _tasks.add(task)
     task.add_done_callback(_tasks.discard)
     return channel
+
+
+def _as_dict(metadata: grpc.aio.Metadata | None) -> dict[str, Any]:
+    return dict(iter(metadata or ()))  # in grpcio 1.62, `dict` would take the object for a mapping, and fail
 
 
 async def _hang_up(call: Any, connection: grpc.aio.Channel) -> None:

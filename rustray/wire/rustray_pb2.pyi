@@ -2,8 +2,7 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from collections.abc import Iterable as _Iterable, Mapping as _Mapping
-from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
+from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -203,7 +202,7 @@ class CancelTaskRequest(_message.Message):
     ref: bytes
     force: bool
     recursive: bool
-    def __init__(self, session: _Optional[bytes] = ..., ref: _Optional[bytes] = ..., force: _Optional[bool] = ..., recursive: _Optional[bool] = ...) -> None: ...
+    def __init__(self, session: _Optional[bytes] = ..., ref: _Optional[bytes] = ..., force: bool = ..., recursive: bool = ...) -> None: ...
 
 class CancelTaskReply(_message.Message):
     __slots__ = ()
@@ -242,7 +241,7 @@ class ActorOptions(_message.Message):
     detached: bool
     get_if_exists: bool
     runtime_env: RuntimeEnv
-    def __init__(self, num_cpus: _Optional[float] = ..., num_gpus: _Optional[float] = ..., resources: _Optional[_Mapping[str, float]] = ..., memory: _Optional[int] = ..., max_restarts: _Optional[int] = ..., max_task_retries: _Optional[int] = ..., max_concurrency: _Optional[int] = ..., name: _Optional[str] = ..., namespace: _Optional[str] = ..., detached: _Optional[bool] = ..., get_if_exists: _Optional[bool] = ..., runtime_env: _Optional[_Union[RuntimeEnv, _Mapping]] = ...) -> None: ...
+    def __init__(self, num_cpus: _Optional[float] = ..., num_gpus: _Optional[float] = ..., resources: _Optional[_Mapping[str, float]] = ..., memory: _Optional[int] = ..., max_restarts: _Optional[int] = ..., max_task_retries: _Optional[int] = ..., max_concurrency: _Optional[int] = ..., name: _Optional[str] = ..., namespace: _Optional[str] = ..., detached: bool = ..., get_if_exists: bool = ..., runtime_env: _Optional[_Union[RuntimeEnv, _Mapping]] = ...) -> None: ...
 
 class CreateActorRequest(_message.Message):
     __slots__ = ("session", "actor_class", "arguments", "options")
@@ -298,7 +297,7 @@ class KillActorRequest(_message.Message):
     session: bytes
     actor: bytes
     restart: bool
-    def __init__(self, session: _Optional[bytes] = ..., actor: _Optional[bytes] = ..., restart: _Optional[bool] = ...) -> None: ...
+    def __init__(self, session: _Optional[bytes] = ..., actor: _Optional[bytes] = ..., restart: bool = ...) -> None: ...
 
 class KillActorReply(_message.Message):
     __slots__ = ()
@@ -445,7 +444,7 @@ class Node(_message.Message):
     alive: bool
     total: _containers.ScalarMap[str, float]
     available: _containers.ScalarMap[str, float]
-    def __init__(self, name: _Optional[str] = ..., hostname: _Optional[str] = ..., alive: _Optional[bool] = ..., total: _Optional[_Mapping[str, float]] = ..., available: _Optional[_Mapping[str, float]] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., hostname: _Optional[str] = ..., alive: bool = ..., total: _Optional[_Mapping[str, float]] = ..., available: _Optional[_Mapping[str, float]] = ...) -> None: ...
 
 class Job(_message.Message):
     __slots__ = ("id", "name", "namespace", "start", "end")
@@ -507,4 +506,4 @@ class Waiting(_message.Message):
     wanted: int
     held: int
     infeasible: bool
-    def __init__(self, job: _Optional[int] = ..., name: _Optional[str] = ..., wanted: _Optional[int] = ..., held: _Optional[int] = ..., infeasible: _Optional[bool] = ...) -> None: ...
+    def __init__(self, job: _Optional[int] = ..., name: _Optional[str] = ..., wanted: _Optional[int] = ..., held: _Optional[int] = ..., infeasible: bool = ...) -> None: ...

@@ -132,4 +132,4 @@ def _reset_event_loop(asyncio: Any) -> None:
         return
     loop = getattr(state, "_loop", None)
     if loop is None or loop.is_closed():
-        asyncio.set_event_loop_policy(None)
+        asyncio.events._event_loop_policy = None  # `set_event_loop_policy` warns since Python 3.14

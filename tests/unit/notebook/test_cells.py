@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from argparse import ArgumentTypeError
 from typing import Any
 
@@ -55,6 +56,33 @@ def test_other_text_than_a_loop_is_refused(text: str) -> None:
 
 def test_the_loop_variable_is_not_sent() -> None:
     assert read_cell("x * k", "c", ("x",)).reads == ("k",)
+
+
+@pytest.mark.parametrize(
+    ("minor", "source", "reads", "binds"),
+    [
+        (11, "y = [f for f in xs]", "xs", "y"),
+        (11, "y = {f: g for f in xs for g in {h for h in f}}", "xs", "y"),
+        (11, "y = [f for f in f]", "f", "y"),
+        (11, "y = [f for f in xs], f", "f xs", "y"),
+        (11, "[(last := f) for f in xs]", "xs", "last"),
+        (11, "def g():\n    return [f for f in xs], f", "f xs", "g"),
+        (11, "y = await job", "job", "y"),
+        (11, "y = [await f async for f in xs]", "xs", "y"),
+        (11, "async with a as b:\n    async for c in b:\n        await c", "a", "b c"),
+        (11, "def g(x: Unit): ...", "Unit", "g"),
+        (12, "type A[T] = dict[T, Unit]\nA", "Unit dict", "A"),
+        (12, "def g[T: Unit](x: T): ...", "Unit", "g"),
+        (14, "y = t'{a:{b}}'", "a b", "y"),
+        (15, "y = [*f for f in xs], {**f for f in ds}", "ds xs", "y"),
+        (15, "lazy import wave\nwave", "", "wave"),
+    ],
+)
+def test_names_of_a_cell_on_each_python(minor: int, source: str, reads: str, binds: str) -> None:
+    if sys.version_info < (3, minor):
+        pytest.skip(f"needs Python 3.{minor}")
+    code = read_cell(source, "c")
+    assert (sorted(code.reads), sorted(code.binds)) == (reads.split(), binds.split())
 
 
 def test_options_of_a_cell() -> None:

@@ -1,0 +1,321 @@
+"""Pickles the parts of a definition that Python evaluates on first use.
+
+These are type parameters and `type` statements (PEP 695, Python 3.12), annotations (PEP 649, Python 3.14), and lazy
+imports (PEP 810, Python 3.15). cloudpickle drops them, or fails.
+
+The sender evaluates them. An annotation or type may use a name that exists only for type checkers. Then its error is
+sent, and the receiver raises the error when code asks for the value, as plain Python does.
+"""
+
+from __future__ import annotations
+
+import copy
+import functools
+import inspect
+import sys
+import types
+import typing
+import uuid
+from collections.abc import Callable, Iterator
+from typing import Any, NamedTuple
+
+from rustray.integrations.cloudpickle import SUBMODULES, identity_of, is_importable, track
+
+if sys.version_info >= (3, 14):
+    import annotationlib
+
+Reduced = tuple[Any, ...] | str
+
+
+class _Outcome(NamedTuple):
+    """The value of a lazy expression, or its error."""
+
+    value: Any
+    error: Exception | None = None
+
+    def get(self) -> Any:
+        if self.error is not None:
+            raise copy.copy(self.error)  # a copy, because a traceback would keep frames alive
+        return self.value
+
+
+def _evaluate(expression: Callable[..., Any], *arguments: Any) -> _Outcome:
+    try:
+        return _Outcome(expression(*arguments))
+    except Exception as error:  # `_Outcome.get` raises it
+        return _Outcome(None, copy.copy(error))
+
+
+def lazy_signature(function: Callable[..., Any], follow_wrapped: bool = True) -> inspect.Signature:
+    """Like `inspect.signature`, but annotations may use names that are not defined."""
+    if sys.version_info >= (3, 14):
+        return inspect.signature(
+            function, follow_wrapped=follow_wrapped, annotation_format=annotationlib.Format.FORWARDREF
+        )
+    return inspect.signature(function, follow_wrapped=follow_wrapped)
+
+
+# -- annotations ---------------------------------------------------------------------------------------------
+
+if sys.version_info >= (3, 14):
+
+    class Annotate:
+        """The `__annotate__` of a function or class that has arrived. It returns what the sender has evaluated."""
+
+        def __init__(self, values: _Outcome, references: _Outcome) -> None:
+            self._values, self._references = values, references
+
+        def __call__(self, format: int, /) -> dict[str, Any]:
+            if format == annotationlib.Format.FORWARDREF:
+                return dict(self._references.get())
+            if format == annotationlib.Format.STRING:
+                return annotationlib.annotations_to_string(self._references.get())
+            return dict(self._values.get())
+
+    def _outcomes(evaluate: Callable[[annotationlib.Format], dict[str, Any]]) -> tuple[_Outcome, _Outcome]:
+        values = _evaluate(evaluate, annotationlib.Format.VALUE)
+        return values, values if values.error is None else _evaluate(
+            evaluate, annotationlib.Format.FORWARDREF
+        )
+
+    def _annotate_of(owner: Any) -> Annotate | None:
+        values, references = _outcomes(lambda format: annotationlib.get_annotations(owner, format=format))
+        return Annotate(values, references) if values.value or values.error else None
+
+    def _reduce_reference(reference: Any) -> Reduced:
+        """Reduce a ForwardRef without the global variables of its module, which may be a whole notebook."""
+        make = functools.partial(
+            annotationlib.ForwardRef,
+            module=reference.__forward_module__,
+            is_argument=reference.__forward_is_argument__,
+            is_class=reference.__forward_is_class__,
+        )
+        slots = {"__owner__": reference.__owner__, "__extra_names__": reference.__extra_names__}
+        return make, (reference.__forward_arg__,), (None, slots)
+
+
+def reduce_annotate(function: types.FunctionType) -> Reduced | None:
+    """Reduce an `__annotate__` function, which `functools.wraps` copies to wrappers. Return None for other functions.
+
+    The code of such a function cannot be sent, because it refers to the whole namespace of its class.
+    """
+    if sys.version_info >= (3, 14) and function.__code__.co_name == "__annotate__":
+        return Annotate, _outcomes(functools.partial(annotationlib.call_annotate_function, function))
+    return None
+
+
+CLASS_ANNOTATIONS = frozenset({"__annotate_func__", "__annotations_cache__"})
+"""The keys under which Python 3.14 keeps annotations in the `__dict__` of a class."""
+
+
+def add_class_annotations(cls: type, state: dict[str, Any]) -> None:
+    """Put the annotations of a class among the attributes that are sent."""
+    if sys.version_info >= (3, 14):
+        for name in CLASS_ANNOTATIONS:
+            state.pop(name, None)
+        if "__annotations__" not in state and (annotate := _annotate_of(cls)) is not None:
+            state["__annotate__"] = annotate
+
+
+def identify_annotations(cls: type) -> tuple[int, ...]:
+    """Return numbers that change when the lazy annotations of a class change, or can be evaluated at last."""
+    if sys.version_info >= (3, 14) and (values := _evaluate(getattr, cls, "__annotations__").value):
+        return id(values), len(values)
+    return ()
+
+
+def without_annotations(function: types.FunctionType) -> types.FunctionType:
+    """Return the function, or a copy without its lazy annotations. cloudpickle would raise their errors."""
+    if sys.version_info >= (3, 14) and function.__annotate__ is not None and not is_importable(function):
+        bare = types.FunctionType(
+            function.__code__, function.__globals__, None, function.__defaults__, function.__closure__
+        )
+        for name in ("__name__", "__qualname__", "__module__", "__doc__", "__kwdefaults__", "__dict__"):
+            setattr(bare, name, getattr(function, name))
+        return bare
+    return function
+
+
+def add_lazy_parts(function: types.FunctionType, slots: dict[str, Any]) -> None:
+    """Add what cloudpickle omits to the special attributes of a function that are sent."""
+    if sys.version_info >= (3, 12) and function.__type_params__:
+        slots["__type_params__"] = function.__type_params__
+    if sys.version_info >= (3, 14) and function.__annotate__ is not None:
+        del slots["__annotations__"]
+        slots["__annotate__"] = _annotate_of(function)
+    if sys.version_info >= (3, 15):
+        slots[SUBMODULES] += _resolve_imports(function.__code__, slots["__globals__"])
+
+
+# -- lazy imports --------------------------------------------------------------------------------------------
+
+if sys.version_info >= (3, 15):
+
+    def _resolve_imports(code: types.CodeType, variables: dict[str, Any]) -> Iterator[types.ModuleType]:
+        """Resolve the lazy imports in `variables`. Yield the submodules that the code uses after `lazy import a.b`."""
+        for name, value in variables.items():
+            if type(value) is types.LazyImportType:
+                variables[name] = value = value.resolve()
+            if isinstance(value, types.ModuleType):
+                yield from _submodules(value, dict.fromkeys(_names(code)))
+
+    def _submodules(module: types.ModuleType, names: dict[str, None]) -> Iterator[types.ModuleType]:
+        prefix = f"{module.__name__}."
+        lazy = {
+            path[len(prefix) :].partition(".")[0]
+            for path in tuple(sys.lazy_modules)
+            if path.startswith(prefix)
+        }
+        for name in names:
+            if (path := prefix + name) in sys.modules or name in lazy:
+                inner = getattr(module, name, None)
+                if isinstance(inner, types.ModuleType) and inner.__name__ == path:
+                    yield inner
+                    yield from _submodules(inner, names)
+
+    def _names(code: types.CodeType) -> Iterator[str]:
+        yield from code.co_names
+        for constant in code.co_consts:
+            if isinstance(constant, types.CodeType):
+                yield from _names(constant)
+
+    def _reduce_lazy_import(value: Any) -> Reduced:
+        return _Outcome.get, (_Outcome(value.resolve()),)
+
+
+# -- type parameters, `type` statements and sentinels --------------------------------------------------------
+# Each process restores such an object only once, because code compares it by identity.
+#
+# Only a statement can create a type that refers to itself, such as `type Tree = list[Tree]`. So the receiver executes
+# a statement with lazy expressions that read `_parts`. The parts arrive after the object, as its state.
+
+_parts: dict[tuple[str, str], _Outcome] = {}
+"""The values of lazy expressions, by the identity of their object and the name of the attribute."""
+_by_identity: dict[str, Any] = {}
+_identities: dict[Any, str] = {}
+"""The aliases and sentinels that were sent or received. They stay here, because they allow no weak references."""
+
+_STARS = {typing.TypeVar: "", typing.TypeVarTuple: "*", typing.ParamSpec: "**"}
+
+
+def _identity(value: Any) -> str:
+    identity = _identities.setdefault(value, uuid.uuid4().hex)
+    _by_identity[identity] = value
+    return identity
+
+
+def _keep(identity: str, value: Any) -> Any:
+    kept = _by_identity.setdefault(identity, value)
+    _identities[kept] = identity
+    return kept
+
+
+def _is_declared(parameter: Any) -> bool:
+    """Return whether a statement has created the type parameter, as in `def first[T]`."""
+    return parameter.__module__ == "typing" and not is_importable(parameter, parameter.__name__)
+
+
+def _has_default(parameter: Any) -> bool:
+    return sys.version_info >= (3, 13) and parameter.has_default()
+
+
+def _declaration(parameter: Any) -> tuple[str, str, dict[tuple[str, str], _Outcome]]:
+    """Return the identity of a type parameter, the source that declares it, and the parts that the source reads."""
+    identity = identity_of(parameter)
+    source, parts = _STARS[type(parameter)] + parameter.__name__, {}
+    if type(parameter) is typing.TypeVar:
+        bound, constraints = (
+            _evaluate(getattr, parameter, name) for name in ("__bound__", "__constraints__")
+        )
+        if bound != (None, None):
+            parts[identity, "bound"] = bound
+            source += f": _parts[{identity!r}, 'bound'].get()"
+        elif constraints != ((), None):
+            parts[identity, "constraints"] = constraints
+            source += f": (*_parts[{identity!r}, 'constraints'].get(),)"
+    if _has_default(parameter):
+        parts[identity, "default"] = _evaluate(getattr, parameter, "__default__")
+        source += f" = _parts[{identity!r}, 'default'].get()"
+    return identity, source, parts
+
+
+def _execute(name: str, statement: str, module: str | None = None) -> Any:
+    variables = {"_parts": _parts, "__name__": module}
+    exec(statement, variables)
+    return variables[name]
+
+
+def _set_parts(_owner: Any, parts: dict[tuple[str, str], _Outcome]) -> None:
+    _parts.update(parts)
+
+
+def _reduce_parameter(value: Any) -> Reduced:
+    if is_importable(value, value.__name__):
+        return str(value.__name__)
+    if _is_declared(value):
+        identity, source, parts = _declaration(value)
+        return _declared_parameter, (identity, source), parts or None, None, None, _set_parts
+    names = ["bound", "covariant", "contravariant", *["infer_variance"] * (sys.version_info >= (3, 12))]
+    options = {name: option for name in names if (option := getattr(value, f"__{name}__", None))}
+    if _has_default(value):
+        options["default"] = value.__default__
+    arguments = value.__name__, *getattr(value, "__constraints__", ())
+    return _parameter, (identity_of(value), type(value), arguments, options)
+
+
+def _parameter(identity: str, kind: Any, arguments: tuple[Any, ...], options: dict[str, Any]) -> Any:
+    return track(identity, kind(*arguments, **options))
+
+
+def _declared_parameter(identity: str, source: str) -> Any:
+    (parameter,) = _execute("generic", f"def generic[{source}](): pass").__type_params__
+    return track(identity, parameter)
+
+
+if sys.version_info >= (3, 12):
+
+    def _reduce_alias(value: Any) -> Reduced:
+        if is_importable(value, value.__name__):
+            return str(value.__name__)
+        identity, name, parameters = _identity(value), value.__name__, value.__type_params__
+        if not name.isidentifier() or not all(map(_is_declared, parameters)):  # a call has created it
+            return _called_alias, (identity, name, value.__value__, parameters)
+        sources, parts = {}, {(identity, "value"): _evaluate(getattr, value, "__value__")}
+        for parameter, source, its_parts in map(_declaration, parameters):
+            sources[parameter] = source
+            parts |= its_parts
+        return _declared_alias, (identity, name, value.__module__, sources), parts, None, None, _set_parts
+
+    def _called_alias(identity: str, name: str, value: Any, parameters: tuple[Any, ...]) -> Any:
+        return _keep(identity, typing.TypeAliasType(name, value, type_params=parameters))
+
+    def _declared_alias(identity: str, name: str, module: str | None, sources: dict[str, str]) -> Any:
+        brackets = f"[{', '.join(sources.values())}]" if sources else ""
+        alias = _execute(name, f"type {name}{brackets} = _parts[{identity!r}, 'value'].get()", module)
+        alias = _keep(identity, alias)
+        for its_identity, parameter in zip(sources, alias.__type_params__, strict=True):
+            track(its_identity, parameter)
+        return alias
+
+
+if sys.version_info >= (3, 15):
+
+    def _reduce_sentinel(value: Any) -> Reduced:
+        if is_importable(value, value.__name__):
+            return str(value.__name__)
+        return _sentinel, (_identity(value), value.__name__, value.__module__, repr(value))
+
+    def _sentinel(identity: str, name: str, module: str | None, text: str) -> Any:
+        made = sentinel(name, repr=text)  # noqa: F821
+        made.__module__ = module
+        return _keep(identity, made)
+
+
+LAZY_REDUCERS: dict[type, Callable[[Any], Reduced]] = dict.fromkeys(_STARS, _reduce_parameter)
+if sys.version_info >= (3, 12):
+    LAZY_REDUCERS[typing.TypeAliasType] = _reduce_alias
+if sys.version_info >= (3, 14):
+    LAZY_REDUCERS[annotationlib.ForwardRef] = _reduce_reference
+if sys.version_info >= (3, 15):
+    LAZY_REDUCERS[types.LazyImportType] = _reduce_lazy_import
+    LAZY_REDUCERS[sentinel] = _reduce_sentinel  # noqa: F821

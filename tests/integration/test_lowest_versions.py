@@ -1,0 +1,83 @@
+"""RustRay works with the lowest versions of its dependencies that pyproject.toml allows."""
+
+from __future__ import annotations
+
+import sys
+import tomllib
+from pathlib import Path
+
+import pytest
+from packaging.requirements import Requirement
+
+from tests.support import run_program
+
+ROOT = Path(__file__).resolve().parents[2]
+FOLDER = Path(sys.prefix) / "lowest"
+"""`./install.sh test all` installs the packages there."""
+MODULES = {"grpcio": "grpc", "protobuf": "google.protobuf"}
+
+
+def pins() -> list[Requirement]:
+    lines = (ROOT / "tests/lowest-versions.txt").read_text().splitlines()
+    return [Requirement(line) for line in lines if not line.startswith("#")]
+
+
+def versions(requirements: list[Requirement], operator: str) -> dict[str, str]:
+    return {
+        one.name: part.version for one in requirements for part in one.specifier if part.operator == operator
+    }
+
+
+def test_the_pins_are_the_lower_bounds() -> None:
+    declared = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
+    bounds = versions([Requirement(line) for line in declared], ">=")
+    bounds.pop("rocksdict", None)  # its lower bound is the version in constraints.txt
+    assert versions(pins(), "==") == bounds
+
+
+PROGRAM = """
+import dataclasses, importlib, os, sys
+sys.path.insert(0, sys.argv[2])
+os.environ["PYTHONPATH"] = os.pathsep.join([sys.argv[2], os.environ["PYTHONPATH"]])  # for heads and nodes
+import rustray, rustray.testing
+from rustray.wire import certificates
+
+for module, version in {expected!r}.items():
+    assert importlib.import_module(module).__version__ == version, module
+
+@dataclasses.dataclass
+class Point:
+    x: int
+
+@rustray.remote(num_cpus=0)
+class Counter:
+    count = 0
+    def add(self):
+        self.count += 1
+        return self.count
+
+@rustray.remote
+def move(point):
+    import cloudpickle
+    return Point(point.x + 1), cloudpickle.__version__
+
+certificates.make(sys.argv[1], ["127.0.0.1"])
+with rustray.testing.Cluster(heads=3, tls_folder=sys.argv[1]) as cluster:
+    rustray.init(cluster.address)
+    counter = Counter.remote()
+    assert rustray.get(move.remote(Point(1))) == (Point(2), {expected!r}["cloudpickle"])
+    assert rustray.get(counter.add.remote()) == 1
+    cluster.kill_head(cluster.leader)
+    assert rustray.get([counter.add.remote(), Counter.remote().add.remote()]) == [2, 1]
+    rustray.shutdown()
+print("done")
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not FOLDER.is_dir(), reason=f"{FOLDER} is missing: ./install.sh test all creates it")
+def test_three_heads_with_tls_survive_their_leader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    installed = versions([pin for pin in pins() if pin.marker is None or pin.marker.evaluate()], "==")
+    expected = {MODULES.get(name, name): version for name, version in installed.items()}
+    monkeypatch.setenv("RUSTRAY_TLS_DIR", str(tmp_path))
+    assert run_program(PROGRAM.format(expected=expected), str(tmp_path), str(FOLDER)).split()[-1] == "done"
