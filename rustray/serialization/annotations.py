@@ -23,6 +23,7 @@ from rustray.integrations.cloudpickle import SUBMODULES, identity_of, is_importa
 
 if sys.version_info >= (3, 14):
     import annotationlib
+    from annotationlib import Format
 
 Reduced = tuple[Any, ...] | str
 
@@ -49,9 +50,7 @@ def _evaluate(expression: Callable[..., Any], *arguments: Any) -> _Outcome:
 def lazy_signature(function: Callable[..., Any], follow_wrapped: bool = True) -> inspect.Signature:
     """Like `inspect.signature`, but annotations may use names that are not defined."""
     if sys.version_info >= (3, 14):
-        return inspect.signature(
-            function, follow_wrapped=follow_wrapped, annotation_format=annotationlib.Format.FORWARDREF
-        )
+        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
     return inspect.signature(function, follow_wrapped=follow_wrapped)
 
 
@@ -62,25 +61,24 @@ if sys.version_info >= (3, 14):
     class Annotate:
         """The `__annotate__` of a function or class that has arrived. It returns what the sender has evaluated."""
 
-        def __init__(self, values: _Outcome, references: _Outcome) -> None:
-            self._values, self._references = values, references
+        def __init__(self, outcomes: dict[int, _Outcome]) -> None:
+            self._outcomes = outcomes
 
         def __call__(self, format: int, /) -> dict[str, Any]:
-            if format == annotationlib.Format.FORWARDREF:
-                return dict(self._references.get())
-            if format == annotationlib.Format.STRING:
-                return annotationlib.annotations_to_string(self._references.get())
-            return dict(self._values.get())
+            if format in self._outcomes:
+                return dict(self._outcomes[format].get())
+            values = self._outcomes[Format.VALUE].get()
+            return annotationlib.annotations_to_string(values) if format == Format.STRING else dict(values)
 
-    def _outcomes(evaluate: Callable[[annotationlib.Format], dict[str, Any]]) -> tuple[_Outcome, _Outcome]:
-        values = _evaluate(evaluate, annotationlib.Format.VALUE)
-        return values, values if values.error is None else _evaluate(
-            evaluate, annotationlib.Format.FORWARDREF
-        )
+    def _outcomes(evaluate: Callable[[Format], dict[str, Any]]) -> dict[int, _Outcome]:
+        """Evaluate annotations. The other formats are needed only if the values have an error."""
+        values = _evaluate(evaluate, Format.VALUE)
+        others = () if values.error is None else (Format.FORWARDREF, Format.STRING)
+        return {Format.VALUE.value: values} | {format.value: _evaluate(evaluate, format) for format in others}
 
     def _annotate_of(owner: Any) -> Annotate | None:
-        values, references = _outcomes(lambda format: annotationlib.get_annotations(owner, format=format))
-        return Annotate(values, references) if values.value or values.error else None
+        outcomes = _outcomes(lambda format: annotationlib.get_annotations(owner, format=format))
+        return None if outcomes[Format.VALUE] == ({}, None) else Annotate(outcomes)
 
     def _reduce_reference(reference: Any) -> Reduced:
         """Reduce a ForwardRef without the global variables of its module, which may be a whole notebook."""
@@ -100,7 +98,7 @@ def reduce_annotate(function: types.FunctionType) -> Reduced | None:
     The code of such a function cannot be sent, because it refers to the whole namespace of its class.
     """
     if sys.version_info >= (3, 14) and function.__code__.co_name == "__annotate__":
-        return Annotate, _outcomes(functools.partial(annotationlib.call_annotate_function, function))
+        return Annotate, (_outcomes(functools.partial(annotationlib.call_annotate_function, function)),)
     return None
 
 

@@ -47,9 +47,7 @@ class Bench:
         ours, theirs = socket.socketpair()
         self.zygote = Connection(theirs, takes_fds=True)
         self.node = Node()
-        self.pid = os.fork()  # the spawner waits for the end of this child
-        if not self.pid:
-            os._exit(0)
+        self.pid = os.posix_spawnp("true", ["true"], {})  # the spawner waits for the end of this child
         self.spawner = Spawner(self.loop, self.node, self.pid, ours)
 
     def fork(self, *workers: int) -> None:
