@@ -51,6 +51,7 @@ def test_annotations_arrive(tmp_path: Path) -> None:
         class OnlyInAnnotation: ...
 
         def describe():
+            sys.modules["__main__"].typing = typing  # as `worker.main_module` does
             class Wider(Wide):
                 more: OnlyInAnnotation
             @dataclasses.dataclass
