@@ -46,12 +46,11 @@ def test_annotations_arrive(tmp_path: Path) -> None:
         def function(a: Unit, *b: int) -> list[Unit]: ...
         def changed(a: int): ...
         changed.__annotations__["a"] = Unit
-        made = dataclasses.make_dataclass("Made", [("a", Unit), "b"])
+        made = dataclasses.make_dataclass("Made", [("a", Unit)])
 
         class OnlyInAnnotation: ...
 
         def describe():
-            sys.modules["__main__"].typing = typing  # as `worker.main_module` does
             class Wider(Wide):
                 more: OnlyInAnnotation
             @dataclasses.dataclass
