@@ -14,6 +14,7 @@ rustray.get([square.remote(i) for i in range(4)])
 import importlib
 from typing import Any
 
+import rustray.system as _system  # noqa: F401  first, because it refuses systems on which other imports would fail
 from rustray import exceptions, kv
 from rustray.api.actors import ActorClass, ActorHandle, method
 from rustray.api.connect import init, is_initialized, shutdown

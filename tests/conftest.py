@@ -10,6 +10,7 @@ import itertools
 import os
 import shutil
 import signal
+import sys
 import tempfile
 import time
 import uuid
@@ -103,6 +104,11 @@ def check_skip(report: Report, config: pytest.Config) -> Report:
         if "could not import" in reason or "not installed" in reason:
             report.outcome, report.longrepr = "failed", f"A package is missing. {reason}"
     return report
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if sys.platform != "linux" and item.get_closest_marker("linux"):
+        pytest.skip("needs Linux")
 
 
 def pytest_collection_finish() -> None:

@@ -113,7 +113,7 @@ class Head:
 
     def pause(self) -> None:
         self.process.send_signal(signal.SIGSTOP)
-        os.waitid(os.P_PID, self.process.pid, os.WSTOPPED)  # wait until all its threads are stopped
+        os.waitpid(self.process.pid, os.WUNTRACED)  # wait until all its threads are stopped
 
     def resume(self) -> None:
         self.process.send_signal(signal.SIGCONT)

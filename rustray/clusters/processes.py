@@ -7,13 +7,11 @@ It answers with one line: "ready", or "error" and the error as JSON. `rustray.cl
 from __future__ import annotations
 
 import contextlib
-import glob
 import hashlib
 import itertools
 import json
 import os
 import random
-import re
 import secrets
 import signal
 import socket
@@ -31,7 +29,8 @@ from rustray.clusters import registry
 from rustray.errors import ClusterStartError, OptionError
 from rustray.model.option_checks import amount, plain
 from rustray.system.files import is_in_memory
-from rustray.system.limits import memory, usable_cpus
+from rustray.system.limits import count_gpus, gpu_type, memory, usable_cpus
+from rustray.system.memory import warn_without_memfd
 from rustray.system.processes import create_time, this_place
 from rustray.wire.frames import PYTHON
 
@@ -127,7 +126,7 @@ def count_resources(
 ) -> dict[str, float]:
     """Return the resources of a node. None means all CPUs or GPUs of this machine. Raises OptionError."""
     counted = {"CPU": amount("num_cpus", usable_cpus() if num_cpus is None else num_cpus)}
-    if gpus := amount("num_gpus", _count_gpus() if num_gpus is None else num_gpus):
+    if gpus := amount("num_gpus", count_gpus() if num_gpus is None else num_gpus):
         counted["GPU"] = gpus
         if kind := gpu_type():
             counted[f"accelerator_type:{kind}"] = 1.0
@@ -159,26 +158,6 @@ def check_spilling_directory(folder: str) -> str:
         )
         warnings.warn(f"{text} Use a folder on a disk.", stacklevel=3)
     return path
-
-
-def gpu_type(folder: str = "/proc/driver/nvidia/gpus") -> str:
-    """Return the type of this machine's GPUs for the option `accelerator_type`, such as "A100", or "" if unknown."""
-    for path in glob.glob(f"{folder}/*/information"):
-        with contextlib.suppress(OSError), open(path) as file:
-            # For example "Model:  NVIDIA A100-SXM4-40GB" or "Model:  Tesla V100-SXM2-16GB".
-            if model := re.search(r"Model:.*?\s([A-Z]+[0-9]+[A-Z]*)\b", file.read()):
-                return model[1]
-    return ""
-
-
-def _count_gpus() -> int:
-    visible = os.environ.get("CUDA_VISIBLE_DEVICES")
-    if visible is not None:
-        return len([device for device in visible.split(",") if device.strip() not in ("", "-1")])
-    try:
-        return len([name for name in os.listdir("/proc/driver/nvidia/gpus") if not name.startswith(".")])
-    except OSError:
-        return 0
 
 
 class StartedProcess:
@@ -349,6 +328,8 @@ def command(module: str) -> list[str]:
 def start(settings: Settings, within: Sequence[str] = ()) -> StartedProcess:
     """Start a process and wait until it is ready. `StartedProcess` describes the parameters and errors."""
     registry.sweep()
+    if not isinstance(settings, HeadSettings):
+        warn_without_memfd()
     started = StartedProcess(settings, within)
     try:
         started.begin()

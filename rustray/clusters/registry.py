@@ -33,7 +33,7 @@ TOKEN_FILE = "token"
 LABEL = "launched"
 """The label of a node that a launcher has started. Its value is for example "slurm-12", for the Slurm job 12."""
 ADDRESS_VARIABLE = "RUSTRAY_ADDRESS"
-MAX_SOCKET_PATH = 100
+MAX_SOCKET_PATH = 103  # bytes; the limit of macOS
 NAMING_TIMEOUT_S = 60.0  # maximum time to wait for other programs that are starting a head, in seconds
 CHANGE_TIMEOUT_S = 90.0
 """Maximum time to wait for another change of the same cluster, in seconds. Draining a node can take 60 s."""
@@ -366,7 +366,7 @@ def new_session_folder() -> str:
     folder = tempfile.mkdtemp(prefix=f"{time.strftime('%Y%m%d-%H%M%S')}-", dir=runtime_folder())
     os.mkdir(os.path.join(folder, "logs"), 0o700)
     path = socket_path(folder)
-    if len(path) > MAX_SOCKET_PATH:
+    if len(os.fsencode(path)) > MAX_SOCKET_PATH:
         remove_folder(folder)
         raise ClusterStartError(
             f"The path {path} is too long for a Unix socket (more than {MAX_SOCKET_PATH} bytes). "

@@ -9,6 +9,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 import threading
@@ -143,8 +144,9 @@ class RaftThread:
         on_entry = partial(self._emit, replica.on_entry)
         self._raft = Raft(folder, conf, self._snapshots, make_transport, on_entry)
         self._raft.addOnTickCallback(self._tick)
-        self._wake_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        self._raft.poller.subscribe(self._wake_fd, lambda fd, mask: os.eventfd_read(fd), READ)
+        self._wake_reader, self._wake_writer = os.pipe()
+        os.set_blocking(self._wake_writer, False)
+        self._raft.poller.subscribe(self._wake_reader, lambda fd, mask: os.read(fd, 1 << 16), READ)
         self._thread = threading.Thread(target=self._run, name="rustray-raft", daemon=True)
         self._thread.start()
 
@@ -178,10 +180,12 @@ class RaftThread:
         self._closing = True
         self._wake()
         self._thread.join()  # until its current tick has ended
-        os.close(self._wake_fd)
+        os.close(self._wake_reader)
+        os.close(self._wake_writer)
 
     def _wake(self) -> None:
-        os.eventfd_write(self._wake_fd, 1)
+        with contextlib.suppress(BlockingIOError):  # a full pipe wakes the thread too
+            os.write(self._wake_writer, b"x")
 
     # -- called in the raft thread
 

@@ -17,7 +17,8 @@ from rustray.node.clients import Client, Clients, Setting, WorkerProcess
 from rustray.node.jobs import Jobs, TaskClasses
 from rustray.node.neighbours import Neighbours
 from rustray.node.relays import Relays
-from rustray.node.worker_pool import WorkerPool, has_file_lock
+from rustray.node.worker_pool import WorkerPool
+from rustray.system.processes import has_file_lock
 from rustray.wire.frames import Message
 from rustray.wire.page import new_page
 

@@ -12,9 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 import psutil
 
-from rustray.node.worker_pool import resident_memory
 from rustray.system.limits import memory, usable_cpus
-from rustray.system.processes import this_place
+from rustray.system.processes import private_memory, this_place
 
 if TYPE_CHECKING:
     from rustray.node.agent import NodeAgent
@@ -148,7 +147,7 @@ class Monitor:
         largest: dict[bytes, int] = {}
         for worker in node.pool.workers.values():
             if worker.leases and worker.actor is None and worker.pid:
-                size = resident_memory(worker.pid)
+                size = private_memory(worker.pid)
                 for lease in worker.leases:
                     key = node.leases.here[lease].key
                     largest[key] = max(size, largest.get(key, 0))
@@ -176,7 +175,7 @@ class Monitor:
                 return  # the memory of this worker is not free yet
             if not worker.pid or worker.termination is not None or not worker.leases:
                 continue
-            size = resident_memory(worker.pid)
+            size = private_memory(worker.pid)
             if largest is None or size > largest[0]:
                 largest = (size, worker)
         if largest is None or largest[0] < min(WORTH_KILLING, total // 50):

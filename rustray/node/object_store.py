@@ -6,7 +6,6 @@ It carries out the actions of its ledger (`store.ledger`), which decides but doe
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import logging
 import os
 from collections.abc import Callable, Iterable, Sequence
@@ -42,6 +41,7 @@ from rustray.store.records import (
 from rustray.store.shared_memory import SegmentFile, StoreError, copy_range, create_segment
 from rustray.system.files import is_in_memory
 from rustray.system.limits import memory
+from rustray.system.memory import keep_big_buffers, memory_folder
 from rustray.wire.frames import Message
 
 if TYPE_CHECKING:
@@ -109,6 +109,10 @@ class StoreService:
                 "This node may use %.0f MiB of memory. Its object store uses %.0f MiB and spills other objects to disk",
                 memory()[1] / 2**20,
                 room / 2**20,
+            )
+        if folder := memory_folder():
+            log.info(
+                "the object store keeps up to %.0f MiB in files without a name in %s", room / 2**20, folder
             )
         self.ledger = Ledger(room)
         if not neighbours.is_alone:
@@ -362,23 +366,3 @@ class StoreService:
                 source.close()
         self._io.shutdown(wait=True, cancel_futures=True)
         self._segments.clear()
-
-
-# glibc returns the memory of large buffers to the system when they are freed. The next buffer then needs a page fault
-# for every 4 KiB. With gRPC's own buffers this costs about 300 us per MiB on each side of a copy between nodes, as much
-# as all other work.
-
-_TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3
-"""From glibc's malloc.h."""
-SEPARATE_BYTES = 16 << 20
-"""Buffers of at least this size are still returned to the system."""
-KEPT_BYTES = 64 << 20
-"""Maximum amount of free memory that each heap of malloc keeps."""
-
-
-def keep_big_buffers() -> None:
-    """Keep freed memory in this process for the next buffers. Only glibc needs and supports this setting."""
-    mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
-    if mallopt is not None:
-        mallopt(_MMAP_THRESHOLD, SEPARATE_BYTES)
-        mallopt(_TRIM_THRESHOLD, KEPT_BYTES)

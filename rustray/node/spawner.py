@@ -23,7 +23,7 @@ from typing import Any, Protocol
 from rustray.errors import exit_text
 from rustray.node import zygote
 from rustray.node.clients import Peer
-from rustray.node.zygote import end_children
+from rustray.system.children import end_children, signal_group
 from rustray.wire.frames import Connection, Message
 from rustray.worker.process import NO_THREAD
 
@@ -118,7 +118,7 @@ class Spawner:
             self._drop(worker)
         if self._zygote is not None:
             self._zygote.close()
-            os.waitpid(self._zygote_pid, 0)  # the zygote kills its children and exits within `zygote.END_S`
+            os.waitpid(self._zygote_pid, 0)  # the zygote kills its children and exits within `children.END_S`
 
     # -- messages from the zygote ----------------------------------------------------------------------
 
@@ -221,7 +221,7 @@ class Spawner:
             self._events.receive_all(worker)  # the worker may have sent "started"
             if worker not in self._requests:
                 self._events.on_lost(worker)
-            zygote.signal_group(pid)
+            signal_group(pid)
         # This process has adopted all remaining processes. Its own children, which query GPUs, are in its process
         # group.
         group = os.getpgrp()

@@ -10,7 +10,6 @@ metrics.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import os
 import shutil
@@ -22,8 +21,10 @@ from typing import Any, NamedTuple
 
 from rustray.node.clients import Clients, Setting, WorkerProcess
 from rustray.node.spawner import Spawner
-from rustray.node.zygote import JOB_VARIABLE, signal_group
+from rustray.node.zygote import JOB_VARIABLE
+from rustray.system.children import signal_group
 from rustray.system.files import write_private
+from rustray.system.processes import private_memory
 
 log = logging.getLogger(__name__)
 
@@ -34,7 +35,8 @@ RETIRE_AFTER_S = 10.0
 CRASH_TEXT_BYTES = 4096
 """Bytes of a worker's log that the node's log quotes if the worker was killed during its exit."""
 THREAD_VARIABLES = """OMP_NUM_THREADS OPENBLAS_NUM_THREADS MKL_NUM_THREADS NUMEXPR_NUM_THREADS BLIS_NUM_THREADS
-    NUMBA_NUM_THREADS POLARS_MAX_THREADS RAYON_NUM_THREADS OPENCV_FOR_THREADS_NUM""".split()
+    NUMBA_NUM_THREADS POLARS_MAX_THREADS RAYON_NUM_THREADS OPENCV_FOR_THREADS_NUM
+    VECLIB_MAXIMUM_THREADS""".split()
 """Environment variables from which libraries read how many threads to start. PyTorch and Arrow use the first."""
 
 
@@ -162,7 +164,7 @@ class WorkerPool:
         if not worker.pid or worker.exited:
             return 0
         signal_group(worker.pid, signal.SIGSTOP)
-        return resident_memory(worker.pid)
+        return private_memory(worker.pid)
 
     def resume(self, worker: WorkerProcess) -> None:
         worker.suspended = False
@@ -293,31 +295,6 @@ def _end_of(path: str) -> str:
             return file.read().decode(errors="replace")
     except OSError as error:
         return f"(it cannot be read: {error})"
-
-
-def has_file_lock(group: int) -> bool:
-    """Return whether a process of a process group has locked a file, such as an SQLite database."""
-    try:
-        with open("/proc/locks") as file:
-            # "1: POSIX  ADVISORY  WRITE 21654 fe:00:2212014 0 EOF". Processes that wait have "->" after "1:".
-            pids = {int(fields[4]) for fields in map(str.split, file) if fields[1] != "->"}
-    except OSError:  # not Linux
-        return False
-    for pid in pids - {-1, 0}:  # these locks belong to no process, or to a process of another container
-        with contextlib.suppress(ProcessLookupError):
-            if os.getpgid(pid) == group:
-                return True
-    return False
-
-
-def resident_memory(pid: int) -> int:
-    """Return the private memory of a process in bytes, or 0 if it is unknown."""
-    try:
-        with open(f"/proc/{pid}/statm") as file:
-            _size, used, shared, *_rest = map(int, file.read().split())
-    except OSError:
-        return 0
-    return (used - shared) * os.sysconf("SC_PAGE_SIZE")
 
 
 # -- log files -----------------------------------------------------------------------------------------------

@@ -4,14 +4,16 @@ It has imported everything that a worker needs, has a single thread, and holds n
 milliseconds, and shares the memory of the imported modules. Workers are children of the zygote, so the system reports
 their end to the zygote. The zygote also adopts and kills processes that tasks have left behind.
 
+On macOS a fork is not safe, so each worker replaces itself with a new interpreter.
+
 Messages between the node and the zygote:
 
     ("fork", worker, place) + 1 file descriptor   -> ("forked", worker, pid) | ("not_forked", worker, errno)
     ("job_ended", job)                            kill the processes that tasks of this job have left behind
     ("exited", worker, pid, exit code) from the zygote -> ("reap", pid)
 
-A worker that has ended stays a zombie until the node sends "reap". Until then no other process gets its pid, so the
-node can still send a signal to it. The exit code is negative if a signal has ended the worker.
+The pid of a worker that has ended is reserved until the node sends "reap" (see `children.exit_code`). So the node
+can still send a signal to it. The exit code is negative if a signal has ended the worker.
 """
 
 from __future__ import annotations
@@ -26,23 +28,27 @@ import signal
 import socket
 import sys
 import tempfile
-import time
-from collections.abc import Callable
 from typing import Any, NoReturn
 
 from rustray.errors import RustRayError
+from rustray.system.children import (
+    adopt_orphans,
+    children,
+    die_with_parent,
+    end_children,
+    exit_code,
+    has_variable,
+    is_fork_safe,
+    raise_oom_score,
+    reap,
+    reap_orphans,
+    signal_group,
+)
 from rustray.system.processes import set_process_name
 from rustray.wire.frames import SHORTAGE_PAUSE_S, Connection, ConnectionClosed
 
-
-def signal_group(pid: int, number: int = signal.SIGKILL) -> None:
-    """Send a signal to the worker `pid` and the processes in its group. Does nothing if the worker has ended."""
-    try:
-        os.killpg(pid, number)
-    except (ProcessLookupError, PermissionError):
-        # The worker has not created its group yet, or has ended.
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(pid, number)
+JOB_VARIABLE = "RUSTRAY_JOB"
+"""An environment variable with the session folder and the job of a process. Child processes inherit it."""
 
 
 def start() -> tuple[int, socket.socket]:
@@ -50,6 +56,8 @@ def start() -> tuple[int, socket.socket]:
 
     This process must have only one thread and hold no lock. Later, use `start_another`.
     """
+    if not is_fork_safe():
+        return start_another()
     adopt_orphans()  # if the zygote is killed, this process must kill the workers
     _preload()
     ours, theirs = socket.socketpair()
@@ -158,7 +166,7 @@ class Zygote:
         self._connection.send([("forked", worker, pid)])
 
     def _reap(self, pid: int) -> None:
-        os.waitpid(pid, 0)
+        reap(pid)
         self._reported.discard(pid)
         del self._workers[pid]
 
@@ -168,17 +176,10 @@ class Zygote:
             while os.read(self._wake_reader, 512):
                 pass
         for pid in self._workers.keys() - self._reported:
-            end = os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
-            if end is not None:
+            if (code := exit_code(pid)) is not None:
                 self._reported.add(pid)
-                code = end.si_status if end.si_code == os.CLD_EXITED else -end.si_status
                 self._connection.send([("exited", self._workers[pid], pid, code)])
-        with contextlib.suppress(ChildProcessError):  # there are no children
-            # A worker that waits for "reap" may hide other processes. They are reaped after it.
-            while end := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT):
-                if end.si_pid in self._workers:
-                    break
-                os.waitpid(end.si_pid, 0)
+        reap_orphans(self._workers)
         if self._ended_jobs:
             self._end_left_behind()
 
@@ -189,7 +190,7 @@ class Zygote:
         """
         left = [pid for pid in children() if pid not in self._workers]
         for job in list(self._ended_jobs):
-            of_job = [pid for pid in left if belongs_to(pid, job)]
+            of_job = [pid for pid in left if has_variable(pid, JOB_VARIABLE, job)]
             for pid in of_job:
                 os.kill(pid, signal.SIGKILL)
             if not of_job:
@@ -211,7 +212,7 @@ def _become_worker(fd: int, place: dict[str, Any], zygote: int) -> NoReturn:
         if os.getppid() != zygote:
             os._exit(1)  # the zygote ended before the line above took effect
         set_process_name("rustray-worker")
-        _raise_oom_score()
+        raise_oom_score()
         os.setpgid(0, 0)  # processes that a task starts are killed with the worker
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         null = os.open(os.devnull, os.O_RDONLY)
@@ -250,7 +251,9 @@ def _become_worker(fd: int, place: dict[str, Any], zygote: int) -> NoReturn:
             node.sock.close()
         if "PYTHONWARNINGS" in variables:
             filters = None  # the new interpreter reads the variable
-        if any(name.startswith(_READ_AT_START) for name in variables.keys() - {"PYTHONPATH"}):
+        if not is_fork_safe() or any(
+            name.startswith(_READ_AT_START) for name in variables.keys() - {"PYTHONPATH"}
+        ):
             os.environ["PYTHONHASHSEED"] = variables.get("PYTHONHASHSEED", hash_seed) or "random"
             _start_interpreter({"fd": fd, "sys_path": sys.path, "filters": filters})
         from rustray.worker import process
@@ -280,87 +283,6 @@ def _start_interpreter(settings: dict[str, Any]) -> NoReturn:
         os.dup2(file.fileno(), 0)
     os.set_inheritable(settings["fd"], True)
     os.execv(sys.executable, processes.command("rustray.worker"))
-
-
-# -- processes that tasks have started ---------------------------------------------------------------------
-#
-# A worker leads a process group, and the whole group is killed with the worker. A daemon, or a process with its own
-# session, leaves the group. On Linux a *subreaper* becomes the parent of such a process when its own parent ends. So
-# every direct child of a subreaper is one of its own processes, and its pid is not used again before the subreaper has
-# reaped it. Other systems have no subreapers, and there these processes continue.
-
-JOB_VARIABLE = "RUSTRAY_JOB"
-"""An environment variable with the session folder and the job of a process. Child processes inherit it."""
-END_S = 5.0
-"""Seconds after which `end_children` stops waiting. A process may be blocked in the kernel."""
-_PR_SET_PDEATHSIG = 1
-_PR_SET_CHILD_SUBREAPER = 36
-
-
-def _prctl(option: int, value: int) -> None:
-    if sys.platform.startswith("linux"):
-        import ctypes
-
-        ctypes.CDLL(None, use_errno=True).prctl(option, value, 0, 0, 0)
-
-
-def die_with_parent() -> None:
-    """Let the kernel kill this process when its parent ends. On other systems, the closed socket ends it."""
-    _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-
-
-def _raise_oom_score() -> None:
-    """If memory runs out, let Linux kill this worker before its node.
-
-    Linux counts the object store, by default up to 30 % of the memory, as memory of the node. A score of 300 adds the
-    same amount to each worker.
-    """
-    with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "r+b", buffering=0) as file:
-        os.pwrite(file.fileno(), b"%d" % min(int(file.read()) + 300, 1000), 0)
-
-
-def adopt_orphans() -> None:
-    """Become the parent of each descendant whose parent ends. Only Linux supports this."""
-    _prctl(_PR_SET_CHILD_SUBREAPER, 1)
-
-
-def children() -> list[int]:
-    """Return the pids of all direct children, including zombies. The list is empty on systems without /proc."""
-    parent = str(os.getpid()).encode()
-    pids = []
-    with contextlib.suppress(FileNotFoundError):
-        for name in os.listdir("/proc"):
-            if name.isdigit():
-                with contextlib.suppress(OSError), open(f"/proc/{name}/stat", "rb") as file:
-                    if file.read().rpartition(b")")[2].split()[1] == parent:
-                        pids.append(int(name))
-    return pids
-
-
-def belongs_to(pid: int, job: str) -> bool:
-    try:
-        with open(f"/proc/{pid}/environ", "rb") as file:
-            return f"{JOB_VARIABLE}={job}".encode() in file.read().split(b"\0")
-    except OSError:
-        return False  # the process has ended
-
-
-def end_children(accepts: Callable[[int], bool] = lambda _pid: True) -> None:
-    """Kill and reap the direct children that `accepts` returns True for, and then the processes adopted from them."""
-    deadline = time.monotonic() + END_S
-    others = set[int]()  # processes of another user, for example after `sudo`
-    while (pids := [pid for pid in children() if pid not in others and accepts(pid)]) and (
-        time.monotonic() < deadline
-    ):
-        for pid in tuple(pids):
-            try:
-                os.kill(pid, signal.SIGKILL)
-            except PermissionError:
-                others.add(pid)
-                pids.remove(pid)
-        for pid in pids:
-            while not os.waitpid(pid, os.WNOHANG)[0] and time.monotonic() < deadline:
-                time.sleep(0.001)
 
 
 if __name__ == "__main__":

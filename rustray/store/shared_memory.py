@@ -23,10 +23,10 @@ from contextlib import suppress
 from typing import TypeAlias
 
 from rustray.store.copy_on_write import HUGE_PAGE, Pages, PrivateViews, madvise
+from rustray.system.files import write_at
 from rustray.system.memory import disk_file, memory_file, memory_folder, send_range
 
 _PAGE = 4096
-_MAX_VIEWS = 1024  # the limit of one call of pwritev
 _NO_ROOM = {errno.ENOSPC, errno.ENOMEM, errno.EDQUOT, errno.EFBIG}
 
 
@@ -59,7 +59,7 @@ def copy_range(source: int, offset: int, size: int, target: int, target_offset: 
                 raise
             # Not every system can copy between files.
             memory = mmap.mmap(source, size, mmap.MAP_SHARED, mmap.PROT_READ, offset=offset)
-            _write_file(target, target_offset, [memoryview(memory)])
+            write_at(target, target_offset, [memoryview(memory)])
     except OSError as error:
         raise StoreError(f"cannot copy {size:,} bytes to another segment: {error}") from error
 
@@ -104,7 +104,7 @@ class Mapping(PrivateViews):
         chunks = _chunks(offset, size)
         uses = self._uses[chunks]
         if min(uses, default=0) < _TWICE:
-            _write_file(self._fd, offset, views)
+            write_at(self._fd, offset, views)
             self._uses[chunks] = uses.translate(_AFTER_WRITE)
         else:
             self._write_mapped(offset, views, chunks)
@@ -182,7 +182,7 @@ class SegmentFile(Mapping):
         if use == _MAPPED or use and self._try_to_populate(chunks):
             self._map_shared()[1][offset : offset + len(data)] = data
         else:
-            _write_file(self.fd, offset, [memoryview(data)])
+            write_at(self.fd, offset, [memoryview(data)])
             self._uses[chunks] = self._uses[chunks].translate(_AFTER_WRITE)
 
     def _try_to_populate(self, chunks: slice) -> bool:
@@ -216,16 +216,6 @@ def _use_huge_pages(pages: Pages, offset: int, size: int) -> None:
 def _start_thread(function: Callable[..., None], *arguments: object) -> None:
     with suppress(RuntimeError):  # too many threads, or the interpreter is exiting
         _thread.start_new_thread(function, arguments)
-
-
-def _write_file(fd: int, offset: int, views: list[memoryview]) -> None:
-    while views:
-        written = os.pwritev(fd, views[:_MAX_VIEWS], offset)
-        offset += written
-        while views and written >= len(views[0]):
-            written -= len(views.pop(0))
-        if written:
-            views[0] = views[0][written:]
 
 
 _PyBuffer = ctypes.c_size_t * 12

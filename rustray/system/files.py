@@ -121,6 +121,31 @@ def allocate(fd: int, size: int) -> None:
             start += os.pwrite(fd, zeros[: size - start], start)
 
 
+_MAX_VIEWS, _MAX_WRITE = 1024, 1 << 30
+"""The limits for one call of pwritev. macOS refuses 2 GiB or more."""
+
+
+def write_at(fd: int, offset: int, views: list[memoryview]) -> None:
+    """Write views of bytes to a file, one after the other. This empties `views`."""
+    while views:
+        batch = views[:_MAX_VIEWS]
+        if sum(map(len, batch)) > _MAX_WRITE:
+            batch = [batch[0][:_MAX_WRITE]]
+        written = os.pwritev(fd, batch, offset)
+        offset += written
+        while views and written >= len(views[0]):
+            written -= len(views.pop(0))
+        if written:
+            views[0] = views[0][written:]
+
+
+def path_of(fd: int) -> str:
+    """Return the path of an open file."""
+    if sys.platform == "darwin":
+        return os.fsdecode(fcntl.fcntl(fd, fcntl.F_GETPATH, bytes(1024)).partition(b"\0")[0])
+    return os.readlink(f"/proc/self/fd/{fd}")
+
+
 def is_in_memory(path: str) -> bool:
     """Return whether the files of a folder are in memory (tmpfs). Always False on systems without /proc."""
     device = os.stat(path).st_dev

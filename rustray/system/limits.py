@@ -1,10 +1,14 @@
-"""The CPUs and the memory that a process may use, with the limits of containers and batch systems."""
+"""The CPUs, GPUs, memory and files that a process may use, with the limits of containers and batch systems."""
 
 from __future__ import annotations
 
+import contextlib
+import glob
 import math
 import os
+import re
 import resource
+import sys
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -18,7 +22,7 @@ def usable_cpus(root: Path = ROOT) -> int:
     This is the smallest of three limits: the process's CPU affinity, the CPU quotas of its control groups (Docker,
     Kubernetes), and the CPUs that Slurm has allocated on this machine.
     """
-    counts = [len(os.sched_getaffinity(0))]
+    counts = [len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1]
     for folder in _limited_groups("cpu", root):
         quota = _quota(folder)
         if quota is not None:
@@ -53,7 +57,12 @@ def memory(root: Path = ROOT) -> tuple[int, int]:
 
 
 def _machine_memory(root: Path) -> tuple[int, int]:
-    with open(root / "proc/meminfo") as file:
+    if sys.platform == "darwin":
+        import psutil
+
+        machine = psutil.virtual_memory()
+        return machine.total, machine.total - machine.available
+    with open(root / "proc/meminfo") as file:  # importing psutil would slow down the start of each driver
         fields = dict(line.split(":", 1) for line in file)
     total, available = (int(fields[name].split()[0]) * 1024 for name in ("MemTotal", "MemAvailable"))
     return total, total - available
@@ -129,6 +138,27 @@ def _number(text: str) -> int | None:
     return int(text) if text.isdigit() else None
 
 
+def gpu_type(folder: str = "/proc/driver/nvidia/gpus") -> str:
+    """Return the type of this machine's GPUs for the option `accelerator_type`, such as "A100", or "" if unknown."""
+    for path in glob.glob(f"{folder}/*/information"):
+        with contextlib.suppress(OSError), open(path) as file:
+            # For example "Model:  NVIDIA A100-SXM4-40GB" or "Model:  Tesla V100-SXM2-16GB".
+            if model := re.search(r"Model:.*?\s([A-Z]+[0-9]+[A-Z]*)\b", file.read()):
+                return model[1]
+    return ""
+
+
+def count_gpus() -> int:
+    """Return the number of NVIDIA GPUs that this process may use."""
+    visible = os.environ.get("CUDA_VISIBLE_DEVICES")
+    if visible is not None:
+        return len([device for device in visible.split(",") if device.strip() not in ("", "-1")])
+    try:
+        return len([name for name in os.listdir("/proc/driver/nvidia/gpus") if not name.startswith(".")])
+    except OSError:
+        return 0
+
+
 # The limit of open files. A client needs two descriptors for each worker or actor that it calls, and a node needs
 # several for each worker. The usual limit is 1024, but a process can raise it up to the hard limit, which is much
 # higher.
@@ -141,8 +171,12 @@ def raise_file_limit() -> None:
     """Raise the limit of open files for this process and its children."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = MAX_OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, MAX_OPEN_FILES)
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+    while soft != resource.RLIM_INFINITY and soft < wanted:
+        try:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+            return
+        except (ValueError, OSError):  # macOS has a limit below the hard limit: kern.maxfilesperproc
+            wanted = wanted * 3 // 4
 
 
 def can_open_files() -> bool:

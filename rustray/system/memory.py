@@ -11,6 +11,7 @@ import errno
 import functools
 import os
 import sys
+import warnings
 
 from rustray.system.files import allocate
 
@@ -42,6 +43,16 @@ def memory_folder() -> str | None:
     import tempfile
 
     return tempfile.gettempdir()
+
+
+def warn_without_memfd() -> None:
+    """Warn if this is a Linux without memory files. Its users expect that the object store needs no disk."""
+    if sys.platform == "linux" and (folder := memory_folder()):
+        warnings.warn(
+            f"This system does not offer memfd_create, so the object store uses files in {folder}. "
+            "To use another folder, such as /dev/shm, set TMPDIR.",
+            stacklevel=2,
+        )
 
 
 @functools.cache
@@ -92,3 +103,23 @@ def send_range(source: int, offset: int, size: int, target: int, target_offset: 
             offset += os.sendfile(file, source, offset, end - offset)
     finally:
         os.close(file)
+
+
+# glibc returns the memory of large buffers to the system when they are freed. The next buffer then needs a page fault
+# for every 4 KiB. With gRPC's own buffers this costs about 300 us per MiB on each side of a copy between nodes, as much
+# as all other work.
+
+_TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3
+"""From glibc's malloc.h."""
+SEPARATE_BYTES = 16 << 20
+"""Buffers of at least this size are still returned to the system."""
+KEPT_BYTES = 64 << 20
+"""Maximum amount of free memory that each heap of malloc keeps."""
+
+
+def keep_big_buffers() -> None:
+    """Keep freed memory in this process for the next buffers. Only glibc needs and supports this setting."""
+    mallopt = getattr(_libc, "mallopt", None)
+    if mallopt is not None:
+        mallopt(_MMAP_THRESHOLD, SEPARATE_BYTES)
+        mallopt(_TRIM_THRESHOLD, KEPT_BYTES)

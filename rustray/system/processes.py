@@ -1,11 +1,16 @@
-"""The identity, the name and the state of processes."""
+"""The identity, the name and the memory of processes.
+
+psutil is imported late, because it would slow down the start of each driver and worker. On Linux, they read /proc.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import functools
 import os
+import resource
 import socket
+import sys
 from dataclasses import dataclass
 
 
@@ -29,6 +34,8 @@ class Place:
 @functools.cache
 def this_place() -> Place:
     """Return the place of this process."""
+    if sys.platform == "darwin":
+        return Place(_hardware_id() or socket.gethostname(), "")  # the name of a Mac changes with its network
     try:
         with open("/proc/sys/kernel/random/boot_id") as file:
             system = f"{file.read().strip()} {os.readlink('/proc/self/ns/pid')}"
@@ -37,8 +44,30 @@ def this_place() -> Place:
     return Place(socket.gethostname(), system)
 
 
+def _hardware_id() -> str:
+    """Return the UUID of a Mac, or "" if it is not available."""
+    import ctypes
+
+    libc, uuid = ctypes.CDLL(None), ctypes.create_string_buffer(16)
+    timeout = (ctypes.c_long * 2)(5, 0)  # struct timespec
+    return uuid.raw.hex() if hasattr(libc, "gethostuuid") and libc.gethostuuid(uuid, timeout) == 0 else ""
+
+
 def create_time(pid: int) -> float | None:
-    """Return the start of a process in seconds since the boot. None if it has ended or is a zombie."""
+    """Return a number that stands for the start of a process. None if it has ended or is a zombie.
+
+    A later process with the same pid has another number. Unlike `create_time` of psutil, the number stays the same when
+    the clock is set.
+    """
+    if sys.platform == "darwin":
+        import psutil
+
+        try:
+            process = psutil.Process(pid)
+            # psutil identifies a process by its pid and the start that the kernel has recorded.
+            return None if process.status() == psutil.STATUS_ZOMBIE else hash(process)
+        except psutil.Error:
+            return None
     try:
         with open(f"/proc/{pid}/stat") as file:
             fields = file.read().rpartition(")")[2].split()
@@ -50,7 +79,7 @@ def create_time(pid: int) -> float | None:
 
 
 def set_process_name(name: str) -> None:
-    """Set the name that `ps -o comm` and `top` show, of up to 15 characters."""
+    """Set the name that `ps -o comm` and `top` show, of up to 15 characters. This only works on Linux."""
     with contextlib.suppress(OSError), open("/proc/self/comm", "w") as file:  # /proc can be read-only
         file.write(name)
 
@@ -73,3 +102,65 @@ def set_process_title(title: str) -> None:
         return
     if address and size > 0:
         ctypes.memmove(address, title.encode(errors="replace")[: size - 1].ljust(size, b"\0"), size)
+
+
+def has_file_lock(group: int) -> bool:
+    """Return whether a process of a process group has locked a file, such as an SQLite database."""
+    if sys.platform == "darwin":
+        return _has_opened_locked_file(group)
+    try:
+        with open("/proc/locks") as file:
+            # "1: POSIX  ADVISORY  WRITE 21654 fe:00:2212014 0 EOF". Processes that wait have "->" after "1:".
+            pids = {int(fields[4]) for fields in map(str.split, file) if fields[1] != "->"}
+    except OSError:
+        return False
+    for pid in pids - {-1, 0}:  # these locks belong to no process, or to a process of another container
+        with contextlib.suppress(ProcessLookupError):
+            if os.getpgid(pid) == group:
+                return True
+    return False
+
+
+def _has_opened_locked_file(pid: int) -> bool:
+    """macOS does not list its locks. So this also counts a lock of another process on a file that `pid` has open."""
+    import psutil
+
+    paths: set[str] = set()
+    with contextlib.suppress(psutil.Error):  # a process has ended
+        leader = psutil.Process(pid)
+        for process in (leader, *leader.children(recursive=True)):
+            paths.update(file.path for file in process.open_files())
+    for path in paths:
+        with contextlib.suppress(OSError), open(path, "rb", buffering=0) as file:  # it may have been removed
+            try:
+                os.lockf(file.fileno(), os.F_TEST, 0)
+            except (BlockingIOError, PermissionError):
+                return True
+    return False
+
+
+def private_memory(pid: int) -> int:
+    """Return the memory of a process in bytes, or 0 if it is unknown. Only Linux leaves out shared memory."""
+    import psutil
+
+    try:
+        memory = psutil.Process(pid).memory_info()
+    except (psutil.Error, OSError):
+        return 0
+    return int(memory.rss - memory.shared if sys.platform == "linux" else memory.rss)
+
+
+def own_memory() -> int:
+    """Return the memory of this process in bytes, with shared memory. 0 if it is unknown."""
+    if sys.platform == "darwin":
+        return private_memory(os.getpid())
+    try:
+        with open("/proc/self/statm", "rb") as file:
+            return int(file.read().split()[1]) * resource.getpagesize()
+    except OSError:
+        return 0
+
+
+def peak_memory() -> int:
+    """Return the largest value of `own_memory` since the start of this process."""
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)

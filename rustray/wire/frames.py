@@ -5,7 +5,8 @@ tuple ``(name, *fields)`` of plain values. `marshal` is as fast as pickle, and i
 a frame never runs code from the sender.
 
 A `Connection` sends frames over a local stream socket. File descriptors travel with the frame whose messages mention
-them. The receiver takes them from `Connection.fds` in the same order.
+them. The receiver takes them from `Connection.fds` in the same order. On macOS, it answers each descriptor with
+a *receipt*, a frame of length 0. The sender keeps a duplicate open until then: see `needs_receipts`.
 """
 
 from __future__ import annotations
@@ -24,10 +25,12 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from rustray.errors import TooManyOpenFilesError
+from rustray.system.sockets import enlarge_buffers, needs_receipts
 
 Message = tuple[Any, ...]
 
 _LENGTH = struct.Struct("<I")
+_RECEIPT = _LENGTH.pack(0)
 _MARSHAL_VERSION = 4
 _READ_SIZE = 64 << 10
 """Bytes of one read. From 128 KiB on, glibc may map and unmap memory for each read, which costs 20 us a message."""
@@ -64,9 +67,10 @@ class FrameReader:
     The buffer grows only with the bytes that have arrived, not with the size that the peer announces.
     """
 
-    __slots__ = ("_buffer", "_needed")
+    __slots__ = ("_buffer", "_needed", "receipts")
 
     def __init__(self) -> None:
+        self.receipts = 0  # how many have arrived
         self._buffer = bytearray()
         self._needed = 0  # length of the buffer that completes the current frame
 
@@ -93,7 +97,9 @@ class FrameReader:
             try:
                 messages += marshal.loads(view[start + 4 : start + needed])
             except (ValueError, EOFError, TypeError, MemoryError) as error:
-                raise InvalidFrame(f"the peer sent bytes that are not a frame: {error}") from error
+                if size or not needs_receipts():
+                    raise InvalidFrame(f"the peer sent bytes that are not a frame: {error}") from error
+                self.receipts += 1
             start += needed
             needed = 4
         if start < end:
@@ -120,8 +126,9 @@ class Connection:
     __slots__ = (
         "_backlog",
         "_backlog_bytes",
-        "_decode",
         "_lock",
+        "_passed",
+        "_reader",
         "_takes_fds",
         "closed",
         "error",
@@ -134,6 +141,7 @@ class Connection:
 
     def __init__(self, sock: socket.socket, takes_fds: bool = False) -> None:
         sock.setblocking(False)
+        enlarge_buffers(sock)
         self.sock = sock
         self.fd = sock.fileno()
         self.fds: deque[int] = deque()
@@ -145,7 +153,8 @@ class Connection:
         self._backlog_bytes = 0
         self._lock = threading.Lock()
         self._takes_fds = takes_fds
-        self._decode = FrameReader().feed
+        self._reader = FrameReader()
+        self._passed: deque[int] = deque()  # duplicates of sent descriptors without a receipt
 
     def send(self, messages: Sequence[Message], fds: Sequence[int] = ()) -> None:
         """Send messages as one frame. The peer receives duplicates of `fds`, and the caller closes its own.
@@ -153,7 +162,9 @@ class Connection:
         A closed connection discards the frame. `receive` reports the end.
         """
         body = marshal.dumps(messages, _MARSHAL_VERSION)  # type: ignore[arg-type]
-        data = _LENGTH.pack(len(body)) + body
+        self._send(_LENGTH.pack(len(body)) + body, fds)
+
+    def _send(self, data: bytes, fds: Sequence[int]) -> None:
         with self._lock:
             if self.closed:
                 return
@@ -177,12 +188,19 @@ class Connection:
         try:
             if fds:
                 rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", fds))]
-                return self.sock.sendmsg([data], rights)
+                sent = self.sock.sendmsg([data], rights)
+                if needs_receipts():
+                    self._passed.extend(map(os.dup, fds))
+                return sent
             return self.sock.send(data)
         except BlockingIOError:
             return 0
         except OSError as error:
-            if error.errno in _SHORTAGES:
+            # macOS refuses descriptors if the socket has no room for the whole message.
+            no_room = bool(fds) and error.errno == errno.EMSGSIZE
+            if no_room and len(data) > 1:
+                return self._write(data[:1], fds)
+            if no_room or error.errno in _SHORTAGES:
                 self.short = True
                 return 0
             if error.errno not in _ENDS:
@@ -224,15 +242,25 @@ class Connection:
         although the socket has more data. `receive_rest` reads everything.
         """
         data = self._read()
-        return self._decode(data) if data else []
+        messages = self._reader.feed(data) if data else []
+        if self._passed:
+            self._close_received()
+        return messages
 
     def receive_rest(self) -> list[Message]:
         """Return all messages that have arrived. The peer may have closed the connection after them."""
         messages: list[Message] = []
         with contextlib.suppress(ConnectionClosed):
             while data := self._read():
-                messages += self._decode(data)
+                messages += self._reader.feed(data)
+        self._close_received()
         return messages
+
+    def _close_received(self) -> None:
+        with self._lock:
+            while self._reader.receipts and self._passed:
+                self._reader.receipts -= 1
+                os.close(self._passed.popleft())
 
     def _read(self) -> bytes:
         try:
@@ -240,7 +268,9 @@ class Connection:
         except BlockingIOError:
             return b""
         except OSError as error:
-            raise ConnectionClosed(str(error)) from error
+            if error.errno in (errno.EMFILE, errno.EMSGSIZE):  # macOS has these in place of MSG_CTRUNC
+                self.error = TooManyOpenFilesError.reached()
+            raise ConnectionClosed(str(self.error or error)) from error
         if not data:
             raise ConnectionClosed("the peer closed the connection")
         return data
@@ -254,6 +284,8 @@ class Connection:
                 for fd in fds:
                     os.set_inheritable(fd, False)
                 self.fds.extend(fds)
+                if needs_receipts():
+                    self._send(_RECEIPT * len(fds), ())
         # The system has closed the descriptors that this process could not open.
         if flags & socket.MSG_CTRUNC:
             self.error = TooManyOpenFilesError.reached()
@@ -275,19 +307,11 @@ class Connection:
                 for fd in fds:
                     os.close(fd)
             self._backlog.clear()
+            while self._passed:
+                os.close(self._passed.pop())
         while self.fds:
             os.close(self.fds.popleft())
         self.sock.close()
-
-
-def peer_is_me(sock: socket.socket) -> bool:
-    """Whether the process at the other end of a Unix socket runs as this user or as root."""
-    if hasattr(socket, "SO_PEERCRED"):
-        credentials = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i"))
-        _pid, uid, _gid = struct.unpack("3i", credentials)
-    else:  # macOS: struct xucred {u_int version; uid_t uid; ...}, LOCAL_PEERCRED = 1 at level 0
-        uid = struct.unpack_from("Ii", sock.getsockopt(0, 1, 76))[1]
-    return uid in (os.getuid(), 0)
 
 
 # -- versions ----------------------------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""Runs a worker in a new interpreter, for a runtime environment with variables that an interpreter reads at its start.
+"""Runs a worker in a new interpreter, on macOS or for environment variables that an interpreter reads at its start.
 
 The standard input is a line of JSON with the parameters of `process.main`.
 """

@@ -10,9 +10,6 @@ and a report contains the differences to the previous report.
 
 from __future__ import annotations
 
-import os
-import resource
-import sys
 import threading
 import time
 from bisect import bisect_left
@@ -24,7 +21,7 @@ from rustray.metrics.functions import Ran
 from rustray.metrics.histogram import SECONDS
 from rustray.metrics.task_events import BUDGET, CANCELLED, FAILED, OK
 from rustray.model import ids
-from rustray.system.processes import set_process_title
+from rustray.system.processes import own_memory, peak_memory, set_process_title
 from rustray.worker.channel import Running
 
 REPORT_EVERY_S = 0.25
@@ -40,9 +37,6 @@ RUNNING = 16
 """Maximum number of running tasks in a report. A concurrent actor may run many calls."""
 FUNCTIONS = 200
 """If there are more functions, functions without new runs are removed."""
-
-_PAGE = os.sysconf("SC_PAGE_SIZE")
-_MAXRSS_UNIT = 1 if sys.platform == "darwin" else 1024
 
 
 class _FunctionRuns:
@@ -187,10 +181,10 @@ class RunMetrics:
                 self._present().cpu += used
 
     def _measure_memory(self) -> None:
-        peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * _MAXRSS_UNIT
+        peak = peak_memory()
         if self.name:
             function = self._present()
-            function.memory = max(function.memory, peak if peak > self._peak else _resident_bytes() or peak)
+            function.memory = max(function.memory, peak if peak > self._peak else own_memory() or peak)
         self._peak = peak
 
     def _present(self) -> _FunctionRuns:
@@ -199,12 +193,3 @@ class RunMetrics:
 
 def _task_id(client: int, number: int) -> str:
     return ids.task_of(ids.make_object_id(client, number, 0)).hex() if client else ""
-
-
-def _resident_bytes() -> int:
-    """Return the current memory of this process, 0 if the system does not report it."""
-    try:
-        with open("/proc/self/statm", "rb") as file:
-            return int(file.read().split()[1]) * _PAGE
-    except OSError:
-        return 0

@@ -16,6 +16,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from rustray.console.transcript import UNENDED, RateLimit, counted
+from rustray.system.files import path_of
 from rustray.worker import displays
 from rustray.worker.channel import Channel, Running, running
 
@@ -294,11 +295,7 @@ class WorkerLog:
 
     def path(self) -> str:
         """Return the path of the log file."""
-        if sys.platform == "darwin":
-            import fcntl
-
-            return fcntl.fcntl(self._fd, fcntl.F_GETPATH, bytes(1024)).rstrip(b"\0").decode()
-        return os.readlink(f"/proc/self/fd/{self._fd}")
+        return path_of(self._fd)
 
 
 BAR_S = 0.25

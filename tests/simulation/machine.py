@@ -305,7 +305,7 @@ def installed(kernel: Kernel, dial: Callable[..., Any]) -> Iterator[None]:
             socket=socket,
             time=time,
             signal_group=kernel.signal_group,
-            resident_memory=lambda _pid: 1 << 20,
+            private_memory=lambda _pid: 1 << 20,
         )
         put(leases, socket=socket, time=time, Connection=Connection)
         put(task_queue, time=time)

@@ -13,6 +13,7 @@ import pytest
 from rustray.clusters import processes, registry
 from rustray.errors import ClusterStartError, OptionError
 from rustray.system.files import is_in_memory
+from rustray.system.limits import gpu_type
 
 
 def test_a_process_that_cannot_be_registered_is_stopped(
@@ -67,4 +68,4 @@ def test_a_file_is_not_a_folder_for_spilled_objects(tmp_path: Path) -> None:
 def test_the_type_of_the_gpus(tmp_path: Path, model: str, kind: str) -> None:
     (tmp_path / "0000:01:00.0").mkdir()
     (tmp_path / "0000:01:00.0" / "information").write_text(f"Model: \t\t {model}\nIRQ:   \t\t 57\n")
-    assert processes.gpu_type(str(tmp_path)) == kind
+    assert gpu_type(str(tmp_path)) == kind

@@ -10,7 +10,7 @@ import pytest
 
 FAULTS = """
 import os, resource, sys
-from rustray.node.object_store import keep_big_buffers
+from rustray.system.memory import keep_big_buffers
 
 if sys.argv[1] == "kept":
     keep_big_buffers()

@@ -19,6 +19,7 @@ import pytest
 from rustray.error_packing import unpack_error
 from rustray.errors import SessionError, TooManyOpenFilesError
 from rustray.node.clients import Peer
+from rustray.system.sockets import peer_is_me
 from rustray.wire.frames import (
     CONGESTED_BYTES,
     MAX_FRAME_BYTES,
@@ -29,7 +30,6 @@ from rustray.wire.frames import (
     InvalidFrame,
     Message,
     encode_parts,
-    peer_is_me,
 )
 
 Pair = tuple[Connection, Connection]
@@ -177,8 +177,31 @@ def test_descriptors_arrive_in_order_as_duplicates(pair: Pair) -> None:
         assert not os.get_inheritable(got)
         os.write(got, b"x")
         os.close(got)
+        pair[0].receive()  # macOS: the receipt
         assert os.read(reader, 2) == b"x" and os.read(reader, 2) == b""
         os.close(reader)
+
+
+@pytest.mark.parametrize("end", ["receipt", "close"])
+def test_passed_socket_stays_open_on_macos_until_it_has_arrived(
+    pair: Pair, end: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "platform", "darwin")
+    ours, passed = socket.socketpair()
+    ours.setblocking(False)
+    with ours:
+        pair[0].send([("take",)], fds=[passed.fileno()])
+        passed.close()
+        assert pair[0].receive() == [] and pair[1].receive() == [("take",)]
+        os.close(pair[1].fds.popleft())
+        with pytest.raises(BlockingIOError):
+            ours.recv(1)
+        if end == "receipt":
+            pair[1].send([("next",)])
+            assert pair[0].receive() == [("next",)]
+        else:
+            pair[0].close()
+        assert ours.recv(1) == b""
 
 
 def test_descriptors_wait_in_the_backlog(pair: Pair) -> None:
@@ -256,7 +279,7 @@ class FailingSocket:
         return getattr(self.sock, name)
 
 
-@pytest.mark.parametrize("number", [errno.ENOBUFS, errno.ETOOMANYREFS, errno.ENOMEM])
+@pytest.mark.parametrize("number", [errno.ENOBUFS, errno.ETOOMANYREFS, errno.ENOMEM, errno.EMSGSIZE])
 def test_message_waits_while_the_system_has_no_memory(pair: Pair, number: int) -> None:
     ours, theirs = pair
     reported = []
