@@ -105,8 +105,10 @@ class Room:
                     block = self._allocate(self._memory, request)
             if block is None and not is_hint:
                 block = self._allocate_on_disk(request)
-            if not is_hint:
-                # The next request checks again whether the system has memory and disk space.
+            awaits_file = block is not None and block.segment.is_on_disk and not block.segment.is_ready
+            if not is_hint and not awaits_file:
+                # The next request checks again whether the system has memory and disk space. If the file fails, this
+                # request must not try the memory again: it would alternate between the two forever.
                 self._memory.limit, self._disk.limit = self._memory.capacity, self._disk.capacity
             if block is not None:
                 self._assign(block, request)
@@ -151,6 +153,8 @@ class Room:
         allocator = self._allocator_of(number)
         segment = allocator.segments[number]
         allocator.ready(segment)
+        if segment.is_on_disk:
+            self._memory.limit = self._memory.capacity
         for block in list(segment.blocks.values()):
             if block.request is not None:
                 self._hand_over(block, block.request)

@@ -308,6 +308,17 @@ def test_a_segment_that_cannot_be_created_is_replaced_by_spilling_or_by_the_disk
     assert store.stat("spilled_bytes") == 60 * MIB
 
 
+def test_a_request_is_refused_if_neither_memory_nor_disk_can_create_a_segment() -> None:
+    store = Store(64 * MIB)
+    assert store.do("reserve", A, 1, 20 * MIB) == [CreateSegment(1, 20 * MIB)]
+    assert store.do("segment_failed", 1, "no memory") == [CreateSegment(2, 20 * MIB, True)]
+    [delayed] = store.do("segment_failed", 2, "disk full")
+    assert isinstance(delayed, Delayed)
+    [refused] = store.do("refuse", delayed.request)
+    assert isinstance(refused, Refused)
+    assert store.do("reserve", A, 2, 20 * MIB) == [CreateSegment(3, 20 * MIB)]
+
+
 def test_a_client_disconnects_before_its_segment_is_ready() -> None:
     store = Store(64 * MIB)
     store.do("reserve", B, 1, 20 * MIB)
