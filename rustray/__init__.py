@@ -12,7 +12,7 @@ rustray.get([square.remote(i) for i in range(4)])
 """
 
 import importlib
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import rustray.system as _system  # noqa: F401  first, because it refuses systems on which other imports would fail
 from rustray import exceptions, kv
@@ -113,24 +113,36 @@ ONLY_IN_RAY = frozenset(
 )
 """The parts of `ray` that `rustray` does not have."""
 
+if TYPE_CHECKING:  # with `__getattr__`, type checkers would accept every misspelt name
+    from rustray import actor as actor
+    from rustray import cloudpickle as cloudpickle
+    from rustray import clusters as clusters
+    from rustray import experimental as experimental
+    from rustray import runtime_env as runtime_env
+    from rustray import testing as testing
+    from rustray import util as util
+    from rustray.api.signatures import DashboardModule
 
-def __getattr__(name: str) -> Any:
-    # Load these packages on first use.
-    if name in (
-        "actor",
-        "cloudpickle",
-        "clusters",
-        "dashboard",
-        "experimental",
-        "runtime_env",
-        "testing",
-        "util",
-    ):
-        return importlib.import_module(f"rustray.{name}")
-    message = f"module 'rustray' has no attribute {name!r}"
-    if name in ONLY_IN_RAY:
-        message += ". RustRay does not have this part of Ray. See docs/ray.md for the supported parts"
-    raise AttributeError(message)
+    dashboard: DashboardModule
+else:
+
+    def __getattr__(name: str) -> Any:
+        # Load these packages on first use.
+        if name in (
+            "actor",
+            "cloudpickle",
+            "clusters",
+            "dashboard",
+            "experimental",
+            "runtime_env",
+            "testing",
+            "util",
+        ):
+            return importlib.import_module(f"rustray.{name}")
+        message = f"module 'rustray' has no attribute {name!r}"
+        if name in ONLY_IN_RAY:
+            message += ". RustRay does not have this part of Ray. See docs/ray.md for the supported parts"
+        raise AttributeError(message)
 
 
 def load_ipython_extension(ipython):  # type: ignore[no-untyped-def]

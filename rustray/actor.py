@@ -4,7 +4,14 @@ from __future__ import annotations
 
 from typing import NoReturn
 
-from rustray.api.actors import ActorClass, ActorClassInheritanceException, ActorHandle, ActorMethod, method
+from rustray.api.actors import (
+    ActorClass,
+    ActorClassInheritanceException,
+    ActorHandle,
+    ActorMethod,
+    ActorProxy,
+    method,
+)
 from rustray.client.session import current_or_none
 
 __all__ = [
@@ -13,6 +20,7 @@ __all__ = [
     "ActorExit",
     "ActorHandle",
     "ActorMethod",
+    "ActorProxy",
     "exit_actor",
     "method",
 ]

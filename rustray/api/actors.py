@@ -3,8 +3,20 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterator, Mapping, Sequence
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    Generic,
+    NamedTuple,
+    Never,
+    ParamSpec,
+    TypeAlias,
+    TypeVar,
+    Unpack,
+    overload,
+)
 
 from rustray import error_packing, serialization
 from rustray.api.functions import class_environment, placement_fields
@@ -13,18 +25,47 @@ from rustray.client.records import ERROR, Entry, Task
 from rustray.client.session import Session, auto_init, current
 from rustray.errors import OptionError, PendingCallsLimitExceeded
 from rustray.model import ids
-from rustray.model.options import ActorOptions, MethodOptions
+from rustray.model.generic import T_co
+from rustray.model.options import ActorOptions, MethodOptions, NumReturns
 from rustray.serialization.annotations import lazy_signature
 
 if TYPE_CHECKING:
+    from rustray.api import signatures as typed
     from rustray.client.actors import ActorChannel
+    from rustray.client.objects import ObjectRef
+    from rustray.client.streams import ObjectRefGenerator
+
+P = ParamSpec("P")
+R = TypeVar("R")
 
 ASYNC_CONCURRENCY = 1000
 """Default number of calls at a time for an actor with async methods. Ray has the same default."""
 
 
+@overload
+def method(function: Callable[Concatenate[Any, P], Never], /) -> typed.Method[P, Any, ObjectRef[Any]]: ...
+@overload
+def method(
+    function: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]], /
+) -> typed.Method[P, Coroutine[Any, Any, R], ObjectRef[R]]: ...
+@overload
+def method(
+    function: Callable[Concatenate[Any, P], Iterator[R] | AsyncIterator[R]], /
+) -> typed.Method[P, Any, ObjectRefGenerator[R]]: ...
+@overload
+def method(function: Callable[Concatenate[Any, P], R], /) -> typed.Method[P, R, ObjectRef[R]]: ...
+@overload
+def method(**options: Unpack[typed.MethodKeywords]) -> typed.MethodDecorator: ...
+@overload
+def method(
+    *, num_returns: typed.Several, **options: Unpack[typed.MethodKeywords]
+) -> typed.FixedMethodDecorator[typed.Refs]: ...
+@overload
+def method(
+    *, num_returns: NumReturns, **options: Unpack[typed.MethodKeywords]
+) -> typed.FixedMethodDecorator[Any]: ...
 def method(function: Any = None, /, **options: Any) -> Any:
-    """Set options for a method of an actor class. ``@rustray.method`` without options has no effect.
+    """Set options for a method of an actor class. Without options, it only helps type checkers: see `ActorProxy`.
 
     Parameters
     ----------
@@ -66,7 +107,7 @@ class ActorClassInheritanceException(TypeError):
     """A class inherits from an actor class."""
 
 
-class ActorClass:
+class ActorClass(Generic[T_co]):
     """A class whose instances run in their own processes on the cluster.
 
     ``Counter.remote(...)`` creates an actor. ``Counter.options(num_cpus=1).remote(...)`` also sets its options.
@@ -383,8 +424,12 @@ class ActorMethod:
             changed._function = f"{self._name}@{method.group}@{changes['name']}"
         return changed
 
-    def __call__(self, *args: Any, **kwargs: Any) -> Any:
-        raise TypeError(f"Call a method of an actor with .remote(), such as handle.{self._name}.remote(...).")
+    if not TYPE_CHECKING:  # so type checkers also report the call
+
+        def __call__(self, *args: Any, **kwargs: Any) -> Any:
+            raise TypeError(
+                f"Call a method of an actor with .remote(), such as handle.{self._name}.remote(...)."
+            )
 
     def __repr__(self) -> str:
         return f"ActorMethod({self._handle._handle['name']}.{self._name})"
@@ -394,7 +439,7 @@ def _signature(*args: Any, **kwargs: Any) -> None:
     """Stands for the method's signature. So serialization errors show the position of an argument, not its name."""
 
 
-class ActorHandle:
+class ActorHandle(Generic[T_co]):
     """A handle of an actor. ``handle.method.remote(...)`` calls a method.
 
     Handles can be passed to tasks and other actors. The actor ends when no handle is left, unless it is detached. A
@@ -466,6 +511,10 @@ class ActorHandle:
 
     def __repr__(self) -> str:
         return f"Actor({self._handle['name']}, {self._actor_id})"
+
+
+ActorProxy: TypeAlias = ActorHandle[T_co] | type[T_co]
+"""The annotation for a handle whose calls are type-checked. The methods that are called need ``@rustray.method``."""
 
 
 def _load_handle(actor: bytes, handle: dict[str, Any], weak: bool) -> ActorHandle:

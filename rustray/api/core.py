@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import inspect
 import time
-from collections.abc import Sequence
-from typing import Any, TypeVar, overload
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any, Never, ParamSpec, TypeVar, Unpack, overload
 
 from rustray import serialization
 from rustray.api import named_values
-from rustray.api.actors import ActorClass, ActorHandle
+from rustray.api.actors import ActorClass, ActorHandle, ActorProxy
 from rustray.api.functions import RemoteFunction
 from rustray.client.cancellation import Stop, Stopped, finish_stop, unfinished_tasks
 from rustray.client.objects import ObjectRef
@@ -23,18 +23,36 @@ from rustray.console.output import TaskLog, output_of
 from rustray.errors import OptionError, RustRayError, SessionError
 from rustray.model import ids, option_checks
 from rustray.model.option_checks import type_text
-from rustray.model.options import ActorOptions, TaskOptions
+from rustray.model.options import ActorOptions, NumReturns, TaskOptions
 from rustray.wire.security import split_address
 
+if TYPE_CHECKING:
+    from rustray.api import signatures as typed
+
+P = ParamSpec("P")
 T = TypeVar("T")
 
 
 @overload
-def remote(__function: type[T]) -> ActorClass: ...
+def remote(cls: typed.Cls, /) -> typed.Class[typed.Cls]: ...
 @overload
-def remote(__function: Any) -> RemoteFunction: ...
+def remote(function: Callable[P, Never], /) -> typed.Function[P, ObjectRef[Any]]: ...
 @overload
-def remote(**options: Any) -> Any: ...
+def remote(
+    function: Callable[P, Iterator[T] | AsyncIterator[T]], /
+) -> typed.Function[P, ObjectRefGenerator[T]]: ...
+@overload
+def remote(function: Callable[P, T], /) -> typed.Function[P, ObjectRef[T]]: ...
+@overload
+def remote(**options: Unpack[typed.RemoteKeywords]) -> typed.Decorator: ...
+@overload
+def remote(
+    *, num_returns: typed.Several, **options: Unpack[typed.TaskKeywords]
+) -> typed.FixedDecorator[typed.Refs]: ...
+@overload
+def remote(
+    *, num_returns: NumReturns, **options: Unpack[typed.TaskKeywords]
+) -> typed.FixedDecorator[Any]: ...
 def remote(*args: Any, **options: Any) -> Any:
     """Make a remote function or an actor class.
 
@@ -109,6 +127,16 @@ def _make_remote(target: Any, options: dict[str, Any]) -> Any:
     return RemoteFunction(target, TaskOptions.build(options))
 
 
+@overload
+def get(refs: ObjectRef[T], *, timeout: float | None = None) -> T: ...
+@overload
+def get(refs: Sequence[ObjectRef[T]], *, timeout: float | None = None) -> list[T]: ...
+@overload
+def get(refs: ObjectRefGenerator[T], *, timeout: float | None = None) -> ObjectRefGenerator[T]: ...
+@overload
+def get(
+    refs: str, *, version: int | str | None = None, namespace: str | None = None, timeout: float | None = None
+) -> Any: ...
 def get(
     refs: Any,
     *,
@@ -186,7 +214,7 @@ def _short(value: Any) -> str:
 
 
 def put(
-    value: Any,
+    value: T,
     *,
     name: str | None = None,
     namespace: str | None = None,
@@ -194,7 +222,7 @@ def put(
     expect: int | None = None,
     durable: bool | None = None,
     replicas: int | None = None,
-) -> ObjectRef:
+) -> ObjectRef[T]:
     """Store a value in the cluster once, so that many tasks can use it.
 
     Tasks on the same machine read large arrays from shared memory without a copy.
@@ -246,8 +274,24 @@ def put(
     return ref
 
 
+@overload
 def wait(
-    refs: list[Any], *, num_returns: int = 1, timeout: float | None = None, fetch_local: bool = True
+    refs: Sequence[ObjectRef[T]],
+    *,
+    num_returns: int = 1,
+    timeout: float | None = None,
+    fetch_local: bool = True,
+) -> tuple[list[ObjectRef[T]], list[ObjectRef[T]]]: ...
+@overload
+def wait(
+    refs: Sequence[ObjectRef | ObjectRefGenerator],
+    *,
+    num_returns: int = 1,
+    timeout: float | None = None,
+    fetch_local: bool = True,
+) -> tuple[list[Any], list[Any]]: ...
+def wait(
+    refs: Sequence[Any], *, num_returns: int = 1, timeout: float | None = None, fetch_local: bool = True
 ) -> tuple[list[Any], list[Any]]:
     """Wait until some results are ready.
 
@@ -393,7 +437,7 @@ def logs(ref: ObjectRef) -> TaskLog:
     return output_of(session).logs.of(ids.number_of(oid))
 
 
-def kill(actor: ActorHandle, *, no_restart: bool = True) -> None:
+def kill(actor: ActorProxy, *, no_restart: bool = True) -> None:
     """Kill an actor at once. Its running and waiting calls fail.
 
     Parameters

@@ -11,16 +11,16 @@ from __future__ import annotations
 
 import concurrent.futures
 import threading
-import types
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Generic, Protocol
 
 from rustray import serialization
 from rustray.client.futures import Futures
 from rustray.client.node_link import NodeLink
 from rustray.client.records import BLOCK, ERROR, PENDING, VALUE, Entry, Task
 from rustray.model import ids
+from rustray.model.generic import T_co
 
 if TYPE_CHECKING:
     import asyncio
@@ -417,7 +417,7 @@ def published(entry: Entry) -> tuple[Any, ...]:
     return "publish", entry.id, entry.state, payload, [inner.id for inner in entry.contains]
 
 
-class ObjectRef:
+class ObjectRef(Generic[T_co]):
     """A reference to an object that a task creates or that `put` has stored.
 
     References can be compared, used as keys of a dict, pickled inside other objects, and awaited in asyncio. The object
@@ -430,10 +430,6 @@ class ObjectRef:
         self._table = table
         self._entry = entry
         self._dropped: deque[Entry] = table.dropped
-
-    @classmethod
-    def __class_getitem__(cls, item: Any) -> Any:
-        return types.GenericAlias(cls, item)  # for annotations such as ObjectRef[int]
 
     def __del__(self) -> None:
         # This may run in any thread, even inside the garbage collector. `append` is atomic and needs no lock.
@@ -458,11 +454,11 @@ class ObjectRef:
         """Return False. Ray's references have this method."""
         return False
 
-    def future(self) -> concurrent.futures.Future[Any]:
+    def future(self) -> concurrent.futures.Future[T_co]:
         """Return a `concurrent.futures.Future` of the value. Its callbacks run in a separate thread."""
         return self._table.futures.future_of(self)
 
-    def as_future(self, loop: asyncio.AbstractEventLoop | None = None) -> asyncio.Future[Any]:
+    def as_future(self, loop: asyncio.AbstractEventLoop | None = None) -> asyncio.Future[T_co]:
         """Return an asyncio future of the value for an event loop, by default the running one."""
         if loop is None:
             import asyncio
@@ -470,7 +466,7 @@ class ObjectRef:
             loop = asyncio.get_running_loop()
         return self._table.futures.asyncio_future_of(self, loop)
 
-    def __await__(self) -> Generator[Any, None, Any]:
+    def __await__(self) -> Generator[Any, None, T_co]:
         return self.as_future().__await__()
 
     def __reduce__(self) -> Any:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
-from typing import Any
+from typing import Any, Generic, Self
 
 from rustray import serialization
 from rustray.client.borrowing import Sharing
@@ -15,6 +15,7 @@ from rustray.client.reactor import Waiters
 from rustray.client.records import BLOCK, ERROR, LIMIT, PENDING, VALUE, Entry, Task, inline
 from rustray.error_packing import read_summary
 from rustray.model import ids
+from rustray.model.generic import T_co
 from rustray.model.text import counted
 
 
@@ -177,7 +178,7 @@ class Stream(Waiters):
         call()
 
 
-class ObjectRefGenerator(Iterator[ObjectRef], AsyncIterator[ObjectRef]):
+class ObjectRefGenerator(Iterator[ObjectRef[T_co]], AsyncIterator[ObjectRef[T_co]], Generic[T_co]):
     """The references of a generator task's values. Use it in ``for`` or ``async for``.
 
     Each reference is available as soon as the task has yielded its value. If the task raises an exception, `get` of the
@@ -193,7 +194,7 @@ class ObjectRefGenerator(Iterator[ObjectRef], AsyncIterator[ObjectRef]):
         self.stream = stream
         self.task = task
 
-    def completed(self) -> ObjectRef:
+    def completed(self) -> ObjectRef[None]:
         """Return a reference that is ready when the task has ended. Its value is None.
 
         `get` of it raises an error only if the task was cancelled or its worker died.
@@ -214,20 +215,20 @@ class ObjectRefGenerator(Iterator[ObjectRef], AsyncIterator[ObjectRef]):
         # Called in any thread at any moment, so it must not take a lock.
         self.stream.abandon(self.task)
 
-    def __iter__(self) -> ObjectRefGenerator:
+    def __iter__(self) -> Self:
         return self
 
-    def __next__(self) -> ObjectRef:
+    def __next__(self) -> ObjectRef[T_co]:
         while not self.stream.exhausted:
             self.stream.wait()
             if (ref := self.stream.take(self.task)) is not None:
                 return ref
         raise StopIteration
 
-    def __aiter__(self) -> ObjectRefGenerator:
+    def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> ObjectRef:
+    async def __anext__(self) -> ObjectRef[T_co]:
         while not self.stream.exhausted:
             await self._wait_async()
             if (ref := self.stream.take(self.task)) is not None:
