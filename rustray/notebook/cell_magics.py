@@ -55,6 +55,11 @@ def variable(text: str) -> str:
     return text
 
 
+def variables(text: str) -> list[str]:
+    """Convert "a,b" to ["a", "b"]. A comma at the end is allowed, because "a, b" is two words."""
+    return [variable(name) for name in text.strip(",").split(",")]
+
+
 def amounts(text: str) -> dict[str, float]:
     """Convert "disk=1,licence=0.5" to {"disk": 1.0, "licence": 0.5}."""
     resources = {}
@@ -205,7 +210,7 @@ functions, and its classes become actor classes. Call them with .remote().""",
 REMOTE.add_argument(
     "-o",
     dest="wanted",
-    type=variable,
+    type=variables,
     nargs="+",
     action="extend",
     metavar="VARIABLE",
@@ -259,7 +264,7 @@ def remote_cell_magic(shell: Any, options: dict[str, Any], body: str) -> Any:
         define(shell, code, number, options)
         return None
     options.pop("loop", None)
-    wanted = tuple(options.pop("wanted", ()))
+    wanted = tuple(name for word in options.pop("wanted", ()) for name in word)
     for name in wanted:
         if name not in code.binds and name not in code.reads:
             if code.has_value and (loop is not None or not suggestion(name, code.binds)):

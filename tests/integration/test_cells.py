@@ -98,7 +98,7 @@ def test_variables_of_other_elements_are_kept_after_an_error(notebook: Notebook)
 def test_a_failed_cell_returns_the_variables_that_it_has_assigned(notebook: Notebook) -> None:
     notebook.run("model, later = {'epochs': 0}, 'old'")
     shown = notebook.run(
-        "%%remote -o model lock rate later\nimport threading\nmodel['epochs'] = 5\nlock = threading.Lock()\n"
+        "%%remote -o model,lock rate, later\nimport threading\nmodel['epochs'] = 5\nlock = threading.Lock()\n"
         "rate = bytes(2 << 20)\n1 / 0\nlater = 'new'"
     )
     assert shown.kind == "TaskError(ZeroDivisionError)" and "model, rate." in shown.error
