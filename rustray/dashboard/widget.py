@@ -91,7 +91,7 @@ class Dashboard:
 
         def on_message(_widget: object, message: dict[str, Any], _buffers: object) -> None:
             updater.on_visible(self)
-            if picture := message.get("picture"):
+            if (picture := message.get("picture")) and kernel_shell() is not None:
                 self._show_picture(picture, update=True)
 
         self.widget.on_msg(on_message)
@@ -110,6 +110,10 @@ class Dashboard:
         # VS Code would always show the picture.
         if shell is not None and "__vsc_ipynb_file__" not in shell.user_ns:
             self._show_picture(f"<p>{escape(repr(self))}</p>", update=False)
+
+    def _display_(self) -> PanelsWidget:
+        """Return the object that marimo shows."""
+        return self.widget
 
     def _show_picture(self, html: str, update: bool) -> None:
         data = {
