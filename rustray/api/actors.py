@@ -1,5 +1,7 @@
 """Actors: actor classes, handles and methods."""
 
+# mypy: disable-error-code="overload-overlap"
+
 from __future__ import annotations
 
 import inspect

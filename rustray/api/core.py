@@ -3,6 +3,8 @@
 Names, defaults and behaviour are the same as in Ray Core. So a program for Ray only has to change its import.
 """
 
+# mypy: disable-error-code="overload-overlap"
+
 from __future__ import annotations
 
 import inspect

@@ -5,6 +5,8 @@ a ParamSpec keeps names and defaults, but cannot change types. So `Submitter.rem
 leading arguments that may be refs. docs/typing.md lists the limits.
 """
 
+# mypy: disable-error-code="overload-overlap, override"
+
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping, Sequence
 from typing import (
     Any,
@@ -272,6 +274,7 @@ class FixedMethodDecorator(Protocol[Out]):
 class DashboardModule(Protocol):
     """`rustray.dashboard`. Type checkers do not know that a module can be callable."""
 
+    __file__: str
     PANELS: Mapping[str, object]
 
     def __call__(self, *panels: str) -> Any: ...

@@ -179,7 +179,7 @@ def cell_client(session: Session) -> CellClient:
 
 
 def _new_client(session: Session) -> CellClient:
-    options = {
+    options: dict[str, Any] = {
         "name": CELL_SERVER_PREFIX + uuid.uuid4().hex[:12],
         "namespace": connect.notebook_path() or None,
         "lifetime": "detached",

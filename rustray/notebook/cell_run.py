@@ -136,6 +136,7 @@ class CellRun:
 
     def _wait_without_card(self) -> None:
         """Wait until the cell has ended. If it prints nothing for CARD_S, show its card and return."""
+        assert self._end is not None
         started = time.time()
         while (left := self._last_output.time + CARD_S - time.monotonic()) > 0:
             if rustray.wait([self._end], timeout=left)[0]:

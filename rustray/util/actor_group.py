@@ -45,7 +45,7 @@ class ActorGroup:
     ) -> None:
         if num_actors <= 0:
             raise OptionError(f"num_actors={num_actors!r} is not allowed. Use a number >= 1.")
-        options = {
+        options: dict[str, Any] = {
             "num_cpus": num_cpus_per_actor,
             "num_gpus": num_gpus_per_actor,
             "resources": resources_per_actor,

@@ -127,7 +127,10 @@ def modules() -> dict[str, Path]:
 def imported_by(module: str, path: Path) -> Iterator[tuple[str, int]]:
     """Yield each RustRay module that `module` imports, with the line. Imports inside functions are included."""
     package = module if path.name == "__init__.py" else module.rpartition(".")[0]
-    for node in ast.walk(ast.parse(path.read_text())):
+    tree = ast.parse(path.read_text())
+    if module == "rustray":  # it shows type checkers the packages that it loads on first use
+        tree.body = [node for node in tree.body if not ast.unparse(node).startswith("if TYPE_CHECKING")]
+    for node in ast.walk(tree):
         if isinstance(node, ast.Import):
             names = [alias.name for alias in node.names]
         elif isinstance(node, ast.ImportFrom):
