@@ -242,12 +242,15 @@ def user_exception(data: bytes) -> BaseException | None:
     return plain_error(error).cause if isinstance(error, TaskError) else None
 
 
-def pack_object_lost(oid: bytes) -> bytes:
+NOT_REPEATABLE = "it came from put(), or from a task or actor call without retries"
+
+
+def pack_object_lost(oid: bytes, reason: str = NOT_REPEATABLE) -> bytes:
     """Pack the error of an object that has no copy left and cannot be computed again."""
     return pack_system_error(
         ObjectLostError(
-            f"Object {oid.hex()} is lost: no copy is left. It cannot be computed again, because it came from put(), "
-            "or from a task or actor call without retries. Repeat the call that created it.",
+            f"Object {oid.hex()} is lost: no copy is left. It cannot be computed again, because {reason}. "
+            "Repeat the call that created it.",
             object_id=oid,
         )
     )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from enum import Enum
 from typing import Any, ClassVar
 
@@ -56,6 +56,7 @@ class ActorChannel:
 
     kind = "actor"
     ordered = True
+    code = None
 
     def __init__(self, actors: Actors, entry: Entry, handle: dict[str, Any]) -> None:
         self._actors = actors
@@ -87,10 +88,6 @@ class ActorChannel:
     @property
     def connected(self) -> bool:
         return self._connection is not None
-
-    @property
-    def is_released(self) -> bool:
-        return self._state is RELEASED
 
     @property
     def unanswered(self) -> int:
@@ -179,10 +176,19 @@ class ActorChannel:
     def retry(self, task: Task) -> None:
         """Send a call again, before the later calls: one of them may wait for its result. The caller has the lock."""
         position = 0
-        while position < len(self.queue) and self.queue[position].number < task.number:
+        while not task.repeat and position < len(self.queue) and self.queue[position].number < task.number:
             position += 1
         self.queue.insert(position, task)
         self.dispatch()
+
+    def why_not_repeat(self, lost: Container[Entry]) -> str:
+        if self._state is RELEASED:
+            return f"this process no longer has a handle to the actor {self.name}"
+        for task in () if self.concurrent else (*self.in_flight.values(), *self.queue):
+            # The actor waits for the argument of such a call, and runs no other call in the meantime.
+            if not task.missing and any(entry in lost or not entry.ready for _place, entry in task.deps):
+                return f"this needs the actor {self.name}, whose call {self.name_of(task)}() waits for a lost object"
+        return ""
 
     def _connect(self) -> None:
         """Ask the node for a connection to a newer process than `worker`. The caller has the lock."""
@@ -326,7 +332,7 @@ class ActorChannel:
                 elif op == "yield":
                     task = in_flight.get(message[1])
                     if task is not None:
-                        actors.tasks.take_yield(task, *message[2:])
+                        actors.tasks.take_yield(task, self.worker, *message[2:])
                 elif op == "log":
                     stream, text, number, pid = message[1:]
                     actors.on_output(in_flight.get(number), stream, text, number, pid, self.name)

@@ -14,7 +14,7 @@ docs/object-references.md lists all rules.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from rustray.client.objects import ObjectRef, ObjectTable, published
@@ -41,8 +41,9 @@ class _Reading:
         self._holds: list[bytes] = []
         self._outer: list[bytes] | None = getattr(local, "holds", None)
 
-    def __enter__(self) -> None:
+    def __enter__(self) -> list[bytes]:
         self._local.holds = self._holds
+        return self._holds
 
     def __exit__(self, *_error: object) -> None:
         self._local.holds = self._outer
@@ -53,17 +54,18 @@ class _Reading:
 class _Lending:
     """See `Sharing.lending`."""
 
-    __slots__ = ("_lent", "_local")
+    __slots__ = ("_lent", "_local", "_renamed")
 
-    def __init__(self, local: threading.local, lent: list[Entry]) -> None:
+    def __init__(self, local: threading.local, lent: list[Entry], renamed: dict[bytes, bytes] | None) -> None:
         self._local = local
         self._lent = lent
+        self._renamed = renamed
 
     def __enter__(self) -> None:
-        self._local.lent = self._lent
+        self._local.lent, self._local.renamed = self._lent, self._renamed
 
     def __exit__(self, *_error: object) -> None:
-        self._local.lent = None
+        self._local.lent = self._local.renamed = None
 
 
 class Sharing:
@@ -74,6 +76,8 @@ class Sharing:
 
     def ref_of(self, oid: bytes) -> ObjectRef:
         """Return a reference to an object whose id was found in a pickle."""
+        if renamed := getattr(self._local, "renamed", None):
+            oid = renamed.get(oid, oid)
         with self._table.lock:
             return self._table.new_ref(self.entry_of(oid))
 
@@ -101,9 +105,20 @@ class Sharing:
         """Unpickle a value inside this context. At the end, this process holds the objects that the value refers to."""
         return _Reading(self._send, self._local)
 
-    def lending(self, lent: list[Entry]) -> _Lending:
-        """Unpickle arguments in this context. `lent` receives their references, which the submitter holds."""
-        return _Lending(self._local, lent)
+    def lending(self, lent: list[Entry], renamed: dict[bytes, bytes] | None = None) -> _Lending:
+        """Unpickle arguments in this context. `lent` receives their references, which the submitter holds.
+
+        `renamed` has the new ids of objects that were freed and computed again.
+        """
+        return _Lending(self._local, lent, renamed)
+
+    def keep(self, refs: Iterable[ObjectRef]) -> None:
+        """Hold lent references now, and not at the end of the task. Then they survive the end of its submitter."""
+        with self._table.lock, self.reading() as holds:
+            for ref in refs:
+                if not ref._entry.held and not ref._entry.owned:
+                    self._table.add_hold(ref._entry)
+                    holds.append(ref._entry.id)
 
     def borrowed(self, lent: list[Entry]) -> list[bytes]:
         """After a task, return the ids of the lent references that this process still uses or has passed on.
@@ -142,6 +157,10 @@ class Sharing:
         entries = tuple(ref._entry for ref in refs)
         if any(type(ref) is ObjectRef and ref._table is not self._table for ref in refs):
             raise SessionError.shut_down("Pickling an ObjectRef")
+        self.share_entries(entries)
+        return entries
+
+    def share_entries(self, entries: Iterable[Entry]) -> None:
         with self._table.lock:
             messages: list[tuple[Any, ...]] = []
             for entry in entries:
@@ -154,7 +173,6 @@ class Sharing:
                     messages = []
             if messages:
                 self._send(*messages)
-        return entries
 
     def publish_new(self, entry: Entry, contains: tuple[Entry, ...]) -> None:
         """Announce a new object whose value is known. It keeps the objects in `contains` alive."""

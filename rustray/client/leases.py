@@ -259,7 +259,7 @@ class LeaseManager:
                 elif op == "yield":
                     task = lease.in_flight.get(message[1])
                     if task is not None:
-                        self.tasks.take_yield(task, *message[2:])
+                        self.tasks.take_yield(task, lease.worker, *message[2:])
                 elif op == "log":
                     self._on_output(lease.in_flight.get(message[3]), *message[1:])
                 elif op == "returned":

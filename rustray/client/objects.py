@@ -56,7 +56,9 @@ class ObjectTable:
         """Ids of the large arguments that the last tasks of this worker have read."""
         self._repeated: list[Entry] = []
         self._repeated_before: list[Entry] = []
-        self.lineage: dict[bytes, Task] = {}  # by object, the task that can create it again
+        self.results: dict[
+            bytes, Entry
+        ] = {}  # large results of this process's tasks, until the node frees them
         self.lost: set[bytes] = set()  # pending objects that the store has lost
         # For an object's id, the function to call when the last local reference is gone.
         self.on_forgotten: dict[bytes, Callable[[], None]] = {}
@@ -113,13 +115,10 @@ class ObjectTable:
             self.entries[entry.id] = entry
 
     def enter(self, oid: bytes) -> Entry:
-        task = self.lineage.get(oid)
-        if task is None:
+        entry = self.results.get(oid)  # this process may own the object, but have no reference left
+        if entry is None:
             entry = Entry(oid, owned=False)
             entry.known = True
-        else:
-            # This process owns the object, but had no reference left. The task still has the entry.
-            entry = next(entry for entry in task.entries if entry.id == oid)
         self.entries[oid] = entry
         return entry
 
@@ -264,7 +263,8 @@ class ObjectTable:
                 self.unpin(before)  # the references in an earlier value, if the task ran again
             if state == BLOCK:
                 # The worker counts the hold of this process only once, even if the object is created again.
-                if entry.id not in self.lineage:
+                if entry.id not in self.results:
+                    self.results[entry.id] = entry
                     entry.held += 1
                 if payload is not None:
                     # The block is on this node, and its reading began when it was stored.
@@ -272,8 +272,6 @@ class ObjectTable:
                     self.fresh.append(entry)
                 entry.known = True
                 self.entries[entry.id] = entry
-                if entry.task is not None:
-                    self.lineage[entry.id] = entry.task
             entry.task = None
             if entry.known and state != BLOCK:
                 entry.state, entry.payload = state, payload

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import inspect
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from enum import Enum
 from time import monotonic
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from rustray import serialization
 from rustray.metrics.histogram import Histogram
+
+if TYPE_CHECKING:
+    from rustray.client.functions import Code
+    from rustray.client.lineage import Recipe
 
 PENDING, VALUE, BLOCK, ERROR = range(4)
 """The states of an `Entry`. Messages contain them as numbers."""
@@ -89,11 +93,20 @@ class Entry:
             wake_all(waiters)
 
 
+Place = int | str | bytes
+"""Where a call has a reference: the position or keyword of an argument, or the id under which it is in the pickle."""
+
+
+class Repeat(NamedTuple):
+    """What a task stores if it runs again because of a lost result. See `client.lineage`."""
+
+    is_single: bool  # whether the function returns one result, and not a sequence of results
+    positions: list[int]  # the results that are needed, in ascending order
+
+
 @dataclass(slots=True, eq=False, repr=False)
 class Task:
     """A call of a remote function or of an actor's method.
-
-    It exists until its results are known, and longer if a result in the object store can be lost.
 
     Parameters
     ----------
@@ -116,10 +129,10 @@ class Task:
     retries: int
     retry_exceptions: Any
     thread: int = 0
-    deps: tuple[tuple[int | str, Entry], ...] = ()
-    """Position or keyword of each argument that is a reference."""
+    deps: tuple[tuple[Place, Entry], ...] = ()
+    """The objects that must be ready before the task starts. They are the last of its `pins`."""
     pins: tuple[Entry, ...] = ()  # entries that the task keeps alive until it has ended
-    entries: tuple[Entry, ...] = ()  # the results; for a generator, only results in the object store
+    entries: tuple[Entry, ...] = ()  # the results; none for a stream
     missing: int = 0  # number of arguments that are not ready
     weight: int = 256  # approximate size of its message in bytes
     sent_to: Any = None  # the lease or actor channel; None while the task is waiting in this process
@@ -129,6 +142,8 @@ class Task:
     """Lease and number of the task in this worker that submitted this one."""
     cancelled: bool = False
     stream: Any = None  # the `Stream` of a generator task
+    recipe: Recipe | None = None
+    repeat: Repeat | None = None
 
     @property
     def ended(self) -> bool:
@@ -149,17 +164,20 @@ class Task:
         """Return the task as a worker receives it.
 
         The fields are number, function, args, deps, returns, and whether the task must not run twice. A retried stream
-        omits the results that have already arrived.
+        omits the results that have already arrived. For a repeat, returns is (is_single, [(position, id), ...]).
         """
-        deps = [(position, *_dep(entry)) for position, entry in self.deps] if self.deps else None
-        returns = self.returns if self.stream is None else self.stream.wanted
+        deps = [(place, *_dep(place, entry)) for place, entry in self.deps] if self.deps else None
+        returns: object = self.returns if self.stream is None else self.stream.wanted
+        if self.repeat is not None:
+            oids = [entry.id for entry in self.entries]
+            returns = self.repeat.is_single, list(zip(self.repeat.positions, oids, strict=True))
         return self.number, self.function, self.args, deps, returns, self.retries == 0
 
 
-def _dep(entry: Entry) -> tuple[int, Any]:
+def _dep(place: Place, entry: Entry) -> tuple[int, Any]:
     # The worker asks the node for everything that is not a small value. A block may be moved to disk, or be lost and
     # created again, at any time.
-    return (VALUE, entry.payload) if entry.state == VALUE else (BLOCK, entry.id)
+    return (VALUE, entry.payload) if entry.state == VALUE and type(place) is not bytes else (BLOCK, entry.id)
 
 
 class LeaseState(Enum):
@@ -234,8 +252,11 @@ class Target(Protocol):
     is_internal: bool  # whether this is code of RustRay itself, whose tasks are not counted
 
     @property
-    def is_released(self) -> bool:
-        """Whether this is an actor to which this process no longer has a handle."""
+    def code(self) -> Code | None:
+        """The pickled function. None for an actor."""
+
+    def why_not_repeat(self, lost: Container[Entry]) -> str:
+        """Return why no task can run here to compute the `lost` objects again, or "" if it can."""
 
     def enqueue(self, task: Task) -> None: ...
     def retry(self, task: Task) -> None: ...
@@ -251,6 +272,8 @@ class Target(Protocol):
 
 INLINE_LIMIT = 100 * 1024
 """Values of this size in bytes or more are stored in shared memory. Ray has the same limit."""
+UNKNOWN_BYTES = 1 << 20
+"""Assumed size of a large object whose size this process does not know."""
 Packed = bytes | tuple[bytes, tuple[bytes, ...]]
 """A pickle, or a pickle with its out-of-band buffers."""
 

@@ -77,7 +77,9 @@ class Session:
         self.writer = Writer(link, objects, sharing, self.blocks, reactor.shield)
         self.code = CodePacker(self.writer.put_code)
 
-        tasks = self.tasks = Tasks(link, objects, sharing, self.writer, waits, reactor.visit, hooks.running)
+        tasks = self.tasks = Tasks(
+            link, requests, objects, sharing, self.writer, waits, reactor.visit, hooks.running
+        )
         on_output = self.output.take
         self.leases = LeaseManager(link, objects.lock, tasks, reactor, on_output)
         self.actors = Actors(link.send, objects, sharing, tasks, reactor, on_output, hooks)

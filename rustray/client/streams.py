@@ -12,7 +12,7 @@ from rustray.client.borrowing import Sharing
 from rustray.client.node_link import NodeLink, UserWaits
 from rustray.client.objects import ObjectRef, ObjectTable
 from rustray.client.reactor import Waiters
-from rustray.client.records import BLOCK, ERROR, LIMIT, PENDING, VALUE, Entry, Task, inline
+from rustray.client.records import ERROR, LIMIT, PENDING, VALUE, Entry, Task, inline
 from rustray.error_packing import read_summary
 from rustray.model import ids
 from rustray.model.generic import T_co
@@ -51,11 +51,8 @@ class Stream(Waiters):
 
     @property
     def wanted(self) -> int:
-        """The number of values to omit and the limit `ahead`, encoded as one negative number for the worker.
-
-        An ended task runs again only if values were lost. Then the worker sends all values.
-        """
-        return -1 if self.ended else -1 - self.received - self._ahead * LIMIT
+        """The number of values to omit and the limit `ahead`, encoded as one negative number for the worker."""
+        return -1 - self.received - self._ahead * LIMIT
 
     @property
     def ready(self) -> bool:
@@ -74,11 +71,8 @@ class Stream(Waiters):
     def exhausted(self) -> bool:
         return self.ended and not self._refs
 
-    def add(self, task: Task, oid: bytes, state: int, payload: Any, contains: Sequence[bytes]) -> None:
+    def add(self, entry: Entry, state: int, payload: Any, contains: Sequence[bytes]) -> None:
         self.received += 1
-        entry = Entry(oid, True, task)
-        if state == BLOCK:
-            task.entries = (*task.entries, entry)
         self._append(entry, state, payload, contains)
         self.wake()
 

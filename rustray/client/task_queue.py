@@ -15,7 +15,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 from rustray.client.functions import Code
-from rustray.client.records import BLOCK, CLOSED, OPEN, REVOKED, Entry, Task, TaskMetrics
+from rustray.client.records import BLOCK, CLOSED, OPEN, REVOKED, UNKNOWN_BYTES, Entry, Task, TaskMetrics
 from rustray.model.ids import owner_node_of
 from rustray.wire.frames import Message
 
@@ -40,7 +40,6 @@ class SchedulingClass:
     kind = "function"
     ordered = False
     is_internal = False
-    is_released = False
 
     def __init__(self, manager: LeaseManager, key: bytes, code: Code, spec: dict[str, Any]) -> None:
         self._manager = manager
@@ -256,6 +255,9 @@ class SchedulingClass:
         """Kill a suspended worker, because it cannot receive a cancellation. Its other tasks are retried elsewhere."""
         self._manager.send(("kill_worker", lease.worker, "cancelled while it was suspended"))
 
+    def why_not_repeat(self, lost: Container[Entry]) -> str:
+        return ""
+
     def metrics_of(self, _task: Task) -> TaskMetrics:
         return self.metrics
 
@@ -365,8 +367,6 @@ class RunTimes:
 
 FIRST_TASKS = 16
 """Number of tasks at the front of a queue whose arguments are considered."""
-UNKNOWN_BYTES = 1 << 20
-"""Assumed size of a large object whose size this process does not know."""
 
 
 def first_of(queue: Iterable[Task]) -> list[Task]:

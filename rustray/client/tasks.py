@@ -13,8 +13,9 @@ from typing import Any
 
 from rustray import error_packing, serialization
 from rustray.client.borrowing import Sharing
+from rustray.client.lineage import CannotRepeat, Lineage, Recipe
 from rustray.client.losses import cancelled
-from rustray.client.node_link import NodeLink, UserWaits
+from rustray.client.node_link import NodeLink, Requests, UserWaits
 from rustray.client.objects import ObjectRef, ObjectTable, published
 from rustray.client.records import (
     BLOCK,
@@ -23,6 +24,7 @@ from rustray.client.records import (
     INLINE_LIMIT,
     PENDING,
     Entry,
+    Place,
     Target,
     Task,
     inline,
@@ -55,6 +57,7 @@ class Tasks:
     def __init__(
         self,
         link: NodeLink,
+        requests: Requests,
         objects: ObjectTable,
         sharing: Sharing,
         writer: Writer,
@@ -63,6 +66,8 @@ class Tasks:
         running: Callable[[], Any],
     ) -> None:
         self._link = link
+        self._requests = requests
+        self.lineage = Lineage(link, objects, sharing)
         self._objects = objects
         self._sharing = sharing
         self._waits = waits
@@ -165,9 +170,7 @@ class Tasks:
                 in_store = in_store or state == BLOCK
                 objects.settle(entry, state, payload, contains)
         elif kind == FINISHED:
-            in_store = bool(task.entries)
-            if self._end_stream(task):
-                return
+            task.stream.end()
         else:
             objects.settle(task.entries[0], kind, result[2], result[3] if len(result) > 3 else ())
         if in_store and ids.node_of(worker) != ids.node_of(self._link.client):
@@ -192,26 +195,15 @@ class Tasks:
         if task.pins or task.parent:
             self._finish(task, False)
 
-    def take_yield(self, task: Task, index: int, state: int, payload: Any, contains: Sequence[bytes]) -> None:
-        oid = ids.make_stream_id(self._link.client, task.number, index)
-        if not task.stream.ended:
-            task.stream.add(task, oid, state, payload, contains)
-            return
-        # The task runs again only to create a lost value. Its values without references are freed at once.
-        lost = next((entry for entry in task.entries if entry.id == oid), None)
-        self._objects.settle(lost or Entry(oid, owned=True), state, payload, contains)
-
-    def _end_stream(self, task: Task) -> bool:
-        """End a generator. Return whether it runs again, because values were lost in the meantime."""
-        was_repeated = task.stream.ended
-        task.stream.end()
-        lost = [entry for entry in task.entries if entry.state == PENDING]
-        if lost and not was_repeated:
-            self._enqueue_again(task)
-            return True
-        for entry in lost:  # the generator has yielded fewer values this time
-            self._objects.settle(entry, ERROR, error_packing.pack_object_lost(entry.id))
-        return False
+    def take_yield(
+        self, task: Task, worker: int, index: int, state: int, payload: Any, contains: Sequence[bytes]
+    ) -> None:
+        entry = Entry(ids.make_stream_id(self._link.client, task.number, index), owned=True)
+        task.stream.add(entry, state, payload, contains)
+        if state == BLOCK:
+            if ids.node_of(worker) != ids.node_of(self._link.client):
+                entry.node = ids.node_of(worker)
+            self.lineage.add(task, [(index, entry)])
 
     def fail(self, task: Task, error: bytes) -> None:
         """End a task with a packed error, which becomes the value of all its pending results."""
@@ -223,7 +215,7 @@ class Tasks:
                     self._objects.settle(entry, ERROR, error)
             if task.stream is not None:
                 task.stream.fail(error)
-            self._finish(task, task.stream is not None and bool(task.entries))
+            self._finish(task, False)
 
     def _count_failure(self, task: Task) -> None:
         metrics = task.target.metrics_of(task)
@@ -241,8 +233,9 @@ class Tasks:
                 if not siblings:
                     del self.children[task.parent]
             task.parent = None
-        if task.pins and not (in_store and task.retries != 0):
-            # A result in the store may be lost. Then the task runs again and needs its arguments.
+        if in_store or task.recipe is not None:
+            self.lineage.end(task)
+        if task.pins:
             pins, task.pins = task.pins, ()
             self._objects.unpin(pins)
 
@@ -273,16 +266,18 @@ class Tasks:
         self._to_retract += self._stored(tasks)
 
     def _stored(self, tasks: Iterable[Task]) -> list[bytes]:
-        lineage = self._objects.lineage
+        results = self._objects.results
         stored = []
         for task in tasks:
-            stored += [entry.id for entry in task.entries if entry.id not in lineage]
+            stored += [entry.id for entry in task.entries if entry.id not in results]
             if task.stream is not None:
                 stored.append(ids.make_stream_id(self._link.client, task.number, task.stream.received))
         return stored
 
     def tick(self) -> None:
-        """Free the values of deleted generators, and the results of dead workers."""
+        """Free the values of deleted generators, and the results of dead workers. Keep the limit of the lineage."""
+        with self._objects.lock:
+            self.lineage.tick(monotonic())
         while self._abandoned_streams:
             task = self._abandoned_streams.popleft()
             with self._objects.lock:
@@ -302,35 +297,6 @@ class Tasks:
             self._counted = (finished + more, failed + more_failed, now)
             self._link.send(("task_counts", more, more_failed))
 
-    def run_again(self, task: Task, oid: bytes) -> bool:
-        """Run a task again because its result `oid` was lost. Return False if it has no retries left."""
-        with self._objects.lock:
-            if any(entry.task is task for entry in task.entries):
-                return True  # the task is already running again
-            if task.retries == 0 or task.target.is_released:
-                return False
-            if task.retries > 0:
-                task.retries -= 1
-            if task.stream is None or task.stream.ended:
-                self._enqueue_again(task)
-            else:  # a running generator ends first
-                for entry in task.entries:
-                    if entry.id == oid:
-                        self._objects.await_again(entry, task)
-        return True
-
-    def _enqueue_again(self, task: Task) -> None:
-        for entry in task.entries:
-            if entry.state == BLOCK:
-                self._objects.await_again(entry, task)
-        task.sent_to = None
-        task.submitted = monotonic()
-        task.target.metrics_of(task).retried += 1
-        if task.deps:
-            self.arguments.enqueue_when_ready(task)
-        else:
-            task.target.enqueue(task)
-
     def on_recover(self, oid: bytes) -> None:
         """The store does not have the value of an object that this process owns. Send the value or create it again."""
         objects = self._objects
@@ -342,29 +308,57 @@ class Tasks:
                 else:
                     self._link.send(published(entry))
                 return
-        task = objects.lineage.get(oid)
-        if task is None or not self.run_again(task, oid):
-            error = error_packing.pack_object_lost(oid)
-            with objects.lock:
-                self._link.send(("publish", oid, ERROR, error, []))
-                entry = objects.entries.get(oid)
-                if entry is not None:
-                    entry.settle(ERROR, error)
+            recipe = self.lineage.recipe_of(oid)
+            if recipe is None:
+                self._give_up(oid, error_packing.NOT_REPEATABLE)
+            elif oid in objects.results and objects.results[oid].state == PENDING:
+                objects.lost.add(oid)  # only other processes refer to it, and its task is running again
+            elif len(recipe.results) == 1 and not recipe.lost:
+                self._run_again(recipe, [oid])
+            else:
+                recipe.lost.append(oid)
+                if len(recipe.lost) == 1:
+                    self._ask_for_lost(recipe)
+
+    def _ask_for_lost(self, recipe: Recipe) -> None:
+        """Find all lost results of a task, so that it runs only once for them."""
+        number, reply = self._requests.begin()
+
+        def on_answer() -> None:
+            if reply.fields:  # otherwise the session has ended
+                with self._objects.lock:
+                    lost, recipe.lost = recipe.lost, []
+                    self._run_again(recipe, {*lost, *reply.fields[1]})
+
+        reply.add_waiter(on_answer)
+        self._link.send(("query", number, "lost", (list(recipe.results),)))
+
+    def _run_again(self, recipe: Recipe, oids: Iterable[bytes]) -> None:
+        results = [recipe.results[oid] for oid in oids if oid in recipe.results]
+        lost = [result for result in results if result.entry.state == BLOCK]
+        try:
+            repeats = self.lineage.repeat(recipe, lost) if lost else []
+        except CannotRepeat as reason:
+            for result in lost:
+                self._give_up(result.entry.id, str(reason))
+            return
+        for task in repeats:
+            task.target.metrics_of(task).retried += 1
+            self.arguments.enqueue_when_ready(task)
+
+    def _give_up(self, oid: bytes, reason: str) -> None:
+        error = error_packing.pack_object_lost(oid, reason)
+        entry = self._objects.entries.get(oid)
+        if entry is not None and entry.owned:
+            self._objects.settle(entry, ERROR, error)
+        else:
+            self._link.send(("publish", oid, ERROR, error, []))
 
     def on_freed(self, oid: bytes) -> None:
-        """An object has no references left. If it was the last result of its task, release the arguments."""
+        """No process refers to an object of this process."""
         with self._objects.lock:
-            lineage = self._objects.lineage
-            task = lineage.pop(oid, None)
-            if task is None:
-                return
-            if task.stream is not None:
-                task.entries = tuple(entry for entry in task.entries if entry.id != oid)
-                if not task.stream.ended:
-                    return
-            if not any(entry.id in lineage for entry in task.entries):
-                pins, task.pins = task.pins, ()
-                self._objects.unpin(pins)
+            if self._objects.results.pop(oid, None) is not None:
+                self.lineage.on_freed(oid)
 
     def on_cancel(self, oid: bytes, force: bool, recursive: bool) -> None:
         """Another process, which has received a reference, cancels the task of this object."""
@@ -378,7 +372,7 @@ class Tasks:
         With `force`, its worker is killed. With `recursive`, the tasks that it has submitted are cancelled too.
         """
         with self._objects.lock:
-            if task.cancelled and not force or task.entries and task.ended:
+            if task.cancelled and not force or (task.entries or task.stream) and task.ended:
                 return
             is_queued = not task.cancelled and task.number not in self.arguments.waiting
             task.cancelled = True
@@ -437,7 +431,7 @@ class Arguments:
 
         `signature` is a function with the same parameters. Errors name the parameter that cannot be pickled.
         """
-        deps: list[tuple[int | str, Entry]] = [
+        deps: list[tuple[Place, Entry]] = [
             (position, value._entry) for position, value in enumerate(args) if type(value) is ObjectRef
         ]
         if deps:
@@ -474,7 +468,7 @@ class Arguments:
 
     def enqueue_when_ready(self, task: Task) -> None:
         """Pass a task to its target when all its arguments are ready. The task fails if one of them is an error."""
-        objects, ordered = self._objects, task.target.ordered
+        objects, ordered = self._objects, task.target.ordered and not task.repeat
         entries = [entry for _position, entry in task.deps]
         objects.want(entry for entry in entries if entry.state == PENDING)
 
@@ -491,7 +485,7 @@ class Arguments:
                     entry.add_waiter(on_ready)
             if task.missing == 0:
                 if not self._has_failed(task):
-                    task.target.enqueue(task)
+                    _enqueue(task)
             elif ordered:
                 task.target.enqueue(task)  # the call enters the queue now, so that later calls wait behind it
             else:
@@ -513,10 +507,10 @@ class Arguments:
         if task.cancelled:
             return
         has_failed = self._has_failed(task)
-        if task.target.ordered:
+        if task.target.ordered and not task.repeat:
             task.target.resume(task)
         elif not has_failed:
-            task.target.enqueue(task)
+            _enqueue(task)
 
     def _has_failed(self, task: Task) -> bool:
         """Fail the task if one of its arguments is an error."""
@@ -526,3 +520,10 @@ class Arguments:
                 task.cancelled = True  # the queue of an actor skips cancelled calls
                 return True
         return False
+
+
+def _enqueue(task: Task) -> None:
+    if task.repeat:
+        task.target.retry(task)  # before the waiting calls of an actor, because they may need its results
+    else:
+        task.target.enqueue(task)

@@ -215,7 +215,7 @@ class Calls:
                 index, state, payload, contains, sources = content
                 with session.objects.lock:
                     session.objects.add_sources(sources)
-                    session.tasks.take_yield(task, index, state, payload, contains)
+                    session.tasks.take_yield(task, session.client, index, state, payload, contains)
 
 
 class _Place:
@@ -234,7 +234,6 @@ class EngineFunction:
     kind = "function"
     ordered = False
     is_internal = False
-    is_released = False
 
     def __init__(self, session: EngineSession, key: bytes, code: Code, spec: dict[str, Any]) -> None:
         check_scheduling(session.engine, spec)

@@ -104,7 +104,7 @@ class EngineSession(Session):
         )
         waits = _EngineWaits(self, hooks.lend)
         tasks = self.tasks = _EngineTasks(
-            link, objects, sharing, self.writer, waits, reactor.visit, hooks.running
+            link, self.requests, objects, sharing, self.writer, waits, reactor.visit, hooks.running
         )
         tasks.arguments = arguments = _EngineArguments(objects, sharing, self.writer, tasks.fail)
         arguments.engine = engine

@@ -96,7 +96,7 @@ class NodeAgent:
         store.ledger.describe_clients(clients.describe)
         self.named_objects = NamedObjects(loop, clients, store, not resources, neighbours, head)
         self.outage = HeadOutage(loop, clients)
-        details = {"node": name, "folder": folder}
+        details = {"node": name, "folder": folder, "store_bytes": store.ledger.stats()["capacity"]}
         messages = self.messages = ClientMessages(loop, details, clients, store, self.outage, head)
         logs = WorkerLogs(os.path.join(folder, "logs"))
         pool = self.pool = WorkerPool(spawner, clients, messages.add_worker, logs, keep=max(2, cpus))

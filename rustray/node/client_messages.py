@@ -28,7 +28,8 @@ log = logging.getLogger(__name__)
 class ClientMessages:
     """Accepts drivers and workers as clients, and handles their messages.
 
-    `details` is sent to each client: "node" is the name of the node, and "folder" its session folder.
+    `details` is sent to each client: "node" is the name of the node, "folder" its session folder, and "store_bytes"
+    the size of its object store.
     """
 
     _loop: asyncio.AbstractEventLoop
@@ -192,6 +193,7 @@ class Queries:
             "workers": self._workers,
             "lose": self._lose,
             "is_missing": store.ledger.is_missing,
+            "lost": store.ledger.lost,
         }
 
     def on_query(self, client: int, request: int, question: str, arguments: tuple[Any, ...]) -> None:

@@ -114,6 +114,9 @@ class CellServer:
     def _add(self, request: CellRequest) -> KeptCell:
         if request.cell in self._refused:
             raise TaskCancelledError(f"{request.name} was stopped before it started.")
+        # Until this call ends, only the kernel holds the variables and elements. They must survive its restart.
+        sent = (request.names, *(request.elements or ()))
+        self._session.sharing.keep(one for one in sent if isinstance(one, ObjectRef))
         self._remove_old()
         tasks = CellTasks(self._session, request, lambda: self._loop.call_soon_threadsafe(self._on_end, cell))
         cell = self._cells[request.cell] = KeptCell(request, tasks, self._loop)

@@ -307,6 +307,11 @@ class Ledger:
         entry = self._table.entries.get(oid)
         return entry is None or entry.state < INLINE
 
+    def lost(self, oids: Iterable[bytes]) -> list[bytes]:
+        """Return the objects that have no copy left."""
+        entries = self._table.entries
+        return [oid for oid in oids if oid in entries and entries[oid].state == LOST]
+
     def contents(self, oid: bytes) -> tuple[bytes, ...]:
         """Return the objects whose refs a value on this node contains."""
         entry = self._table.entries.get(oid)

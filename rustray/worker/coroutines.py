@@ -15,7 +15,7 @@ from rustray.client.records import BLOCK, ERROR, LIMIT, Entry
 from rustray.client.tasks import FINISHED
 from rustray.worker.actor import ActorHost, Call, ConcurrentCalls, Phase
 from rustray.worker.channel import Channel, Running, running
-from rustray.worker.executor import CONGESTED_PAUSE_S, Answer, Exit
+from rustray.worker.executor import CONGESTED_PAUSE_S, Answer, Exit, Selection
 
 T = TypeVar("T")
 
@@ -189,7 +189,16 @@ class _Group:
         if inspect.isawaitable(value):
             value = await value
         del positional, kwargs
-        if returns >= 0 or not inspect.isasyncgen(value):
+        if not isinstance(returns, int) and inspect.isasyncgen(value):
+            selection = Selection(executor, channel, number, returns, name)
+            try:
+                async for item in value:
+                    if selection.add(item):
+                        break
+            except Exception as error:
+                return selection.answer(error)
+            return selection.answer()
+        if not inspect.isasyncgen(value) or returns >= 0:
             return executor.results(value, channel, number, returns, name)
         count = 0
         ahead, sent_before = divmod(-1 - returns, LIMIT)

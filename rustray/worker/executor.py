@@ -33,15 +33,28 @@ from rustray.client.records import (
 from rustray.client.tasks import FINISHED, MULTIPLE, UNSTARTED
 from rustray.client.values import Blocks, Location, Reader
 from rustray.error_packing import pack_error
-from rustray.errors import GetTimeoutError, OptionError, RustRayError, TaskCancelledError, WorkerExitedError
+from rustray.errors import (
+    GetTimeoutError,
+    ObjectLostError,
+    OptionError,
+    RustRayError,
+    TaskCancelledError,
+    WorkerExitedError,
+)
 from rustray.model import ids
 from rustray.model.option_checks import type_text
+from rustray.model.text import counted
 from rustray.worker.channel import Channel, Running
 from rustray.worker.interruption import Interruption, WorkerStopped
 from rustray.worker.metrics import RunMetrics
 
 Answer = tuple[Any, ...]
 """(number, kind, payload[, contains[, borrowed]]): see `Tasks.take_result` and `Sharing.borrowed`."""
+PackedResult = tuple[int, Any, list[bytes]]
+"""State, payload, and the ids of the references in the value."""
+Outputs = tuple[bool, Sequence[tuple[int, bytes]]]
+Returns = int | Outputs
+"""What a task returns: see `Task.message`."""
 Invoke = Callable[[Running, Any, Sequence[Any], dict[str, Any]], Any]
 """Calls the user's code. Receives the task, the key of its function, and the positional and keyword arguments."""
 
@@ -199,7 +212,10 @@ class Executor:
         """Read the arguments. Add the references in them to `lent`. The submitter holds these references."""
         if not deps and (not args or type(args) is list):
             return args or (), {}
-        with self._sharing.lending(lent):
+        renamed = {place: oid for place, _state, oid in deps if type(place) is bytes} if deps else None
+        if renamed:
+            deps = [dep for dep in deps if dep[0] not in renamed]
+        with self._sharing.lending(lent, renamed):
             positional, kwargs = self._read(args, lent) if args else ((), {})
             if deps:
                 if len(deps) > 1:
@@ -255,7 +271,9 @@ class Executor:
         number, kind, payload, *contains = answer
         return number, kind, payload, contains[0] if contains else [], borrowed
 
-    def results(self, value: Any, channel: Channel, number: int, returns: int, name: str) -> Answer:
+    def results(self, value: Any, channel: Channel, number: int, returns: Returns, name: str) -> Answer:
+        if not isinstance(returns, int):
+            return self._repeated_results(value, Selection(self, channel, number, returns, name), returns[0])
         if type(value) is GeneratorType and returns > 0:
             return self._generated_results(value, channel, number, returns, name)
         if returns == 1:
@@ -305,15 +323,31 @@ class Executor:
             results += [(ERROR, packed, [])] * (returns - len(results))
         return number, MULTIPLE, results
 
+    def _repeated_results(self, value: Any, selection: Selection, is_single: bool) -> Answer:
+        values = [value] if is_single and type(value) is not GeneratorType else value
+        try:
+            for item in self._iterate(values, selection.channel, selection.number, selection.name):
+                if selection.add(item):
+                    break
+                del item
+        except BaseException as error:
+            return selection.answer(error)
+        return selection.answer()
+
     def _with_values(
-        self, answer: Answer, values: dict[int, Any], client: int, returns: int, name: str
+        self, answer: Answer, values: dict[int, Any], client: int, returns: Returns, name: str
     ) -> Answer:
         """Return an answer with `values` at their indexes. All other results have the error of `answer`."""
         number, _kind, error = answer
-        results: list[tuple[int, Any, list[bytes]]] = [(ERROR, error, [])] * returns
-        for index, value in values.items():
-            with contextlib.suppress(RustRayError):
-                results[index : index + 1] = self._pack_all([value], client, number, name, index)
+        if isinstance(returns, int):
+            returns = False, [(index, ids.make_object_id(client, number, index)) for index in range(returns)]
+        results = []
+        for index, oid in returns[1]:
+            result: PackedResult = ERROR, error, []
+            if index in values:
+                with contextlib.suppress(RustRayError):
+                    result = self.pack_as(oid, values[index], client, f"result {index} of {name}()", name)
+            results.append(result)
         return number, MULTIPLE, results
 
     def _iterate(
@@ -379,6 +413,12 @@ class Executor:
             else ids.make_stream_id(client, number, index)
         )
         return self._publish(packed, self._blocks.write(packed), client, oid, name, index is None)
+
+    def pack_as(self, oid: bytes, value: Any, client: int, what: str, name: str) -> PackedResult:
+        """Pack a result with the id `oid`. `what` describes it in errors."""
+        packed = serialization.serialize(value, what)
+        location = self._blocks.write(packed) if packed_size(packed) >= INLINE_LIMIT else None
+        return self._publish(packed, location, client, oid, name)
 
     def _pack_all(
         self, values: list[Any], client: int, number: int, name: str, first: int = 0
@@ -462,6 +502,41 @@ class Executor:
             return number, ERROR, error_packing.pack_system_error(error)
         task_id = ids.make_object_id(channel.client, number, 0)
         return number, ERROR, pack_error(error, name, pid=self._link.pid, task_id=task_id)
+
+
+class Selection:
+    """Stores the needed values of a task that runs again because results were lost. See `client.lineage`."""
+
+    def __init__(
+        self, executor: Executor, channel: Channel, number: int, outputs: Outputs, name: str
+    ) -> None:
+        self._executor = executor
+        self.channel = channel
+        self.number = number
+        self.name = name
+        self._needed = outputs[1]
+        self._count = 0
+        self._results: list[PackedResult] = []
+
+    def add(self, value: Any) -> bool:
+        """Take the next value of the task. Return whether it was the last one that is needed."""
+        position, needed, results = self._count, self._needed, self._results
+        self._count += 1
+        while len(results) < len(needed) and needed[len(results)][0] == position:  # it can have two ids
+            oid, what = needed[len(results)][1], f"result {position} of {self.name}()"
+            results.append(self._executor.pack_as(oid, value, self.channel.client, what, self.name))
+        return len(results) == len(needed)
+
+    def answer(self, error: BaseException | None = None) -> Answer:
+        """Return the answer of the task. The missing results have `error`, if the task has raised one."""
+        if missing := len(self._needed) - len(self._results):
+            error = error or ObjectLostError(
+                f"A value of {self.name}() is lost. The task ran again to compute it, but this time it ended after "
+                f"{counted(self._count, 'value')}. Let it yield the same values in each run."
+            )
+            _number, _kind, packed = self._executor.failure(error, self.channel, self.number, self.name)
+            self._results += [(ERROR, packed, [])] * missing
+        return self.number, MULTIPLE, self._results
 
 
 def is_cancellation(error: BaseException, number: int) -> bool:

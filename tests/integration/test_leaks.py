@@ -37,7 +37,8 @@ def objects_left():
     objects.settle_drops()
     left = {
         "entries": [(entry.id.hex(), entry.state, entry.count) for entry in list(objects.entries.values())],
-        "lineage": len(session.objects.lineage),
+        "results": len(objects.results),
+        "lineage": len(session.tasks.lineage),
         "children": len(session.tasks.children),
         "views": len(objects.view_dropped),
     }

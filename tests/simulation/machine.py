@@ -252,10 +252,11 @@ class Store:
         self.handlers: dict[str, Callable[..., None]] = dict.fromkeys(nothing, lambda *_fields: None)
         self.ledger = SimpleNamespace(
             is_missing=lambda _client, _oids: False,
+            lost=lambda _oids: [],
             hold_for=lambda *_fields: (),
             has_declared=lambda _client: False,
             describe_clients=lambda _describe: None,
-            stats=dict,
+            stats=lambda: {"capacity": 0},
         )
 
     def sent_to(self, _node: int) -> int:

@@ -3,10 +3,18 @@
 from __future__ import annotations
 
 import rustray
+from rustray.client.session import current
+from tests.support import eventually
 
 CPUS = 2
 BIG = 200_000
 """Bytes of an array that is too large for a message. It is sent through the object store."""
+
+
+def lose(*refs):
+    """Delete the objects in the store, as if their node had died."""
+    for ref in refs:
+        eventually(lambda ref=ref: current().requests.query("lose", ref.binary()))
 
 
 @rustray.remote

@@ -6,16 +6,11 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray.client.session import current
-from tests.integration.tasks.functions import BIG, CPUS, echo, hold
+from tests.integration.tasks.functions import BIG, CPUS, echo, hold, lose
 from tests.support import Gate, eventually, tick, ticks
 
 
 class TestLineage:
-    def lose(self, ref):
-        """Delete the object in the store, as if its node had died."""
-        eventually(lambda: current().requests.query("lose", ref.binary()))
-
     def test_a_lost_result_is_computed_again(self, tmp_path):
         @rustray.remote
         def make(path, base):
@@ -24,7 +19,7 @@ class TestLineage:
 
         ref = make.remote(tmp_path / "runs", rustray.put(np.ones(BIG)))
         rustray.wait([ref])
-        self.lose(ref)
+        lose(ref)
         assert rustray.get(ref)[10] == 11
         assert ticks(tmp_path / "runs") == 2
 
@@ -36,7 +31,7 @@ class TestLineage:
         ref = make.remote(tmp_path / "runs")
         rustray.wait([ref])
         for run in (2, 3):
-            self.lose(ref)
+            lose(ref)
             assert rustray.get(ref)[0] == run
 
     def test_lost_arguments_are_also_computed_again(self, tmp_path):
@@ -48,10 +43,8 @@ class TestLineage:
         first = make.remote(tmp_path / "first")
         second = make.remote(tmp_path / "second", first)
         rustray.wait([second])
-        lost = first.binary()
-        del first
-        eventually(lambda: current().requests.query("lose", lost))
-        self.lose(second)
+        lose(first)
+        lose(second)
         assert rustray.get(second)[0] == 2
         assert ticks(tmp_path / "first") == 2 and ticks(tmp_path / "second") == 2
 
@@ -67,8 +60,8 @@ class TestLineage:
 
         one, two = make.remote(tmp_path / "one"), make.remote(tmp_path / "two")
         rustray.wait([one, two], num_returns=2)
-        self.lose(one)
-        self.lose(two)
+        lose(one)
+        lose(two)
         assert rustray.get(total.remote(one, [two])) == 2 * BIG
 
     def test_an_argument_of_a_queued_task_is_lost(self, tmp_path):
@@ -85,7 +78,7 @@ class TestLineage:
         held = [hold.remote(slots) for _ in range(CPUS)]
         slots.wait_for_waiters(CPUS)
         given = echo.remote(ref)
-        self.lose(ref)
+        lose(ref)
         asked = ref.future()
         eventually(lambda: not ref._entry.ready)
         slots.open()
@@ -98,16 +91,19 @@ class TestLineage:
     def test_one_of_several_results_is_lost(self, tmp_path):
         @rustray.remote(num_returns=2)
         def make(path):
-            return np.full(BIG, tick(path)), np.zeros(BIG)
+            run = tick(path)
+            return np.full(BIG, run), np.full(BIG, run)
 
         first, second = make.remote(tmp_path / "runs")
         rustray.wait([first, second], num_returns=2)
-        self.lose(first)
-        assert rustray.get(first)[0] == 2 and rustray.get(second).sum() == 0
+        view = rustray.get(second)
+        lose(first)
+        assert rustray.get(first)[0] == 2
+        assert view[0] == rustray.get(second)[0] == 1, "a result that was not lost stays as it is"
 
     def test_a_lost_object_of_put_is_an_error(self):
         ref = rustray.put(np.ones(BIG))
-        self.lose(ref)
+        lose(ref)
         with pytest.raises(rustray.exceptions.ObjectLostError):
             rustray.get(ref)
 
@@ -118,7 +114,7 @@ class TestLineage:
 
         ref = make.remote()
         rustray.wait([ref])
-        self.lose(ref)
+        lose(ref)
         with pytest.raises(rustray.exceptions.ObjectLostError):
             rustray.get(ref)
 
@@ -129,9 +125,9 @@ class TestLineage:
 
         ref = make.remote(tmp_path / "runs")
         rustray.wait([ref])
-        self.lose(ref)
+        lose(ref)
         assert rustray.get(ref)[0] == 2
-        self.lose(ref)
+        lose(ref)
         with pytest.raises(rustray.exceptions.ObjectLostError):
             rustray.get(ref)
 
@@ -147,14 +143,14 @@ class TestLineage:
         gate = Gate(tmp_path / "gate")
         stream = values.remote(tmp_path / "runs", gate)
         first, _small, second, _small, third = (next(stream) for _ in range(5))
-        self.lose(second)  # while the generator runs
+        lose(second)  # while the generator runs
         asked = second.future()
         gate.wait_for_waiters()
         gate.open()
         assert asked.result(30)[0] == 21 and rustray.get(next(stream)) == 2 and next(stream, None) is None
         del first
-        self.lose(third)
-        assert rustray.get(third)[0] in (22, 32)  # the value of the second run, or of a third run
+        lose(third)
+        assert rustray.get(third)[0] == 32
 
         @rustray.remote(max_restarts=1)
         class Maker:
@@ -164,8 +160,8 @@ class TestLineage:
         maker = Maker.remote()
         once, again = (maker.make.options(max_task_retries=n).remote(tmp_path / f"call-{n}") for n in (0, 1))
         rustray.wait([once, again], num_returns=2)
-        self.lose(once)
-        self.lose(again)
+        lose(once)
+        lose(again)
         assert rustray.get(again)[0] == 2
         with pytest.raises(rustray.exceptions.ObjectLostError):
             rustray.get(once)
@@ -191,10 +187,10 @@ class TestLineage:
 
         ref = make.remote(tmp_path / "runs")
         rustray.wait([ref])
-        self.lose(ref)
+        lose(ref)
         assert rustray.get(first_of.remote(ref), timeout=30) == 2
         holder = Holder.remote(ref)
         assert rustray.get(holder.get.remote(), timeout=30) == 2
-        self.lose(ref)
+        lose(ref)
         rustray.kill(holder, no_restart=False)
         assert rustray.get(holder.get.remote(), timeout=30) == 3
