@@ -280,17 +280,20 @@ class ObjectTable:
             if state == ERROR and self.on_failure:
                 self._report_failure(entry)
             if entry.id in self.lost:
-                self.lost.discard(entry.id)
                 if state == BLOCK:
                     entry.asked = True
                     # After another loss, the node asks this process to create the object.
                     self._link.send(("want", entry.id))
+                else:
+                    self.lost.discard(entry.id)
             if entry.count == 0:
                 self.forget(entry)
 
     def on_object(self, oid: bytes, state: int, payload: Any) -> None:
         with self.lock:
-            entry = self.entries.get(oid)
+            entry, was_lost = self.entries.get(oid), oid in self.lost
+            if entry is None or entry.state != PENDING:
+                self.lost.discard(oid)
             if entry is None or not entry.asked or entry.reading or entry.state not in (PENDING, BLOCK):
                 # This answer is no longer needed, but the node counts each delivered block as a reading.
                 if state == BLOCK:
@@ -298,8 +301,8 @@ class ObjectTable:
                 if entry is not None:
                     entry.asked = False
                 return
-            if state == BLOCK and entry.state == PENDING:
-                self.fresh.append(entry)  # the caller of `wait` may never read it
+            if state == BLOCK and (entry.state == PENDING or was_lost):
+                self.fresh.append(entry)  # the caller of `wait` may never read it, and `settle` never does
             entry.asked = False
             entry.reading = state == BLOCK
             entry.settle(state, payload)

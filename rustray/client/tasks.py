@@ -357,6 +357,7 @@ class Tasks:
     def on_freed(self, oid: bytes) -> None:
         """No process refers to an object of this process."""
         with self._objects.lock:
+            self._objects.lost.discard(oid)
             if self._objects.results.pop(oid, None) is not None:
                 self.lineage.on_freed(oid)
 

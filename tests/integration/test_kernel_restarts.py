@@ -107,6 +107,34 @@ def test_a_running_cell_continues_after_a_restart(tmp_path: Path, how: str) -> N
         notebook.close()
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("background", ["", "-b"])
+def test_large_variables_elements_and_results_survive_a_restart(tmp_path: Path, background: str) -> None:
+    notebook = Notebook()
+    try:
+        notebook.run(OPEN)
+        gate = notebook.make_gate(tmp_path / "gate")
+        notebook.run(
+            "import numpy as np\nlarge, medium = np.ones(200_000), np.ones(20_000)\n"
+            "refs = [rustray.put(1), rustray.put(large), rustray.remote(lambda: np.ones(20_000)).remote()]\n"
+            "rustray.wait(refs, num_returns=3)\n"
+            "elements = [np.full(size, n) for n, size in enumerate([10, 20_000, 200_000] * 3)]"
+        )
+        notebook.start(
+            f"%%remote {background} --map 'x in elements' --name sweep\ngate.wait()\n"
+            "x + large[0] + medium[0] + sum(np.max(value) for value in rustray.get(refs))"
+        )
+        gate.wait_for_waiters()
+        notebook.restart()
+        notebook.run(OPEN)
+        notebook.run("%rustray attach")
+        gate.open()
+        shown = notebook.run("[int(x[-1]) for x in rustray.get(rustray_cells['sweep'])]")
+        assert shown.value == str([n + 5 for n in range(9)]), shown.error
+    finally:
+        notebook.close()
+
+
 def test_attached_cells_can_be_cancelled(tmp_path: Path) -> None:
     notebook = Notebook()
     try:

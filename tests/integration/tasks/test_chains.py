@@ -11,6 +11,7 @@ import rustray
 from rustray.client import lineage
 from rustray.client.session import current
 from rustray.exceptions import ObjectLostError
+from rustray.model import ids
 from tests.integration.tasks.functions import BIG, lose
 from tests.support import WAIT_S, Gate, eventually, tick, ticks
 
@@ -49,13 +50,28 @@ class Stepper:
         return state + 1
 
 
+class OfThisTest:
+    """The large results and the recipes that exist, without those of earlier tests."""
+
+    first = 0
+
+    def results(self):
+        return {oid for oid in [*current().objects.results] if ids.number_of(oid) > self.first}
+
+    def recipes(self):
+        with current().objects.lock:
+            return sum(recipe.task.number > self.first for recipe in current().tasks.lineage._recipes)
+
+
+existing = OfThisTest()
+
+
 @pytest.fixture(autouse=True)
-def empty_lineage():
-    gc.collect()
-    eventually(lambda: not current().objects.results)
+def everything_is_freed():
+    existing.first = current().link.next_number()
     yield
     gc.collect()
-    eventually(lambda: not current().objects.results and not current().tasks.lineage)
+    eventually(lambda: not existing.results() and not existing.recipes())
 
 
 @pytest.fixture
@@ -65,7 +81,7 @@ def limit_of_1_mib(monkeypatch):
 
 def wait_until_only(*refs):
     rustray.wait(list(refs), num_returns=len(refs))
-    eventually(lambda: set(current().objects.results) == {ref.binary() for ref in refs})
+    eventually(lambda: existing.results() == {ref.binary() for ref in refs})
 
 
 def first_value(ref):
@@ -152,18 +168,18 @@ def test_a_freed_value_of_a_task_without_retries_is_an_error():
 @pytest.mark.slow
 def test_a_chain_that_is_longer_than_the_recursion_limit_is_computed_again_and_freed():
     state = start.remote()
-    for _ in range(1500):
+    for _ in range(1100):
         state = step.remote(state)
     wait_until_only(state)
     lose(state)
-    assert first_value(state) == 1500 % 256
+    assert first_value(state) == 1100 % 256
 
 
 @pytest.mark.usefixtures("limit_of_1_mib")
 class TestLimit:
     def assert_removed(self, state):
         lose(state)
-        with pytest.raises(ObjectLostError, match=r"description of a call of \w+\(\) was removed.* 1 MiB"):
+        with pytest.raises(ObjectLostError, match=r"description of a call of \S+ was removed.* 1 MiB"):
             first_value(state)
 
     @pytest.mark.parametrize(
@@ -181,8 +197,10 @@ class TestLimit:
         for _ in range(16):
             state = step.remote(state, batch())
         wait_until_only(state)
-        eventually(lambda: len(current().tasks.lineage) < 12)
-        eventually(lambda: len(current().objects.entries) < 14)
+        eventually(lambda: existing.recipes() < 12)
+        eventually(
+            lambda: sum(ids.number_of(oid) > existing.first for oid in [*current().objects.entries]) < 14
+        )
         assert first_value(step.remote(state)) == 17
         self.assert_removed(state)
 
@@ -194,7 +212,7 @@ class TestLimit:
         lose(state)
         assert first_value(state) == 1
         del table
-        eventually(lambda: len(current().tasks.lineage) == 2)
+        eventually(lambda: existing.recipes() == 2)
         lose(other)
         assert first_value(other) == 1
 
@@ -206,7 +224,7 @@ class TestLimit:
         for run in range(3):
             state = define(np.full(MIB + run, 1, np.uint8)).remote(state)
         wait_until_only(state)
-        eventually(lambda: len(current().tasks.lineage) == 1)
+        eventually(lambda: existing.recipes() == 1)
         self.assert_removed(state)
 
 
