@@ -116,6 +116,7 @@ def test_a_chain_keeps_its_last_value_and_computes_it_again(link):
     wait_until_only(state)
 
 
+@pytest.mark.slow
 def test_a_chain_through_an_actor_is_computed_again():
     stepper, state = Stepper.remote(), start.remote()
     for _ in range(3):
@@ -125,6 +126,7 @@ def test_a_chain_through_an_actor_is_computed_again():
     assert first_value(state) == 6
 
 
+@pytest.mark.slow
 def test_an_actor_that_waits_for_its_own_lost_result_gets_an_error():
     stepper = Stepper.remote()
     state = stepper.step.remote(start.remote())
@@ -244,7 +246,7 @@ class Source:
             yield value
 
 
-@pytest.fixture(params=["task", "async actor"])
+@pytest.fixture(params=["task", pytest.param("async actor", marks=pytest.mark.slow)])
 def generator(request):
     actor = Source.remote() if request.param == "async actor" else None
     yield rustray.remote(numbered).remote if actor is None else actor.numbered.remote
@@ -260,6 +262,7 @@ class TestGenerators:
             first_value(refs[2])
         assert first_value(refs[3]) == 13 and ticks(tmp_path / "runs") == 2
 
+    @pytest.mark.slow
     def test_values_are_lost_twice_and_have_several_readers(self, tmp_path):
         refs = [*rustray.remote(numbered).remote(tmp_path / "runs", 1 << 40)]
         for run in (2, 3):
