@@ -129,6 +129,8 @@ def small_disk(folder: Path, size: str) -> Iterator[Path]:
     """Mount an empty disk of this size, such as "2m", at a new folder. Skip the test if mounting is not permitted."""
     import pytest
 
+    if sys.platform != "linux":
+        pytest.skip("only Linux has tmpfs")
     folder.mkdir()
     command = ["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", str(folder)]
     mounted = subprocess.run(command, capture_output=True, text=True)

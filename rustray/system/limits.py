@@ -8,7 +8,6 @@ import math
 import os
 import re
 import resource
-import sys
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -22,7 +21,7 @@ def usable_cpus(root: Path = ROOT) -> int:
     This is the smallest of three limits: the process's CPU affinity, the CPU quotas of its control groups (Docker,
     Kubernetes), and the CPUs that Slurm has allocated on this machine.
     """
-    counts = [len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1]
+    counts = [len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1]
     for folder in _limited_groups("cpu", root):
         quota = _quota(folder)
         if quota is not None:
@@ -57,13 +56,14 @@ def memory(root: Path = ROOT) -> tuple[int, int]:
 
 
 def _machine_memory(root: Path) -> tuple[int, int]:
-    if sys.platform == "darwin":
+    try:
+        with open(root / "proc/meminfo") as file:  # importing psutil would slow down the start of each driver
+            fields = dict(line.split(":", 1) for line in file)
+    except FileNotFoundError:
         import psutil
 
         machine = psutil.virtual_memory()
         return machine.total, machine.total - machine.available
-    with open(root / "proc/meminfo") as file:  # importing psutil would slow down the start of each driver
-        fields = dict(line.split(":", 1) for line in file)
     total, available = (int(fields[name].split()[0]) * 1024 for name in ("MemTotal", "MemAvailable"))
     return total, total - available
 

@@ -32,9 +32,18 @@ class Place:
 
 
 @functools.cache
+def _has_proc() -> bool:
+    try:
+        open("/proc/self/stat", "rb").close()
+    except FileNotFoundError:
+        return False
+    return True
+
+
+@functools.cache
 def this_place() -> Place:
     """Return the place of this process."""
-    if sys.platform == "darwin":
+    if not _has_proc():
         return Place(_hardware_id() or socket.gethostname(), "")  # the name of a Mac changes with its network
     try:
         with open("/proc/sys/kernel/random/boot_id") as file:
@@ -59,7 +68,7 @@ def create_time(pid: int) -> float | None:
     A later process with the same pid has another number. Unlike `create_time` of psutil, the number stays the same when
     the clock is set.
     """
-    if sys.platform == "darwin":
+    if not _has_proc():
         import psutil
 
         try:
@@ -152,7 +161,7 @@ def private_memory(pid: int) -> int:
 
 def own_memory() -> int:
     """Return the memory of this process in bytes, with shared memory. 0 if it is unknown."""
-    if sys.platform == "darwin":
+    if not _has_proc():
         return private_memory(os.getpid())
     try:
         with open("/proc/self/statm", "rb") as file:

@@ -104,6 +104,7 @@ def private_bytes():
 
 
 class TestViews:
+    @pytest.mark.linux
     def test_arrays_are_shared_until_they_are_written_to(self):
         ref = rustray.put(np.zeros(12 * MIB, dtype=np.uint8))
         one, two = rustray.get(ref), rustray.get(ref)

@@ -318,6 +318,7 @@ def test_placement_groups() -> None:
         rustray.get(group.ready())
 
 
+@pytest.mark.linux
 def test_processes_and_lists_show_the_names_of_tasks(tmp_path: Path) -> None:
     @rustray.remote
     def title() -> str:

@@ -155,6 +155,7 @@ def count_by_last_digit(numbers: np.ndarray) -> np.ndarray:
 
 
 @pytest.mark.timeout(240)
+@pytest.mark.linux
 def test_sorting_and_grouping_five_times_the_memory(small_store: None) -> None:
     of_earlier_tests = store_bytes([os.getpid()], on_disk=False)
     ranges = [split.remote(seed) for seed in range(PARTS)]
@@ -238,6 +239,7 @@ def run_with_kills(seconds: float, seed: int) -> int:
 
 
 @pytest.mark.timeout(240)
+@pytest.mark.linux
 def test_killed_workers_and_nodes_while_objects_are_spilled() -> None:
     assert run_with_kills(10, seed=1) > 0
 

@@ -151,6 +151,7 @@ def test_a_dead_zygote_is_replaced() -> None:
     assert output.endswith("done\n")
 
 
+@pytest.mark.linux
 def test_actors_wait_while_the_node_cannot_open_files() -> None:
     output = run_program(
         """

@@ -165,6 +165,7 @@ def test_the_task_that_uses_most_memory_is_killed(tmp_path):
     assert "killed:" in output and "fine" in output
 
 
+@pytest.mark.linux
 def test_linux_prefers_to_kill_a_worker_and_not_its_node():
     worker = psutil.Process(rustray.get(rustray.remote(os.getpid).remote()))
     _zygote, node, *_others = worker.parents()

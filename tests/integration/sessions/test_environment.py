@@ -65,6 +65,7 @@ class TestEnvironmentOfTasks:
         assert rustray.get(gpu.options(num_gpus=2).remote())[0] == "0,1"
         assert rustray.get(none.remote()) == os.environ.get("CUDA_VISIBLE_DEVICES")
 
+    @pytest.mark.linux
     def test_variables_that_a_program_reads_at_its_start(self, cluster, tmp_path):
         @rustray.remote
         def evaluate(text):

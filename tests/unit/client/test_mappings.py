@@ -34,6 +34,7 @@ def test_a_client_closes_its_oldest_mappings(monkeypatch: pytest.MonkeyPatch) ->
     blocks.close()
 
 
+@pytest.mark.linux
 def test_memory_written_in_an_array_is_freed_with_the_array() -> None:
     size = 64 << 20
 

@@ -13,6 +13,7 @@ from rustray.clusters import registry
 from rustray.clusters.registry import NameTakenError, check_name, is_name
 from rustray.errors import ClusterStartError, OptionError
 from rustray.system.processes import create_time, this_place
+from tests.support import eventually, is_running
 from tests.unit.helpers.registry import UNUSED_PID, register
 
 pytestmark = pytest.mark.usefixtures("runtime_folder")
@@ -62,8 +63,8 @@ class TestProcesses:
         assert not os.path.exists(before.folder) and os.path.exists(elsewhere.folder)
 
     def test_a_zombie_is_not_running(self) -> None:
-        ended = os.posix_spawn("/bin/true", ["true"], {})
-        os.waitid(os.P_PID, ended, os.WEXITED | os.WNOWAIT)
+        ended = os.posix_spawnp("true", ["true"], {})
+        eventually(lambda: not is_running(ended))
         assert create_time(ended) is None
         os.waitpid(ended, 0)
 

@@ -149,6 +149,7 @@ def is_mapped(file: os.stat_result) -> bool:
 
 
 @pytest.mark.parametrize("place", ["memory", "disk", "memory that cannot be mapped"])
+@pytest.mark.linux
 def test_objects_arrive_in_a_range_that_is_used_again(
     loop: asyncio.AbstractEventLoop, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, place: str
 ) -> None:
@@ -341,6 +342,7 @@ def test_object_of_another_node_is_copied_and_freed(services: Services) -> None:
     assert services.objects() == [0, 0]
 
 
+@pytest.mark.linux
 def test_dropped_segment_is_unmapped_and_closed(services: Services) -> None:
     oid = make_object_id(services.client(1), 1, 0)
     services.put(2, oid, bytes(2_500_000), services.client(1))

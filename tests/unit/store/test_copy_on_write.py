@@ -78,6 +78,7 @@ def test_views_are_copies_where_memory_cannot_be_mapped(
     assert bytes(view[1:]) == b"a" * (BIG - 1) and views.view(4096, BIG, nothing)[0] == ord("a")
 
 
+@pytest.mark.linux
 def test_written_memory_is_freed(views: PrivateViews) -> None:
     def private_bytes() -> int:
         with open("/proc/self/status") as status:

@@ -154,6 +154,7 @@ def test_arrays_keep_their_block(mapping: Mapping) -> None:
     assert released == [1]
 
 
+@pytest.mark.linux
 def test_views_remain_valid_after_their_mapping_is_closed(fd: int) -> None:
     mapping = Mapping(fd, SIZE)
     mapping.write(4096, [b"still here"])
