@@ -21,7 +21,7 @@ from typing import (
 )
 
 from rustray import error_packing, serialization
-from rustray.api.functions import class_environment, placement_fields
+from rustray.api.functions import changed_surroundings, class_environment, placement_fields
 from rustray.client.functions import OF_EVERY_ACTOR, Method
 from rustray.client.records import ERROR, Entry, Task
 from rustray.client.session import Session, auto_init, current
@@ -123,7 +123,7 @@ class ActorClass(Generic[T_co]):
 
     def __init__(self, cls: type, options: ActorOptions) -> None:
         names = {name: getattr(cls, name) for name in ("__name__", "__qualname__", "__doc__", "__module__")}
-        self.__dict__.update(names, _cls=cls, _options=options, _code_refs=())
+        self.__dict__.update(names, __wrapped__=cls, _cls=cls, _options=options, _code_refs=())
 
     def __setattr__(self, name: str, value: Any) -> None:
         setattr(self._cls, name, value)
@@ -276,6 +276,7 @@ def create_actor(
         "resources": options.resource_request(),
         "runtime_env": env,
         "env_key": env_key,
+        "surroundings": tuple(changed_surroundings(session)),
         "code": code.pickle,
         "handle": handle,
         "args": None,

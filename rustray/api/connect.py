@@ -15,6 +15,7 @@ from rustray import runtime_env as runtime_envs
 from rustray import serialization
 from rustray.api.functions import driver_environment
 from rustray.client.session import Session, current, current_or_none, set_auto_init, set_current
+from rustray.client.surroundings import Surroundings
 from rustray.clusters import discovery, processes, registry
 from rustray.clusters.registry import ADDRESS_VARIABLE, socket_path
 from rustray.console import cells, wait_warnings
@@ -323,6 +324,7 @@ def _connect(
         "options": terms,
         **driver_environment(),
     }
+    surroundings = Surroundings()
     if runtime_env:
         prepared = runtime_envs.prepare(runtime_env, os.path.dirname(path))
         hello["runtime_env"] = dict(prepared)
@@ -334,6 +336,7 @@ def _connect(
     session.start(CONNECT_TIMEOUT_S)
     session.info["runtime_env"] = hello.get("runtime_env")
     session.info["socket"] = path
+    session.surroundings = surroundings
     _attach(session, log_to_driver)
     return session
 

@@ -7,22 +7,34 @@ import hashlib
 import os
 from collections.abc import Callable, Mapping
 from types import CodeType
-from typing import Any
+from typing import Any, NamedTuple
 
 from rustray import runtime_env as runtime_envs
 from rustray import serialization
 from rustray.client import session as this_process
+from rustray.client import surroundings
 from rustray.client.functions import Code, LimitedCalls, ModuleEdits, signature_of
 from rustray.client.objects import ObjectRef
 from rustray.client.records import count_of, limited
 from rustray.client.session import Session
+from rustray.client.surroundings import UNCHANGED, Changes
 from rustray.client.task_queue import SchedulingClass
 from rustray.model.options import ActorOptions, TaskOptions
 from rustray.model.strategies import PlacementGroupSchedulingStrategy, constraint_of
+from rustray.serialization.bindings import Bindings
 from rustray.system.files import module_path
 from rustray.wire.security import TOKEN_VARIABLE
 
 KEY_BYTES = 16
+
+
+class _Pickled(NamedTuple):
+    """The code that a function shares with its copies from `options()`."""
+
+    session: Session
+    max_calls: int | None
+    code: serialization.Packed
+    bindings: Bindings
 
 
 class RemoteFunction:
@@ -48,6 +60,9 @@ class RemoteFunction:
         self._target: SchedulingClass | None = None
         self._key = b""
         self._origin: RemoteFunction | None = None  # the function whose `options()` has created this one
+        self._pickled: _Pickled | None = None  # only the origin has it
+        self._bindings: Bindings | None = None
+        self._surroundings = -1  # their revision in `_target`
         self._signature, self._least, self._most = signature_of(function)
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
@@ -95,6 +110,8 @@ class RemoteFunction:
             session is None
             or session is not self._session
             or session.hooks.placement_group != self._placement_group
+            or self._surroundings != surroundings.revision
+            or (self._bindings is not None and self._bindings.changed())
         ):
             session = self._prepare()
         options = self._options
@@ -119,23 +136,26 @@ class RemoteFunction:
                 ) from None
 
     def _prepare(self) -> Session:
-        """Register the function with the session. This is necessary once for each session and placement group."""
+        """Register the function with the session. This is repeated when something that its tasks use changes."""
         session = this_process.auto_init()
         session.check_open()
-        function, calls, name = self._function, self._options.max_calls, f"function {self._name}"
-        if calls:
-            code = session.code.pack(LimitedCalls(function, calls), name, stacklevel=3)
-        else:
-            code = session.code.pack_once(self._origin or self, function, name, stacklevel=3)
+        revision, origin, calls = surroundings.revision, self._origin or self, self._options.max_calls
+        pickled = origin._pickled
+        if pickled is None or pickled[:2] != (session, calls) or pickled.bindings.changed():
+            function = LimitedCalls(self._function, calls) if calls else self._function
+            code = session.code.pack(function, f"function {self._name}", stacklevel=3)
+            pickled = origin._pickled = _Pickled(session, calls, code, Bindings(self._function))
+            session.code.on_expiry(origin)
         self._key, self._target = scheduling_class(
-            session, code, self._name, self._options, code_hash(self._function)
+            session, pickled.code, self._name, self._options, code_hash(self._function)
         )
         self._session, self._placement_group = session, session.hooks.placement_group
+        self._bindings, self._surroundings = pickled.bindings or None, revision
         session.code.on_expiry(self)
         return session
 
     def expire_code(self) -> None:
-        self._session = None
+        self._session = self._pickled = self._bindings = None
 
     def __reduce__(self) -> Any:
         return RemoteFunction, (self._function, self._options)
@@ -163,11 +183,13 @@ def scheduling_class(
     options: TaskOptions,
     content: bytes | None = None,
     changes: ModuleEdits | None = None,
+    place: Changes | None = None,
 ) -> tuple[bytes, SchedulingClass]:
     """Return the key of a function for `Tasks.submit`, and the scheduling class of its tasks.
 
     `content` is the key under which the function's run times are kept: see `code_hash`. By default it is the hash of
-    the pickle. `changes` are the edited modules of the program, by default the edited modules of this process.
+    the pickle. `changes` are the edited modules of the program, and `place` is its changed working directory and
+    variables. By default, both come from this process.
     """
     key = hashlib.sha1(code.pickle, usedforsecurity=False).digest()[:KEY_BYTES]
     if code.refs:
@@ -175,12 +197,13 @@ def scheduling_class(
     resources = options.resource_request()
     env, env_key = class_environment(session, options.runtime_env, changes)
     places = placement_fields(session, options)
-    named = repr((session.info["job"], sorted(resources.items()), places)).encode()
+    place = place or changed_surroundings(session)
+    named = repr((session.info["job"], sorted(resources.items()), places, place)).encode()
     class_key = hashlib.sha1(key + env_key + named, usedforsecurity=False).digest()[:KEY_BYTES]
     spec = {"name": name, "function": content or key, "resources": resources, "runtime_env": env}
     spec |= {"env_key": env_key, **places}
     return key, session.leases.scheduling_class(
-        class_key, Code(key, code.pickle, name, tuple(code.refs)), spec
+        class_key, Code(key, code.pickle, name, tuple(code.refs), place), spec
     )
 
 
@@ -220,9 +243,14 @@ def driver_environment() -> dict[str, Any]:
     The token of the cluster is omitted, because tasks could read it and heads would write it to disk.
     """
     folder = os.getcwd()
-    path = [folder if entry == "" else entry for entry in module_path()]
+    path = [os.path.abspath(entry) if os.path.exists(entry or folder) else entry for entry in module_path()]
     env = {name: value for name, value in os.environ.items() if name != TOKEN_VARIABLE}
     return {"env": env, "cwd": folder, "sys_path": path, "warnings": runtime_envs.warning_filters()}
+
+
+def changed_surroundings(session: Session) -> Changes:
+    """Return how the working directory and the variables differ from the `driver_environment` of the job."""
+    return UNCHANGED if session.surroundings is None else session.surroundings.changes()
 
 
 def class_environment(

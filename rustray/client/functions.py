@@ -14,15 +14,17 @@ import pickle
 import sys
 import warnings
 from collections.abc import Callable
+from importlib.machinery import PathFinder
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple, Protocol
-from weakref import WeakKeyDictionary, WeakSet
+from weakref import WeakSet
 
 import cloudpickle
 
 from rustray import serialization
 from rustray.client.objects import ObjectRef
 from rustray.client.records import GATHERED, STREAM, count_of, limited
+from rustray.client.surroundings import UNCHANGED, Changes, note_change, working_directory
 from rustray.errors import SerializationError
 from rustray.integrations.logging import LoggerSettings, read_loggers, use_loggers
 from rustray.model.options import MethodOptions
@@ -42,6 +44,8 @@ class Code(NamedTuple):
     pickle: bytes
     name: str
     refs: tuple[Any, ...] = ()
+    surroundings: Changes = UNCHANGED
+    """The working directory and the environment variables of its tasks."""
 
 
 class LastCall(BaseException):
@@ -128,7 +132,10 @@ class ModuleChanges:
         self._path = set(module_path())
         self._before: dict[str, tuple[Any, list[CodeType]]] = {}
         """The specification and the code of each module of the program when it was first seen."""
-        self._checked = 0
+        self._first_folder = working_directory()
+        self._later_folders: list[str] = []
+        """The later working directories from which the program has imported modules."""
+        self._checked = 0, ""
         self._registered: list[ModuleType] = []
         """The modules whose code is pickled because of this session."""
         self.check_new()
@@ -141,16 +148,19 @@ class ModuleChanges:
 
     def check_new(self) -> None:
         """Look for new modules. If workers cannot import a module, its code is pickled."""
-        if len(sys.modules) != self._checked:
-            self._checked = len(sys.modules)
+        if _import_state() != self._checked:
+            self._checked = _import_state()
             self.edited()
 
     def new_folders(self) -> list[str]:
-        return [path for path in module_path() if path and path not in self._path and os.path.exists(path)]
+        # A relative path keeps the meaning that it had at its first import, also in another working directory.
+        added = [path for path in module_path() if path and path not in self._path]
+        folders = [getattr(sys.path_importer_cache.get(path), "path", path) for path in added]
+        return [*(os.path.abspath(path) for path in folders if os.path.exists(path)), *self._later_folders]
 
     def edited(self) -> list[tuple[str, int]]:
         """List the modules that were reloaded or that %autoreload has changed, with the time of the last edit."""
-        edited = []
+        edited, folder = [], working_directory()
         for name, module in list(sys.modules.items()):
             attributes = getattr(module, "__dict__", {})
             spec = attributes.get("__spec__")  # `importlib.reload` replaces it
@@ -158,15 +168,43 @@ class ModuleChanges:
             if not path or _is_installed(name, path) or not os.path.exists(path):
                 continue
             current = spec, _code_of(name, attributes)
-            if name not in self._before and name != "__main__":
-                is_registered = name in cloudpickle.list_registry_pickle_by_value()
-                if not is_registered and (self._by_value or not _is_importable(name, path)):
+            if name != "__main__" and name not in cloudpickle.list_registry_pickle_by_value():
+                is_missing = name not in self._before and (self._by_value or not _is_importable(name, path))
+                if is_missing or self._is_hidden(name, path, folder):
                     cloudpickle.register_pickle_by_value(module)
                     self._registered.append(module)
             before = self._before.setdefault(name, current)
             if before[0] is not spec or before[1] != current[1]:
                 edited.append((name, os.stat(path).st_mtime_ns))
         return sorted(edited)
+
+    def _is_hidden(self, name: str, file: str, folder: str) -> bool:
+        """Return whether workers would import a module of the same name from another working directory.
+
+        In a notebook, `import` searches the working directory, which is `folder` now.
+        """
+        if "" not in sys.path:
+            return False
+        root, searched = _root_of(name, file), self._later_folders
+        if root == folder != self._first_folder and root not in searched:
+            searched.append(root)
+        if root != self._first_folder and root not in searched:
+            return False
+        others = (
+            PathFinder.find_spec(name.partition(".")[0], [other]) for other in {*searched, folder} - {root}
+        )
+        return any(spec is not None and spec.origin is not None for spec in others)
+
+
+def _import_state() -> tuple[int, str]:
+    """Return a value that changes when the program imports a module or changes its working directory."""
+    return len(sys.modules), working_directory()
+
+
+def _root_of(name: str, file: str) -> str:
+    """Return the folder in which `import` has found a module, or its outermost package."""
+    levels = name.count(".") + 1 + os.path.basename(file).startswith("__init__.")
+    return file.rsplit(os.sep, levels)[0]
 
 
 def _is_importable(name: str, file: str) -> bool:
@@ -189,10 +227,7 @@ _INSTALLED = (sys.prefix, sys.base_prefix, os.path.dirname(os.__file__), _PACKAG
 
 def _is_installed(name: str, file: str) -> bool:
     """Return whether pip or Python has installed this module."""
-    if file.startswith(_INSTALLED):
-        return True
-    levels = name.count(".") + 1 + os.path.basename(file).startswith("__init__.")
-    return _has_packages(file.rsplit(os.sep, levels)[0])
+    return file.startswith(_INSTALLED) or _has_packages(_root_of(name, file))
 
 
 @functools.cache
@@ -219,11 +254,9 @@ class CodePacker:
     def __init__(self, store: Callable[[serialization.Packed], ObjectRef]) -> None:
         self._store = store
         self._packed: WeakSet[Expiring] = WeakSet()
-        self._shared: WeakKeyDictionary[Any, serialization.Packed] = WeakKeyDictionary()
-        """The code that a function shares with its copies from `options()`."""
         self._modules: ModuleChanges | None = None
-        self._edits: tuple[int, list[tuple[str, int]]] | None = None
-        """How many modules were imported, and which were edited. None after a reload or a new cell."""
+        self._edits: tuple[tuple[int, str], list[tuple[str, int]]] | None = None
+        """The `_import_state`, and the modules that were edited then. None after a reload or a new cell."""
 
     def watch_modules(self, by_value: bool = False) -> Callable[[], None]:
         """Notice when the program edits its modules or adds folders for them. Return a function that stops this.
@@ -248,8 +281,8 @@ class CodePacker:
     def module_changes(self) -> ModuleEdits:
         if self._modules is None:
             return [], []
-        if self._edits is None or self._edits[0] != len(sys.modules):
-            self._edits = len(sys.modules), self._modules.edited()
+        if self._edits is None or self._edits[0] != _import_state():
+            self._edits = _import_state(), self._modules.edited()
         return self._modules.new_folders(), self._edits[1]
 
     def on_expiry(self, owner: Expiring) -> None:
@@ -259,17 +292,10 @@ class CodePacker:
     def expire(self) -> None:
         """Pickle functions again before their next task, because a new cell or a reload may change what they use."""
         self._edits = None
-        self._shared.clear()
+        note_change()
         packed, self._packed = self._packed, WeakSet()
         for owner in packed:
             owner.expire_code()
-
-    def pack_once(self, owner: Any, value: Any, name: str, stacklevel: int) -> serialization.Packed:
-        """Do the same as `pack`, but only once for each `owner` until the code expires."""
-        code = self._shared.get(owner)
-        if code is None:
-            code = self._shared[owner] = self.pack(value, name, stacklevel + 1)
-        return code
 
     def pack(self, value: Any, name: str, stacklevel: int) -> serialization.Packed:
         """Pickle a function or class. `name` describes it in messages, for example "function f".

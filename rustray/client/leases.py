@@ -75,7 +75,8 @@ class Lease:
             self.connection.send([("run", batch)])
         else:
             self.has_function, code = True, target.code
-            self.connection.send([("function", code.key, code.pickle, code.name), ("run", batch)])
+            function = "function", code.key, code.pickle, code.name, tuple(code.surroundings)
+            self.connection.send([function, ("run", batch)])
 
     def answered(self, results: Iterable[Any], now: float) -> list[tuple[Task, Any]]:
         """Return each result with its task. Ignore repeated results and results that are no longer needed."""

@@ -26,6 +26,7 @@ from rustray.client.node_link import CHECK_EVERY_S, HeadContact, NodeLink, Reply
 from rustray.client.objects import ObjectRef, ObjectTable
 from rustray.client.reactor import Reactor
 from rustray.client.records import OutputReceiver, WorkerHooks
+from rustray.client.surroundings import Surroundings
 from rustray.client.tasks import Tasks
 from rustray.client.values import Blocks, Reader, Writer
 from rustray.errors import RustRayError, SessionError, VersionMismatchError
@@ -49,6 +50,8 @@ class Session:
 
     local_actor: Callable[..., Any] | None = None
     """Creates RustRay's own actors in this process, if the cluster cannot host them: see `rustray.engines`."""
+    surroundings: Surroundings | None = None
+    """None if workers do not follow the working directory and the environment variables of this process."""
 
     def __init__(
         self,

@@ -19,6 +19,7 @@ from typing import Any
 from IPython.core.magic import Magics, cell_magic, magics_class, output_can_be_silenced
 
 import rustray
+from rustray.api.functions import changed_surroundings
 from rustray.client.session import Session
 from rustray.errors import ActorAlreadyExistsError, ActorDiedError, OptionError, SerializationError, TaskError
 from rustray.model.command_line import Parser, parse_line
@@ -369,6 +370,7 @@ def _run(
             background=background,
             settings=_library_settings(session),
             changes=changes,
+            surroundings=changed_surroundings(session),
         )
     except BaseException:  # a value that cannot be pickled, or the stop button
         card.update(replace(card.state, status=FAILED, ended=time.time()))

@@ -17,6 +17,7 @@ from rustray.client.losses import error_line
 from rustray.client.objects import ObjectRef
 from rustray.client.records import ERROR, Entry, Task
 from rustray.client.session import Session
+from rustray.client.surroundings import UNCHANGED, Changes
 from rustray.client.task_queue import SchedulingClass
 from rustray.error_packing import read_summary
 from rustray.model.options import TaskOptions
@@ -45,6 +46,7 @@ class CellRequest:
     background: whether `-b` was given.
     settings: the notebook's settings of libraries, or None for the defaults.
     changes: the edited modules of the notebook: see `client.functions.ModuleEdits`.
+    surroundings: the working directory and the environment variables of the notebook.
     """
 
     cell: str
@@ -60,6 +62,7 @@ class CellRequest:
     background: bool = False
     settings: PickledValue | None = None
     changes: ModuleEdits = ([], [])
+    surroundings: Changes = UNCHANGED
 
     @property
     def total(self) -> int:
@@ -140,7 +143,13 @@ class CellTasks:
         # Each cell is a function of its own, but all cells with the same source share their expected run times.
         code = serialize_code(body, f"cell {request.name}")
         key, self._target = scheduling_class(
-            self._session, code, request.name, options, content_hash(request), request.changes
+            self._session,
+            code,
+            request.name,
+            options,
+            content_hash(request),
+            request.changes,
+            request.surroundings,
         )
         returns = 1 + len(request.wanted)
         for element in ((),) if request.elements is None else zip(request.elements, strict=True):

@@ -6,19 +6,24 @@ avoids that:
 - In the process that has defined a class, the class never changes when an instance arrives.
 - Every other process creates the class once. Later copies only update the attributes that the defining process has
   changed since then. Attributes that a worker has set remain.
+- An older copy does not undo a newer one, except after `forget_order`.
 
 It also restores members of enums, `__slots__`, and the markers in dataclasses, for which cloudpickle fails.
 """
 
 from __future__ import annotations
 
+import contextlib
 import dis
+import functools
 import marshal
 import pickle
 import sys
 import threading
 import types
 import typing
+from collections.abc import Callable, Iterator
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from enum import Enum
 from hashlib import blake2b
@@ -91,10 +96,35 @@ class _Received:
     revision: int = -1
     versions: Versions = field(default_factory=dict)
     methods: dict[str, types.CodeType] = field(default_factory=dict)
+    is_ordered: bool = True
+    """False if the next copy that arrives counts as the newest."""
 
 
 _defined: WeakKeyDictionary[type, _Defined] = WeakKeyDictionary()
 _received: WeakKeyDictionary[type, _Received] = WeakKeyDictionary()
+
+
+Update = Callable[[], object]
+"""Applies a copy of a class again."""
+_updates: ContextVar[list[Update] | None] = ContextVar("updates", default=None)
+
+
+@contextlib.contextmanager
+def recording() -> Iterator[list[Update]]:
+    """Collect the updates of the classes that this thread unpickles."""
+    updates: list[Update] = []
+    token = _updates.set(updates)
+    try:
+        yield updates
+    finally:
+        _updates.reset(token)
+
+
+def forget_order() -> None:
+    """Let the next copy of each class replace the present state. A worker may run an older task after a newer one."""
+    with _lock:
+        for received in _received.values():
+            received.is_ordered = False
 
 
 def received_classes() -> list[type]:
@@ -170,11 +200,19 @@ def _unpack(identity: str, revision: int, packed: bytes) -> type:
     cls: type | None = by_identity.get(identity)
     if cls is not None:
         received = _received.get(cls)
-        if received is None or received.revision >= revision:
+        if received is None:
+            return cls
+        if received.revision >= revision and received.is_ordered:
+            _record(_unpack, identity, revision, packed)
             return cls
     cls = pickle.loads(packed)
     assert cls is not None
     return cls
+
+
+def _record(update: Callable[..., object], *arguments: object) -> None:
+    if (updates := _updates.get()) is not None:
+        updates.append(functools.partial(update, *arguments))
 
 
 def _find_or_make(identity: str, make: Any, arguments: tuple[Any, ...]) -> type:
@@ -194,19 +232,27 @@ def _update(cls: type, arrived: tuple[int, Versions, dict[str, Any]]) -> None:
     received = _received.get(cls)
     if received is None:  # this process has defined the class
         return
+    _record(_update, cls, arrived)
     with _lock:
+        if not received.is_ordered and revision < received.revision:
+            _rewind(cls, received, arrived)
+        received.is_ordered = True
         applied, changed = received.versions, {}
         for name, value in state.items():
             code = method_code(value)
             if code is None:
                 if versions.get(name, 0) > applied.get(name, -1):
                     changed[name] = value
+                    received.methods.pop(name, None)
             elif revision >= received.revision:
                 # Even an unchanged method is replaced, so that it shares its global variables with the functions that
                 # arrived with it. A method that this process has replaced stays.
                 current = method_code(cls.__dict__.get(name))
                 if received.methods.get(name) is current:
                     changed[name], received.methods[name] = value, code
+        for name in received.methods.keys() - state.keys() if revision >= received.revision else ():
+            if received.methods.pop(name) is method_code(cls.__dict__.get(name)):
+                delattr(cls, name)
         for name, version in versions.items():
             if name not in state and version > applied.get(name, -1) and name in cls.__dict__:
                 delattr(cls, name)
@@ -221,6 +267,15 @@ def _update(cls: type, arrived: tuple[int, Versions, dict[str, Any]]) -> None:
         set_class_attributes(cls, changed)
         applied.update({name: max(version, applied.get(name, 0)) for name, version in versions.items()})
         received.revision = max(revision, received.revision)
+
+
+def _rewind(cls: type, received: _Received, arrived: tuple[int, Versions, dict[str, Any]]) -> None:
+    """Forget the changes that the defining process has made after this copy."""
+    received.revision, versions, state = arrived
+    for name in [name for name, version in received.versions.items() if version != versions.get(name)]:
+        del received.versions[name]
+        if name in vars(cls) and name not in state:
+            delattr(cls, name)
 
 
 def _state(cls: type) -> dict[str, Any]:

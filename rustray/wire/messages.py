@@ -36,6 +36,7 @@ from rustray.wire.schema import (
     SAMPLE,
     SELECTOR,
     SERIES,
+    SURROUNDINGS,
     SYSTEM_TEXT,
     TEXT,
     VERSION,
@@ -254,7 +255,13 @@ NODE_TO_WORKER: dict[str, Fields] = {
 }
 
 OWNER_TO_WORKER: dict[str, Fields] = {
-    "function": Fields("The code of a function, before its first task.", key=BYTES, code=BYTES, name=TEXT),
+    "function": Fields(
+        "The code of a function and the changed working directory and variables, before its first task.",
+        key=BYTES,
+        code=BYTES,
+        name=TEXT,
+        surroundings=SURROUNDINGS,
+    ),
     "run": Fields("Tasks as (number, function, arguments, needed objects, results).", tasks=ListOf(ANY)),
     "cancel": Fields("Cancel a task.", number=COUNT, recursive=BOOL),
     "taken": Fields("The number of values of a generator that were taken.", number=COUNT, count=COUNT),

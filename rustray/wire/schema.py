@@ -305,6 +305,8 @@ ENVIRONMENT = Record(
     },
 )
 """A prepared runtime environment: see `runtime_env`."""
+SURROUNDINGS = Row(SYSTEM_TEXT, SYSTEM_TEXT, BOOL, ListOf(Row(SYSTEM_TEXT, Maybe(SYSTEM_TEXT))))
+"""See `client.surroundings.Changes`."""
 PRIORITY = whole("a priority from -10 to 10", -MOST_URGENT, MOST_URGENT + 1)
 _PLACING = {"constraint": CONSTRAINT, "group": Maybe(Row(OBJECT, BOOL)), "priority": PRIORITY}
 CLASS = Record(
@@ -331,7 +333,7 @@ ACTOR = Record(
         "handle": Record({"name": TEXT}),
         "complete": BOOL,
     },
-    {"runtime_env": Maybe(ENVIRONMENT), "code": BYTES, **_PLACING},
+    {"runtime_env": Maybe(ENVIRONMENT), "code": BYTES, "surroundings": SURROUNDINGS, **_PLACING},
 )
 """The specification of an actor."""
 GROUP = Record(

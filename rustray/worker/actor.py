@@ -91,6 +91,7 @@ class ActorHost:
     spec: "code" (the pickled class), "name", "args", "deps", "concurrency", "groups", "asynchronous".
     leave: ends this process with an exit status. Only the main thread calls it.
     exit_soon: makes the main thread end this process with an exit status.
+    enter: sets the working directory and the variables of the actor.
     """
 
     def __init__(
@@ -104,6 +105,7 @@ class ActorHost:
         run_task: Callable[[Channel, Call, Running], None],
         leave: Callable[[int], NoReturn],
         exit_soon: Callable[[int], None],
+        enter: Callable[[], None] = lambda: None,
     ) -> None:
         self.executor = executor
         executor.actor_ahead = spec["handle"]["ahead"]
@@ -111,6 +113,7 @@ class ActorHost:
         self._send = send
         self._interruption = interruption
         self._run_task = run_task
+        self._enter = enter
         self._leave = leave
         self._exit_soon = exit_soon
         self.id = actor
@@ -182,6 +185,7 @@ class ActorHost:
 
     def _create_instance(self, message: Call, lent: list[Entry]) -> None:
         # This is a separate function, so that the arguments are released before `with_borrowed` checks refs.
+        self._enter()
         cls = serialization.deserialize(self.spec["code"])
         positional, kwargs = self.executor.arguments(message[2], message[3], lent)
         if not self.spec["asynchronous"]:

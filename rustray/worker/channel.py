@@ -15,6 +15,7 @@ from typing import Any, Protocol
 
 from rustray.client.reactor import Waiters
 from rustray.client.records import WorkerHooks
+from rustray.client.surroundings import UNCHANGED, Changes
 from rustray.model import ids
 from rustray.wire.frames import Connection, Message
 from rustray.wire.page import LeasePage
@@ -47,6 +48,8 @@ class Channel:
     """Called before results are sent. Reports large results to the node."""
     taken: dict[int, int] = field(default_factory=dict)
     """How many values of each generator were taken, by the number of its task."""
+    surroundings: Changes = UNCHANGED
+    """The working directory and the variables of its tasks. Each lease has its own object."""
     _lock: threading.Lock = field(default_factory=threading.Lock)
     # Any thread appends to these two lists without the lock: first a run time, then its result.
     _run_times: list[float] = field(default_factory=list)

@@ -44,6 +44,7 @@ from rustray.errors import (
 from rustray.model import ids
 from rustray.model.option_checks import type_text
 from rustray.model.text import counted
+from rustray.serialization import classes
 from rustray.worker.channel import Channel, Running
 from rustray.worker.interruption import Interruption, WorkerStopped
 from rustray.worker.metrics import RunMetrics
@@ -566,7 +567,9 @@ class FunctionCache:
 
     def __init__(self) -> None:
         self._code: dict[bytes, tuple[bytes, str]] = {}
-        self._functions: dict[bytes, Callable[..., Any]] = {}
+        self._functions: dict[bytes, tuple[Callable[..., Any], list[classes.Update]]] = {}
+        """Each loaded function, and the updates of the classes that have arrived with it."""
+        self._switched = False
 
     def add(self, key: bytes, code: bytes, name: str) -> None:
         """Add the pickled function `code`. `name` is its name in messages."""
@@ -585,8 +588,18 @@ class FunctionCache:
         """Return the newest function with this name."""
         return self.load(next(key for key, (_code, other) in reversed(self._code.items()) if other == name))
 
+    def switch(self) -> None:
+        """Prepare for the tasks of another lease. They must see their own state of the program's classes."""
+        self._switched = True
+        classes.forget_order()
+
     def load(self, key: bytes) -> Callable[..., Any]:
-        function = self._functions.get(key)
-        if function is None:
-            function = self._functions[key] = serialization.deserialize(self._code[key][0])
-        return function
+        loaded = self._functions.get(key)
+        if loaded is None:
+            with classes.recording() as updates:
+                loaded = self._functions[key] = serialization.deserialize(self._code[key][0]), updates
+        elif self._switched:
+            for update in loaded[1]:
+                update()
+        self._switched = False
+        return loaded[0]

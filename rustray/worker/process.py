@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import atexit
 import faulthandler
+import functools
 import gc
 import io
 import os
@@ -22,9 +23,10 @@ from rustray import error_packing
 from rustray.client.cancellation import awaits_results
 from rustray.client.records import ERROR, WorkerHooks
 from rustray.client.session import Session, set_current
+from rustray.client.surroundings import Changes, Surroundings
 from rustray.console import wait_warnings
 from rustray.console.output import Output
-from rustray.errors import TaskCancelledError
+from rustray.errors import RuntimeEnvSetupError, TaskCancelledError
 from rustray.model.ids import is_internal_code
 from rustray.runtime_env import set_warning_filters
 from rustray.wire.frames import Connection, Message
@@ -55,6 +57,8 @@ class Worker:
         self._durations: dict[Any, float] = {}
         """How long each function ran the last time, in seconds."""
         self._invoke: Invoke = self._call_function
+        self._surroundings: Changes | None = None
+        """The surroundings of the lease whose task ran last."""
         self._inbox = Inbox()
         self._output = TaskOutput(self._main_task, self._channels)
         hooks = self._hooks = WorkerHooks(
@@ -130,7 +134,8 @@ class Worker:
         self._session.start(timeout=60.0)
         os.register_at_fork(after_in_child=self._abandon)
         self._output.install()
-        self._state = ProcessState()
+        self._session.surroundings = Surroundings()
+        self._state = ProcessState(self._session.surroundings, self._session.info)
         while True:
             try:
                 self._serve()
@@ -174,9 +179,20 @@ class Worker:
                 self._actor.run(channel, message)
             else:
                 channel.page.begin(message[0])
-                self._hooks.placement_group = channel.group
+                if channel.surroundings is not self._surroundings:
+                    self._switch_to(channel)
                 self._run_task(channel, message, task)
                 state.restore()
+
+    def _switch_to(self, channel: Channel) -> None:
+        """Prepare for the tasks of another lease."""
+        self._hooks.placement_group = channel.group
+        self._functions.switch()
+        try:
+            self._state.enter(channel.surroundings)
+            self._surroundings, self._invoke = channel.surroundings, self._call_function
+        except RuntimeEnvSetupError as error:
+            self._surroundings, self._invoke = None, functools.partial(_refuse, str(error))
 
     def _call_function(
         self, task: Running, function: Any, args: Sequence[Any], kwargs: dict[str, Any]
@@ -256,7 +272,8 @@ class Worker:
             if op == "run":
                 self._receive(channel, message[1])
             elif op == "function":
-                self._add_function(*message[1:])
+                self._add_function(*message[1:4])
+                channel.surroundings = Changes(*message[4])
             elif op == "cancel":
                 self._cancel(channel, message[1], message[2])
             elif op == "taken":
@@ -333,6 +350,7 @@ class Worker:
             self._run_task,
             self._leave,
             self._exit_soon,
+            lambda: self._state.enter(Changes(*spec.get("surroundings", ()))),
         )
         self._executor.metrics.idle_title = spec["name"]
         self._hooks.hosted_actor = (actor, spec)
@@ -400,6 +418,10 @@ class Worker:
             if time.monotonic() > deadline:
                 break
             time.sleep(0.001)
+
+
+def _refuse(reason: str, *_call: object) -> NoReturn:
+    raise RuntimeEnvSetupError(reason)
 
 
 def main(fd: int, sys_path: Sequence[str], filters: Sequence[Any] | None) -> NoReturn:

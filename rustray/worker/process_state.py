@@ -4,74 +4,116 @@ This covers the working directory, environment variables, signal handlers, timer
 generators. Imported modules and their variables stay, as in Ray.
 
 Reading the state after each task would cost more than a small task. So the functions that change the state are replaced
-by functions that also set a flag. Random generators and the event loop have no such functions, but are cheap to check.
+by functions that count calls. Random generators and the event loop have no such functions, but are cheap to check.
 """
 
 from __future__ import annotations
 
 import contextlib
-import functools
 import os
 import signal
 import sys
-from collections.abc import Callable
-from types import ModuleType
+import time
+from collections.abc import Callable, Mapping
 from typing import Any
 
-_WATCHED = (
-    (os, ("chdir", "fchdir", "putenv", "unsetenv")),  # `os.environ` calls the last two
-    (signal, ("signal", "alarm", "setitimer")),
-)
-
+from rustray.client import surroundings
+from rustray.client.surroundings import Changes, Surroundings, counted, working_directory
+from rustray.errors import RuntimeEnvSetupError
 
 after_task: list[Callable[[], object]] = []
 """Functions that are called once, after the result of the current task is packed."""
 
 
 class ProcessState:
-    """The state of this process before its first task. Create it in the main thread."""
+    """The state of this process before each task. Create it in the main thread.
 
-    def __init__(self) -> None:
-        self._folder = _working_directory()
-        self._variables = dict(os.environ)
+    `start` has the working directory and the variables of the job. `info` is the `Session.info` of this worker.
+    """
+
+    def __init__(self, start: Surroundings, info: Mapping[str, Any]) -> None:
+        self._start = start
+        self._folder, self._variables = start.folder, start.variables
+        self._searches_folder = False
+        env = info.get("runtime_env") or {}
+        self._has_working_dir = bool(env.get("cwd"))
+        self._fixed = {*env.get("env_vars", ()), *(["CUDA_VISIBLE_DEVICES"] if info.get("gpus") else ())}
+        """The variables that the options of the task have set. They take precedence over the program's variables."""
         self._handlers = {number: signal.getsignal(number) for number in signal.valid_signals()}
-        self._changed = False
-        for module, names in _WATCHED:
-            for name in names:
-                setattr(module, name, self._watched(module, getattr(module, name)))
+        self._revision = surroundings.revision
+        for name in ("signal", "alarm", "setitimer"):
+            setattr(signal, name, counted(getattr(signal, name), "signal"))
         self._gauss: object = self
         """The next value of `random.gauss` after the last seed. Only `seed`, `setstate` and `gauss` replace it."""
         self._numpy_key: Any = None
         """The view of the state of NumPy's global generator: see `_numpy_state`."""
         self._numpy_word = 0
+        self._numpy_bits: object = None
         self._torch_seed: int | None = None
 
-    def _watched(self, module: ModuleType, function: Callable[..., Any]) -> Callable[..., Any]:
-        @functools.wraps(function)
-        def watched(*args: Any, **kwargs: Any) -> Any:
-            self._changed = True
-            return function(*args, **kwargs)
+    def enter(self, changes: Changes) -> None:
+        """Use the working directory and the variables of the program that submits the next tasks.
 
-        watched.__module__ = module.__name__  # pickle looks the function up there
-        return watched
+        Raises RuntimeEnvSetupError if this process cannot use the directory.
+        """
+        wanted = self._start.variables | {
+            name: text for name, text in changes.variables if name not in self._fixed
+        }
+        variables = {name: text for name, text in wanted.items() if text is not None}
+        if variables != self._variables:
+            self._variables = variables
+            self._set_variables()
+        is_elsewhere = changes.old_folder != self._start.folder and not os.path.isdir(changes.folder)
+        if changes.folder and not self._has_working_dir and not is_elsewhere:
+            try:
+                os.chdir(changes.folder)
+            except OSError as error:
+                raise RuntimeEnvSetupError(
+                    f"A worker on {os.uname().nodename} cannot use the working directory of the program, "
+                    f"{changes.folder!r}: {error.strerror}. Change to a folder that exists there until the task has "
+                    "ended, or send a folder with runtime_env={'working_dir': ...}."
+                ) from None
+            self._folder = changes.folder
+        elif self._folder != self._start.folder:
+            self._folder = self._start.folder
+            self._set_folder()
+        self._search_folder(changes.imports_from_folder and self._folder != self._start.folder)
+
+    def _search_folder(self, searches: bool) -> None:
+        """Let `import` search the present working directory before the first one, or stop that."""
+        if searches and "" not in sys.path:
+            first = self._start.folder
+            sys.path.insert(sys.path.index(first) if first in sys.path else len(sys.path), "")
+        elif self._searches_folder and not searches and "" in sys.path:
+            sys.path.remove("")
+        self._searches_folder = searches
+
+    def _set_variables(self) -> None:
+        zone = os.environ.get("TZ")
+        for name in os.environ.keys() - self._variables.keys():
+            del os.environ[name]
+        for name, value in self._variables.items():
+            if os.environ.get(name) != value:
+                os.environ[name] = value
+        if zone != self._variables.get("TZ"):
+            time.tzset()
+
+    def _set_folder(self) -> None:
+        if working_directory() != self._folder:
+            with contextlib.suppress(OSError):  # the folder was deleted
+                os.chdir(self._folder)
 
     def restore(self) -> None:
         while after_task:
             after_task.pop()()
-        if self._changed:
-            for name in os.environ.keys() - self._variables.keys():
-                del os.environ[name]
-            for name, value in self._variables.items():
-                if os.environ.get(name) != value:
-                    os.environ[name] = value
+        if self._revision != surroundings.revision:
+            self._set_variables()
             signal.setitimer(signal.ITIMER_REAL, 0)
             for number, handler in self._handlers.items():
                 if signal.getsignal(number) != handler:
                     signal.signal(number, handler)
-            if _working_directory() != self._folder:
-                with contextlib.suppress(OSError):  # the folder was deleted
-                    os.chdir(self._folder)
-            self._changed = False
+            self._set_folder()
+            self._revision = surroundings.revision
         modules = sys.modules
         if "random" in modules and modules["random"]._inst.gauss_next is not self._gauss:
             self._seed_random(modules["random"])
@@ -90,8 +132,13 @@ class ProcessState:
         random._inst.gauss_next = self._gauss = random.gauss(0.0, 1.0)
 
     def _check_numpy(self, numpy_random: Any) -> None:
-        if self._numpy_key is None:
-            self._numpy_key = _numpy_state(numpy_random)
+        bits = numpy_random.mtrand._rand._bit_generator
+        if (
+            bits is not self._numpy_bits
+        ):  # this is the first check, or the task has called `set_bit_generator`
+            if type(bits) is not numpy_random.MT19937:
+                numpy_random.set_bit_generator(bits := numpy_random.MT19937())
+            self._numpy_bits, self._numpy_key = bits, _numpy_state(bits)
         elif self._numpy_key[1] == self._numpy_word:
             return
         numpy_random.seed()
@@ -103,14 +150,7 @@ class ProcessState:
             self._torch_seed = torch.seed()
 
 
-def _working_directory() -> str:
-    try:
-        return os.getcwd()
-    except OSError:
-        return ""  # the folder was deleted
-
-
-def _numpy_state(numpy_random: Any) -> Any:
+def _numpy_state(bits: Any) -> Any:
     """Return the words of the state of NumPy's global generator, without copying them.
 
     The state of MT19937 begins with an array of 624 numbers of 32 bits. A seed replaces all of them, and so does every
@@ -118,8 +158,7 @@ def _numpy_state(numpy_random: Any) -> Any:
     """
     import ctypes
 
-    address = numpy_random.mtrand._rand._bit_generator.ctypes.state_address
-    return ctypes.cast(address, ctypes.POINTER(ctypes.c_uint64))
+    return ctypes.cast(bits.ctypes.state_address, ctypes.POINTER(ctypes.c_uint64))
 
 
 def _reset_event_loop(asyncio: Any) -> None:

@@ -1,0 +1,134 @@
+"""Notices when a program changes what a pickled function uses, so that the function is pickled again.
+
+Each `f.remote()` runs this check, so it only compares identities: about 25 ns for each variable or entry. It covers:
+
+- the global variables and the closure of the function, and of the functions and classes that are sent with it;
+- the entries of small dicts and lists, and the attributes of small objects and classes, which often are settings.
+
+It does not notice changes inside other values, such as arrays. docs/functions.md has the rules for users.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+from collections import deque
+from collections.abc import Iterable, Mapping, Sized
+from types import CellType, FunctionType, MethodType
+from typing import Any
+
+from rustray.integrations.cloudpickle import travels_by_name
+from rustray.serialization.classes import travels_by_value
+from rustray.serialization.global_names import global_names
+
+SMALL = 20
+"""The most entries that a dict, list, object or class may have. The entries of larger ones are not watched."""
+MAX_ENTRIES = 100
+"""The most watched entries of all dicts, lists, objects and classes together. The nearest ones come first."""
+
+_NAMESPACES = frozenset({"Namespace", "SimpleNamespace"})
+
+
+class Bindings:
+    """The objects that the names in a function refer to now. It keeps these objects alive."""
+
+    def __init__(self, function: object) -> None:
+        self._entries: list[tuple[Any, object, object]] = []
+        """Container, key and value."""
+        self._sizes: list[tuple[Sized, int]] = []
+        self._cells: list[tuple[CellType, object]] = []
+        self._room = MAX_ENTRIES
+        self._variables: set[tuple[int, str]] = set()
+        seen, waiting = {}, deque([function])
+        while waiting:
+            value = waiting.popleft()
+            if id(value) not in seen:
+                seen[id(value)] = value
+                waiting += self._watch(value)
+
+    def __bool__(self) -> bool:
+        """Return whether there is anything to check."""
+        return bool(self._entries or self._sizes or self._cells)
+
+    def changed(self) -> bool:
+        try:
+            for container, key, value in self._entries:
+                if container[key] is not value:
+                    return True
+            for cell, value in self._cells:
+                if cell.cell_contents is not value:
+                    return True
+        except (LookupError, ValueError):  # it was deleted
+            return True
+        for container, size in self._sizes:
+            if len(container) != size:
+                return True
+        return False
+
+    def _watch(self, value: Any) -> Iterable[object]:
+        """Watch the parts of a value. Return the parts that are sent with it."""
+        kind = type(value)
+        if kind is FunctionType:
+            return () if travels_by_name(value) else self._watch_function(value)
+        if issubclass(kind, type):
+            return self._watch_class(value) if travels_by_value(value) else ()
+        if kind is dict:
+            return self._watch_entries(value, value)
+        if kind is list:
+            return self._watch_entries(value, dict(enumerate(value))) if len(value) <= SMALL else ()
+        if kind is tuple:
+            return value if len(value) <= SMALL else ()
+        if kind is functools.partial:
+            return value.func, value.args, *value.keywords.values()
+        if kind is MethodType:
+            return value.__func__, value.__self__
+        if kind is classmethod or kind is staticmethod:
+            return (value.__func__,)
+        if kind is property:
+            return value.fget, value.fset, value.fdel
+        if kind is functools.cached_property:
+            return (value.func,)
+        try:
+            attributes = object.__getattribute__(value, "__dict__")  # without running the user's code
+        except AttributeError:
+            attributes = {}
+        if travels_by_value(kind) or kind.__name__ in _NAMESPACES or hasattr(kind, "__dataclass_fields__"):
+            return kind, attributes
+        # A remote function, an actor class, or the result of a decorator such as `functools.cache`
+        return (attributes.get("__wrapped__"),)
+
+    def _watch_function(self, function: FunctionType) -> list[object]:
+        parts: list[object] = [function.__defaults__, *(function.__kwdefaults__ or {}).values()]
+        variables, names = function.__globals__, global_names(function)
+        for name in (*names.used, *names.mentioned):
+            if name in variables and (id(variables), name) not in self._variables:
+                self._variables.add((id(variables), name))
+                self._entries.append((variables, name, variables[name]))
+                parts.append(variables[name])
+        if any(name not in variables and name not in function.__builtins__ for name in names.used):
+            self._sizes.append((variables, len(variables)))  # the program may define the name later
+        for cell in function.__closure__ or ():
+            with contextlib.suppress(ValueError):  # the variable has no value yet
+                self._cells.append((cell, cell.cell_contents))
+                parts.append(cell.cell_contents)
+        if function.__dict__:
+            parts.append(function.__dict__)
+        return parts
+
+    def _watch_class(self, cls: type) -> list[object]:
+        own = {
+            name: value
+            for name, value in vars(cls).items()
+            if name[:2] != "__" or type(value) is FunctionType
+        }
+        self._watch_entries(vars(cls), own)
+        return [*cls.__bases__, *own.values()]
+
+    def _watch_entries(self, container: Sized, entries: Mapping[Any, object]) -> list[object]:
+        if len(entries) > SMALL or len(entries) >= self._room:
+            return []
+        self._room -= len(entries) + 1
+        items = list(entries.items())
+        self._sizes.append((container, len(container)))
+        self._entries += [(container, key, value) for key, value in items]
+        return [value for _key, value in items]
