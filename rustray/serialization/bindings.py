@@ -1,6 +1,6 @@
 """Notices when a program changes what a pickled function uses, so that the function is pickled again.
 
-Each `f.remote()` runs this check, so it only compares identities: about 25 ns for each variable or entry. It covers:
+Each `f.remote()` runs this check, so it only compares identities: about 40 ns for each variable or entry. It covers:
 
 - the global variables and the closure of the function, and of the functions and classes that are sent with it;
 - the entries of small dicts and lists, and the attributes of small objects and classes, which often are settings.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import gc
 from collections.abc import Iterator
 from typing import Any
 
@@ -12,7 +13,7 @@ import pytest
 import rustray
 from rustray.client.session import current
 from rustray.errors import SerializationError
-from tests.support import eventually
+from tests.support import Gate, eventually
 
 SMALL = np.arange(3)
 BIG = np.ones(200_000)
@@ -62,17 +63,19 @@ def test_actor_classes_capture_arrays():
 
 
 @pytest.mark.parametrize("value", [41, np.ones(100_000)], ids=["small", "big"])
-def test_a_captured_ref_is_kept_as_long_as_the_function(value):
+def test_a_captured_ref_is_kept_for_the_tasks_that_were_submitted(value, tmp_path):
     ref = rustray.put(value)
 
     @rustray.remote
-    def read():
+    def read(_opened):
         return np.sum(rustray.get(ref))  # noqa: F821  the test deletes this variable below
 
-    captured = read.remote
-    assert rustray.get(captured()) == np.sum(value)
-    del ref
-    assert rustray.get(captured()) == np.sum(value)
+    gate = Gate(tmp_path / "gate")
+    waiting = read.remote(rustray.remote(lambda: gate.wait()).remote())
+    del ref, read
+    gc.collect()
+    gate.open()
+    assert rustray.get(waiting) == np.sum(value)
 
 
 def test_a_function_captures_a_ref_whose_task_is_still_running():
