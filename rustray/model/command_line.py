@@ -18,9 +18,7 @@ _COMMENT = re.compile(r"""('[^']*'|"[^"]*")|(?:^|(?<=\s))#.*""")
 class _HelpFormatter(argparse.HelpFormatter):
     """Keeps the paragraphs of a description apart."""
 
-    def __init__(
-        self, prog: str, description: str | None = None, epilog: str | None = None, **options: Any
-    ) -> None:
+    def __init__(self, prog: str, **options: Any) -> None:
         super().__init__(prog, max_help_position=28, **options)
         self._action_max_length = 15  # argparse underestimates the width of subcommands
 
@@ -45,7 +43,15 @@ class Parser(argparse.ArgumentParser):
     ) -> None:
         # argparse passes its own options to the parser of a subcommand, such as `color` since Python 3.14.
         super().__init__(
-            prog, description=description, **options, formatter_class=_HelpFormatter, allow_abbrev=False
+            prog,
+            description=description,
+            epilog=epilog,
+            **options,
+            formatter_class=_HelpFormatter,
+            allow_abbrev=False,
+        )
+        self.color = (
+            False  # Python 3.14 would colour all help in a kernel, because ipykernel sets FORCE_COLOR
         )
         self.commands: Mapping[str, Parser] = {}
         self.live_names: Mapping[str, str] = {}

@@ -167,8 +167,6 @@ def _reset_event_loop(asyncio: Any) -> None:
     if policy is None:
         return
     state = getattr(policy, "_local", None)
-    if state is None or not getattr(state, "_set_called", False):
-        return
     loop = getattr(state, "_loop", None)
-    if loop is None or loop.is_closed():
+    if getattr(state, "_set_called", False) if loop is None else loop.is_closed():
         asyncio.events._event_loop_policy = None  # `set_event_loop_policy` warns since Python 3.14

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import pty
 import sys
+import warnings
 from pathlib import Path
 
 import pytest
@@ -184,12 +185,20 @@ print("result", rustray.get(ask.remote("second? ")))
 """
 
 
+def start_in_terminal(program: Path) -> tuple[int, int]:
+    """Return the pid of the program, and the descriptor of its terminal."""
+    # Python 3.12 warns of a fork in a process with threads. The child only calls `execv`.
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+        pid, terminal = pty.fork()
+    if pid == 0:
+        os.execv(sys.executable, [sys.executable, program])
+    return pid, terminal
+
+
 @pytest.mark.timeout(60)
 def test_a_cancelled_task_does_not_take_the_next_line_of_the_terminal(tmp_path):
     (tmp_path / "program.py").write_text(INPUT)
-    pid, terminal = pty.fork()
-    if pid == 0:
-        os.execv(sys.executable, [sys.executable, str(tmp_path / "program.py")])
+    pid, terminal = start_in_terminal(tmp_path / "program.py")
     shown = ""
     for prompt in ("first? ", "second? ", "result answer"):
         while prompt not in shown:
@@ -217,9 +226,7 @@ print("result", rustray.get(work.remote()))
 
 def test_breakpoint_opens_a_debugger_in_the_terminal(tmp_path):
     (tmp_path / "program.py").write_text(DEBUGGER)
-    pid, terminal = pty.fork()
-    if pid == 0:
-        os.execv(sys.executable, [sys.executable, str(tmp_path / "program.py")])
+    pid, terminal = start_in_terminal(tmp_path / "program.py")
     shown = ""
     for command in ("answer += 1\n", "p 'answer', answer\n", "c\n"):
         count = shown.count("(Pdb)")
