@@ -52,6 +52,9 @@ from rustray.client.streams import DynamicObjectRefGenerator, ObjectRefGenerator
 from rustray.integrations.logging import LoggingConfig
 from rustray.model.ids import ActorID, JobID, NodeID, PlacementGroupID, TaskID, UniqueID, WorkerID
 from rustray.runtime_context import get_gpu_ids, get_runtime_context
+from rustray.wire.builds import refuse_changed_modules as _refuse_changed_modules
+
+_refuse_changed_modules()
 
 __version__ = "0.1.0"
 ObjectID = ObjectRef

@@ -266,7 +266,7 @@ class ClusterStateError(ClusterStartError):
 
 
 class VersionMismatchError(ClusterStartError):
-    """A program or node cannot join, because its minor version of Python or its version of RustRay differs."""
+    """A program or node cannot join, because its minor version of Python or its build of RustRay differs."""
 
 
 class NotCommittedError(RustRayError):

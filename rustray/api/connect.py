@@ -21,7 +21,7 @@ from rustray.clusters.registry import ADDRESS_VARIABLE, socket_path
 from rustray.console import cells, wait_warnings
 from rustray.console.cells import program_name
 from rustray.console.output import Output, terminal
-from rustray.errors import OptionError, SessionError
+from rustray.errors import OptionError, SessionError, VersionMismatchError
 from rustray.integrations.logging import LoggingConfig
 from rustray.model import option_checks
 from rustray.model.option_checks import plain
@@ -146,7 +146,7 @@ def init(
     OptionError: an argument is not allowed.
     SessionError: this process is already connected, or the cluster does not answer.
     ClusterStartError: the new cluster did not start, or there is no cluster at `address`.
-    VersionMismatchError: the cluster has another version of Python or RustRay.
+    VersionMismatchError: the cluster has another version of Python, or another build of RustRay.
     AuthenticationError: the token is wrong.
 
     Example
@@ -290,9 +290,10 @@ def init_again(
         _server, _must_keep_server = server, must_keep_server
         try:
             _connect(server.socket, notebook, None, "", True, job_options())
-        except BaseException:
+        except BaseException as error:
             _server = None
-            server.stop()
+            if not (was_running and isinstance(error, VersionMismatchError)):  # it may still run cells
+                server.stop()
             raise
         return was_running
 

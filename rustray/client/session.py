@@ -30,7 +30,7 @@ from rustray.client.surroundings import Surroundings
 from rustray.client.tasks import Tasks
 from rustray.client.values import Blocks, Reader, Writer
 from rustray.errors import RustRayError, SessionError, VersionMismatchError
-from rustray.wire import frames
+from rustray.wire import builds
 from rustray.wire.frames import Message
 
 LAST_SEND_S = 0.2
@@ -92,7 +92,7 @@ class Session:
 
         self._handlers: dict[str, Callable[..., object]] = {
             "welcome": self._on_welcome,
-            "refused": lambda text: self._end(VersionMismatchError(text)),
+            "refused": lambda text: self._end(VersionMismatchError(builds.with_remedy(text, "program"))),
             "answer": requests.on_answer,
             "question": self._on_question,
             "ended": lambda packed: self._end(error_packing.unpack_error(packed)),
@@ -121,7 +121,7 @@ class Session:
         }
         reactor.add(link.connection, self._on_messages, self._on_closed)
         if hello is not None:
-            self.send(("hello", frames.VERSIONS, *hello))
+            self.send(("hello", builds.VERSIONS, *hello))
 
     def _init_state(
         self,

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from rustray.clusters import processes, registry
 from rustray.clusters.registry import Process
 from rustray.errors import ClusterStartError, OptionError
-from rustray.wire.frames import PYTHON
+from rustray.wire.builds import PYTHON
 from rustray.wire.security import (
     TOKEN_VARIABLE,
     is_loopback,

@@ -32,7 +32,7 @@ from rustray.system.files import is_in_memory
 from rustray.system.limits import count_gpus, gpu_type, memory, usable_cpus
 from rustray.system.memory import warn_without_memfd
 from rustray.system.processes import create_time, this_place
-from rustray.wire.frames import PYTHON
+from rustray.wire.builds import PYTHON
 
 STOP_TIMEOUT_S = 10.0
 EXIT_TIMEOUT_S = 3.0

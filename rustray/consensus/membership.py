@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from rustray.wire.frames import VERSIONS, version_mismatch
+from rustray.wire.builds import VERSIONS, version_mismatch
 
 BLANK, LEARNER, MEMBER = "blank", "learner", "member"
 

@@ -43,6 +43,7 @@ from rustray.engines import (
     unsupported,
 )
 from rustray.engines.worker import HostedActor, run_task, with_values, worker_of_process
+from rustray.wire.builds import BUILD
 
 CONNECT_S = 30.0
 START_S = 120.0
@@ -500,11 +501,18 @@ def _by_value(function: str) -> Any:
 
     The returned function is pickled with its code, so that the scheduler can read it without RustRay.
     """
+    build = BUILD
 
     def call(*args: Any) -> Any:
         import importlib
 
-        return getattr(importlib.import_module("rustray.engines.dask_engine"), function)(*args)
+        module = importlib.import_module("rustray.engines.dask_engine")
+        if getattr(module, "BUILD", None) != build:
+            raise module.errors.VersionMismatchError(
+                "Another program has sent another build of RustRay to the workers of Dask. Use one build for all "
+                "programs of this cluster, and restart this program or kernel."
+            )
+        return getattr(module, function)(*args)
 
     copied = types.FunctionType(call.__code__, {"__name__": "__main__"}, function, None, call.__closure__)
     copied.__module__ = "__main__"

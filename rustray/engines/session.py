@@ -60,7 +60,9 @@ from rustray.errors import (
     ActorNotFoundError,
     RustRayError,
     SessionError,
+    VersionMismatchError,
 )
+from rustray.wire.builds import changed_files
 from rustray.wire.frames import Message
 from rustray.worker.channel import Running, running
 
@@ -404,6 +406,8 @@ def open_session(address: str, options: Mapping[str, Any], output: OutputReceive
 
     `options` are arguments of `rustray.init`. "scheduling" is the result of `model.options.job_options`.
     """
+    if changed := changed_files("program"):  # the workers get these files
+        raise VersionMismatchError(changed)
     engine = open_engine(address, options)
     info = {
         "namespace": options.get("namespace") or uuid.uuid4().hex,

@@ -28,7 +28,8 @@ from rustray.head.commands import NODE_LEFT
 from rustray.head.commits import Log
 from rustray.head.control_plane import Head
 from rustray.head.metrics import History
-from rustray.wire.frames import Message, version_mismatch
+from rustray.wire.builds import version_mismatch
+from rustray.wire.frames import Message
 from rustray.wire.messages import JOIN, LINK_TO_HEAD, NODE_TO_HEAD
 from rustray.wire.schema import FieldError, check_message
 from rustray.wire.security import split_address

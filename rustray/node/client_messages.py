@@ -17,7 +17,8 @@ from rustray.node.object_store import StoreService
 from rustray.node.worker_pool import WorkerPool
 from rustray.store.records import InvalidRequest
 from rustray.system.sockets import peer_is_me
-from rustray.wire.frames import Connection, Message, version_mismatch
+from rustray.wire.builds import version_mismatch
+from rustray.wire.frames import Connection, Message
 from rustray.wire.messages import CLIENT_TO_NODE, HELLOS
 from rustray.wire.schema import ERROR, ErrorBoundary, FieldError, check_message
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from rustray.errors import RustRayError
 from rustray.node import head_session as decided
-from rustray.wire.channels import Channel, ChannelRefused, TokenRefused, dial
+from rustray.wire.channels import BuildRefused, Channel, ChannelRefused, TokenRefused, dial
 from rustray.wire.frames import Message
 from rustray.wire.security import Security
 
@@ -127,8 +127,8 @@ class HeadLink:
             # the failure lasted, and the head would remove the node meanwhile.
             channel = await dial(address, None, self._security, DIAL_S, bulk=True)
         except ChannelRefused as error:
-            wrong_token = isinstance(error, TokenRefused)
-            self._act(self.session.on_refused(time.monotonic(), str(error), wrong_token))
+            differs = {TokenRefused: "token", BuildRefused: "version"}.get(type(error), "")
+            self._act(self.session.on_refused(time.monotonic(), str(error), differs))
             return
         except RustRayError as error:
             self._act(self.session.on_unavailable(time.monotonic(), str(error)))

@@ -189,11 +189,11 @@ class HeadSession:
         self._failed.add(self.head)
         return self._lose(now, reason)
 
-    def on_refused(self, now: float, reason: str, wrong_token: bool = False) -> list[Action]:
+    def on_refused(self, now: float, reason: str, differs: str = "") -> list[Action]:
         if self.number == 0:
             self.state = State.OVER
-            return [Refused(reason, "token" if wrong_token else "")]
-        # The cluster accepted this node before, so another program now uses the address.
+            return [Refused(reason, differs)]
+        # The cluster accepted this node before, so another program or another build now uses the address.
         return self._lose(now, reason)
 
     def on_closed(self, now: float, reason: str) -> list[Action]:

@@ -25,7 +25,8 @@ from rustray.node.agent import NodeAgent
 from rustray.node.neighbours import Neighbours
 from rustray.node.object_store import store_capacity
 from rustray.node.spawner import Spawner
-from rustray.wire.frames import VERSIONS, Message
+from rustray.wire.builds import VERSIONS, with_remedy
+from rustray.wire.frames import Message
 
 if TYPE_CHECKING:
     from rustray.grpc_api.service import GrpcServer
@@ -199,6 +200,8 @@ class NodeProcess(Daemon):
 
     def on_refused(self, reason: str, differs: str) -> None:
         """The cluster does not accept this node. For `differs` see `head_session.Refused`."""
+        if differs == "version":
+            reason = with_remedy(reason, "node")
         error = _REFUSALS.get(differs, ClusterStartError)(reason)
         if not self._first_join.done():
             self._first_join.set_exception(error)

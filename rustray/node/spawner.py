@@ -24,6 +24,7 @@ from rustray.errors import exit_text
 from rustray.node import zygote
 from rustray.node.clients import Peer
 from rustray.system.children import end_children, signal_group
+from rustray.wire.builds import changed_files
 from rustray.wire.frames import Connection, Message
 from rustray.worker.process import NO_THREAD
 
@@ -181,6 +182,9 @@ class Spawner:
             self._timer.cancel()
             self._timer = None
         if self._zygote is None:
+            if changed := changed_files("node"):  # a new zygote would load another build
+                self._delay(changed.rstrip("."))
+                return
             try:
                 self._connect(*zygote.start_another())
             except OSError as error:

@@ -45,6 +45,7 @@ from rustray.system.children import (
     signal_group,
 )
 from rustray.system.processes import set_process_name
+from rustray.wire.builds import BUILD
 from rustray.wire.frames import SHORTAGE_PAUSE_S, Connection, ConnectionClosed
 
 JOB_VARIABLE = "RUSTRAY_JOB"
@@ -255,7 +256,7 @@ def _become_worker(fd: int, place: dict[str, Any], zygote: int) -> NoReturn:
             name.startswith(_READ_AT_START) for name in variables.keys() - {"PYTHONPATH"}
         ):
             os.environ["PYTHONHASHSEED"] = variables.get("PYTHONHASHSEED", hash_seed) or "random"
-            _start_interpreter({"fd": fd, "sys_path": sys.path, "filters": filters})
+            _start_interpreter({"build": BUILD, "fd": fd, "sys_path": sys.path, "filters": filters})
         from rustray.worker import process
 
         process.main(fd, sys.path, filters)

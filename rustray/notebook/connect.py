@@ -18,8 +18,9 @@ from rustray.clusters import Cluster, discovery, registry
 from rustray.clusters.registry import ADDRESS_VARIABLE, MAX_NAME
 from rustray.console import cells
 from rustray.console.cells import kernel_shell
-from rustray.errors import ClusterStartError, OptionError, RustRayError
+from rustray.errors import ClusterStartError, OptionError, RustRayError, VersionMismatchError
 from rustray.model.text import counted, short_duration
+from rustray.wire.builds import changed_files
 
 GRACE_VARIABLE = "RUSTRAY_KERNEL_GRACE_S"
 GRACE_S = 300.0
@@ -46,12 +47,19 @@ def init(address: str = "", name: str = "", new: bool = False, num_cpus: float |
     is_previous = False
     if not chosen and name:
         rustray.clusters.start(name, num_cpus=num_cpus)
-    if chosen or name:
-        _connect(chosen or name, notebook or None)
-    elif notebook:
-        is_previous = init_again(notebook, num_cpus, grace_s(), is_restarting, new)
-    else:
-        rustray.init("local", num_cpus=num_cpus)
+    try:
+        if chosen or name:
+            _connect(chosen or name, notebook or None)
+        elif notebook:
+            is_previous = init_again(notebook, num_cpus, grace_s(), is_restarting, new)
+        else:
+            rustray.init("local", num_cpus=num_cpus)
+    except VersionMismatchError as error:
+        if changed_files("program"):  # a new cluster would refuse this kernel too
+            raise
+        raise VersionMismatchError(
+            f"{error} Or start a cluster for this notebook: %rustray init --new"
+        ) from None
     if not (chosen or name or is_previous):
         _name_own_cluster(notebook)
     _print_connection(time.perf_counter() - started, connected_cluster() if chosen or name else None)

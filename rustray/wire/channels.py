@@ -24,7 +24,7 @@ import grpc
 import grpc.aio
 
 from rustray.errors import ClusterStartError, RustRayError
-from rustray.wire import frames
+from rustray.wire.builds import BUILD, version_mismatch
 from rustray.wire.frames import ConnectionClosed, FrameReader, Message, encode_parts
 from rustray.wire.security import TLS_NAME, Security, join_address, split_address
 
@@ -250,7 +250,6 @@ def plain_reason(details: str) -> str:
 
 # -- opening channels --------------------------------------------------------------------------------------
 
-PROTOCOL = str(frames.PROTOCOL)
 MAX_MESSAGE_BYTES = 16 << 20
 MAX_CALLS = 4096
 """Calls that a server handles at the same time. Most of them wait for a result. Further calls are refused."""
@@ -302,6 +301,10 @@ class TokenRefused(ChannelRefused):
     """The server has a different token."""
 
 
+class BuildRefused(ChannelRefused):
+    """The server has a different build of RustRay."""
+
+
 async def dial(
     address: str, hello: Message | None, security: Security, timeout: float, *, bulk: bool = False
 ) -> Channel:
@@ -321,7 +324,7 @@ async def dial(
         options.append(("grpc.ssl_target_name_override", TLS_NAME))
         connection = grpc.aio.secure_channel(address, _client_credentials(security.ca), options=options)
     call = connection.stream_stream(_METHOD)(
-        metadata=(("authorization", security.authorization), (_VERSION_KEY, PROTOCOL))
+        metadata=(("authorization", security.authorization), (_VERSION_KEY, BUILD))
     )
     try:
         async with asyncio.timeout(timeout):
@@ -384,7 +387,7 @@ def _refusal(address: str, code: grpc.StatusCode, details: str, security: Securi
             "environment. 'rustray status' on the head's machine shows which file has the token."
         )
     if code == grpc.StatusCode.FAILED_PRECONDITION:
-        return ChannelRefused(f"{address} refused the connection: {details}")
+        return BuildRefused(f"{address} refused the connection: {details}")
     if code == grpc.StatusCode.UNIMPLEMENTED:
         return ChannelRefused(
             f"{address} is a gRPC server, but not a head or node of RustRay. Check the address."
@@ -497,14 +500,10 @@ class ChannelServer:
         await self.server.stop(None)
 
     async def _open(self, _requests: Any, context: grpc.aio.ServicerContext) -> None:
-        version = dict(context.invocation_metadata()).get(_VERSION_KEY)
-        if version != PROTOCOL:
-            await context.abort(
-                grpc.StatusCode.FAILED_PRECONDITION,
-                f"the cluster uses protocol version {PROTOCOL}, not {version}. Install the same version of RustRay on "
-                "all machines.",
-            )
-        await context.send_initial_metadata(((_VERSION_KEY, PROTOCOL),))
+        build = dict(context.invocation_metadata()).get(_VERSION_KEY)
+        if reason := version_mismatch((build, None), "node", pickles=False):
+            await context.abort(grpc.StatusCode.FAILED_PRECONDITION, reason)
+        await context.send_initial_metadata(((_VERSION_KEY, BUILD),))
         channel = Channel(_address_of(context.peer()))
         timer = asyncio.get_running_loop().call_later(
             HELLO_S, channel.close, "the first message did not arrive"

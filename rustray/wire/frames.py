@@ -18,7 +18,6 @@ import marshal
 import os
 import socket
 import struct
-import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -312,34 +311,3 @@ class Connection:
         while self.fds:
             os.close(self.fds.popleft())
         self.sock.close()
-
-
-# -- versions ----------------------------------------------------------------------------------------------
-
-PROTOCOL = 1
-"""Version of the messages between processes."""
-PYTHON = f"{sys.version_info[0]}.{sys.version_info[1]}"
-"""Pickled functions contain bytecode, which works only with the same minor version of Python."""
-VERSIONS = (PROTOCOL, PYTHON)
-"""The versions that all processes of a cluster must share."""
-
-
-def version_mismatch(versions: object, what: str, pickles: bool = True) -> str:
-    """Return why a process with other versions cannot join the cluster, or "" if it can.
-
-    `what` names the process, such as "program" or "node". Its version of Python only matters if it `pickles` values.
-    """
-    protocol, python = (
-        versions if isinstance(versions, tuple) and len(versions) == 2 else ("unknown", "unknown")
-    )
-    if protocol != PROTOCOL:
-        return (
-            f"The {what} uses version {protocol} of RustRay's protocol, but the cluster uses version {PROTOCOL}. "
-            "Install the same version of RustRay for both."
-        )
-    if pickles and python != PYTHON:
-        return (
-            f"The {what} runs Python {python}, but the cluster runs Python {PYTHON}. They cannot exchange functions "
-            f"and values. Run the {what} with Python {PYTHON}, or start the cluster with Python {python}."
-        )
-    return ""

@@ -1,6 +1,6 @@
 """Runs a worker in a new interpreter, on macOS or for environment variables that an interpreter reads at its start.
 
-The standard input is a line of JSON with the parameters of `process.main`.
+The standard input is a line of JSON with the node's build and the parameters of `process.main`.
 """
 
 from __future__ import annotations
@@ -8,14 +8,21 @@ from __future__ import annotations
 import gc
 import json
 import os
+import socket
 import sys
 
 from rustray import serialization
 from rustray.system.processes import set_process_name
+from rustray.wire.builds import BUILD, FOLDER
+from rustray.wire.frames import Connection
 from rustray.worker import process
 
 if __name__ == "__main__":
     settings = json.loads(sys.stdin.buffer.readline())
+    if settings.pop("build") != BUILD:
+        reason = f"the files in {FOLDER} are another build of RustRay than the node has loaded. Restart the cluster."
+        Connection(socket.socket(fileno=settings["fd"])).send([("setup_failed", reason)])
+        sys.exit(reason)
     null = os.open(os.devnull, os.O_RDONLY)
     os.dup2(null, 0)
     os.close(null)

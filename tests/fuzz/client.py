@@ -14,7 +14,8 @@ from typing import Any
 from rustray import error_packing
 from rustray.model.ids import make_object_id, node_of
 from rustray.wire import messages, schema
-from rustray.wire.frames import VERSIONS, Connection, ConnectionClosed
+from rustray.wire.builds import VERSIONS
+from rustray.wire.frames import Connection, ConnectionClosed
 from tests.fuzz.reports import Report, kind_of
 from tests.fuzz.values import Values
 

@@ -17,8 +17,9 @@ from typing import Any
 from rustray.errors import RustRayError
 from rustray.model.ids import make_object_id, node_client
 from rustray.wire import messages, schema
+from rustray.wire.builds import VERSIONS
 from rustray.wire.channels import Channel, dial
-from rustray.wire.frames import VERSIONS, Message
+from rustray.wire.frames import Message
 from rustray.wire.security import Security
 from tests.fuzz.reports import Report
 from tests.fuzz.values import Values

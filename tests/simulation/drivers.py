@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from rustray.client.actors import ActorChannel
 from rustray.model import ids
-from rustray.wire.frames import VERSIONS
+from rustray.wire.builds import VERSIONS
 from tests.simulation.clients import Session
 from tests.simulation.clock import VirtualLoop
 from tests.simulation.machine import Connection

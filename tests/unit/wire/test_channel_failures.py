@@ -36,7 +36,9 @@ def test_different_version_is_refused(
             async with grpc.aio.insecure_channel(server.address) as connection:
                 call = connection.stream_stream("/rustray.v1.Links/Open")(metadata=metadata)
                 assert await call.code() == grpc.StatusCode.FAILED_PRECONDITION
-                assert "not 0. Install the same version" in await call.details()
+                assert (
+                    f"build 0 of RustRay, but the cluster has build {channels.BUILD}" in await call.details()
+                )
 
     run(test, caplog)
 
@@ -84,7 +86,7 @@ def test_end_of_the_dialling_process_is_reported_once(caplog: pytest.LogCaptureF
 def test_invalid_data_ends_the_channel(garbage: bytes, caplog: pytest.LogCaptureFixture) -> None:
     async def test() -> None:
         async with Server() as server:
-            metadata = (("authorization", SECURITY.authorization), ("rustray-protocol", channels.PROTOCOL))
+            metadata = (("authorization", SECURITY.authorization), ("rustray-protocol", channels.BUILD))
             async with grpc.aio.insecure_channel(server.address) as connection:
                 call = connection.stream_stream("/rustray.v1.Links/Open")(metadata=metadata)
                 await call.write(b"".join(encode_parts([HELLO])))
@@ -120,7 +122,7 @@ def test_channel_without_a_first_message_is_closed(
 
     async def test() -> None:
         async with Server() as server:
-            metadata = (("authorization", SECURITY.authorization), ("rustray-protocol", channels.PROTOCOL))
+            metadata = (("authorization", SECURITY.authorization), ("rustray-protocol", channels.BUILD))
             async with grpc.aio.insecure_channel(server.address) as connection:
                 call = connection.stream_stream("/rustray.v1.Links/Open")(metadata=metadata)
                 assert await asyncio.wait_for(call.read(), TIMEOUT_S) is grpc.aio.EOF

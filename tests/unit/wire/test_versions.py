@@ -16,12 +16,13 @@ from rustray.head.commits import LocalLog
 from rustray.head.connections import NodeConnections
 from rustray.node.agent import NodeAgent
 from rustray.node.server import NodeProcess
-from rustray.wire import frames
-from rustray.wire.frames import PROTOCOL, PYTHON, VERSIONS, version_mismatch
+from rustray.notebook import connect as notebook_connect
+from rustray.wire import builds
+from rustray.wire.builds import BUILD, PYTHON, VERSIONS, version_mismatch
 from tests.unit.node.test_agent import agent, head  # noqa: F401  fixtures
 
-OTHER_PYTHON = (PROTOCOL, "3.99")
-OTHER_PROTOCOL = (PROTOCOL + 1, PYTHON)
+OTHER_PYTHON = (BUILD, "3.99")
+OTHER_BUILD = ("0badc0de", PYTHON)
 INFO = {"env": {}, "cwd": "/", "sys_path": [], "prestart": False}
 
 
@@ -29,13 +30,13 @@ def test_error_names_both_versions() -> None:
     assert version_mismatch(VERSIONS, "program") == ""
     reason = version_mismatch(OTHER_PYTHON, "program")
     assert f"runs Python 3.99, but the cluster runs Python {PYTHON}" in reason
-    reason = version_mismatch(OTHER_PROTOCOL, "node")
-    assert f"version {PROTOCOL + 1} of" in reason and f"version {PROTOCOL}." in reason
-    assert "version unknown" in version_mismatch(1, "node") and "version unknown" in version_mismatch(
+    reason = version_mismatch(OTHER_BUILD, "node")
+    assert "build 0badc0de of" in reason and f"build {BUILD}. Restart the node" in reason
+    assert "build unknown" in version_mismatch(1, "node") and "build unknown" in version_mismatch(
         None, "node"
     )
     assert version_mismatch(OTHER_PYTHON, "program", pickles=False) == ""
-    assert version_mismatch(OTHER_PROTOCOL, "program", pickles=False)
+    assert version_mismatch(OTHER_BUILD, "program", pickles=False)
 
 
 def connect(agent: NodeAgent, *hello: Any) -> Session:  # noqa: F811
@@ -49,15 +50,17 @@ def connect(agent: NodeAgent, *hello: Any) -> Session:  # noqa: F811
     return session
 
 
-@pytest.mark.parametrize(("here", "reason"), [(OTHER_PYTHON, "Python 3.99"), (OTHER_PROTOCOL, "protocol")])
+@pytest.mark.parametrize(
+    ("here", "reason"), [(OTHER_PYTHON, "Python 3.99"), (OTHER_BUILD, "0badc0de.*rustray stop")]
+)
 def test_program_is_refused(
     agent: NodeAgent,  # noqa: F811
     head: list[Any],  # noqa: F811
     monkeypatch: pytest.MonkeyPatch,
-    here: tuple[int, str],
+    here: tuple[str, str],
     reason: str,
 ) -> None:
-    monkeypatch.setattr(frames, "VERSIONS", here)
+    monkeypatch.setattr(builds, "VERSIONS", here)
     session = connect(agent, "driver", INFO)
     with pytest.raises(VersionMismatchError, match=reason):
         session.start(20)
@@ -69,7 +72,7 @@ def test_program_without_a_job_may_use_another_python(
     agent: NodeAgent,  # noqa: F811
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(frames, "VERSIONS", OTHER_PYTHON)
+    monkeypatch.setattr(builds, "VERSIONS", OTHER_PYTHON)
     session = connect(agent, "asker", {})
     session.start(20)
     assert session.client
@@ -78,7 +81,7 @@ def test_program_without_a_job_may_use_another_python(
 
 def test_program_without_versions_is_refused(agent: NodeAgent) -> None:  # noqa: F811
     session = connect(agent, "driver")  # early versions of RustRay sent three fields
-    with pytest.raises(VersionMismatchError, match="version unknown"):
+    with pytest.raises(VersionMismatchError, match="build unknown"):
         session.start(20)
     session.close()
 
@@ -97,7 +100,7 @@ class FakeChannel:
         self.closed = True
 
 
-@pytest.mark.parametrize("theirs", [OTHER_PYTHON, OTHER_PROTOCOL, 1])
+@pytest.mark.parametrize("theirs", [OTHER_PYTHON, OTHER_BUILD, 1])
 def test_node_is_refused(theirs: object) -> None:
     loop = asyncio.new_event_loop()
     connections = NodeConnections(loop, LocalLog(), 1, ["a:1"])
@@ -121,10 +124,20 @@ def test_refused_node_fails_with_a_typed_error(differs: str, kind: type) -> None
     loop.close()
 
 
-@pytest.mark.parametrize("theirs", [OTHER_PYTHON, OTHER_PROTOCOL, None])
+@pytest.mark.parametrize("theirs", [OTHER_PYTHON, OTHER_BUILD, None])
 def test_head_is_refused(theirs: object) -> None:
     here = Membership("a", ["b"], MEMBER, [])
     hello = Membership("b", ["a"], MEMBER, []).hello("a", 0)
     here.on_hello(dict(hello))
-    with pytest.raises(HelloRefused, match="version|Python"):
+    with pytest.raises(HelloRefused, match="build|Python"):
         here.on_hello({**hello, "versions": theirs})
+
+
+def test_kernel_with_another_python_gets_the_option_new(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_args: object, **_options: object) -> None:
+        raise VersionMismatchError(version_mismatch(OTHER_PYTHON, "program"))
+
+    monkeypatch.setattr("rustray.is_initialized", lambda: False)
+    monkeypatch.setattr(notebook_connect, "_connect", refuse)
+    with pytest.raises(VersionMismatchError, match="Python 3.99.*%rustray init --new"):
+        notebook_connect.init("work")
