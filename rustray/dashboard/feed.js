@@ -156,7 +156,8 @@ class Panel {
 class Panels {
   // `items`: [{name, title, figure}] from `rustray.dashboard.plots.items`.
   static async show(Bokeh, items, root) {
-    if (!document.getElementById("rustray-style")) document.head.append(make("style", { id: "rustray-style" }, STYLE));
+    const tree = root.getRootNode(); // marimo puts a widget into a shadow tree, where styles of the page do not apply
+    if (!tree.querySelector("#rustray-style")) (tree.head ?? tree).append(make("style", { id: "rustray-style" }, STYLE));
     const panels = new Panels();
     panels.status = make("div", { class: "rustray-status", role: "status" });
     panels.all = new Map(items.map((item) => [item.name, new Panel(item)]));
@@ -197,8 +198,13 @@ class Panels {
     const color = getComputedStyle(this.element).color;
     if (!color || color === this.color) return; // an element outside the page has no colour
     this.color = color;
-    const [red, green, blue] = color.match(/[\d.]+/g);
-    for (const panel of this.all.values()) panel.setTextColor(color, `rgba(${red}, ${green}, ${blue}, 0.7)`);
+    // A page may use any colour space, but Bokeh needs RGB. A painted pixel converts the colour.
+    canvas.clearRect(0, 0, 1, 1);
+    canvas.fillStyle = color;
+    canvas.fillRect(0, 0, 1, 1);
+    const [red, green, blue, alpha] = canvas.getImageData(0, 0, 1, 1).data;
+    const rgba = (opacity) => `rgba(${red}, ${green}, ${blue}, ${opacity})`;
+    for (const panel of this.all.values()) panel.setTextColor(rgba(alpha / 255), rgba(0.7));
   }
 
   remove() {
