@@ -79,7 +79,7 @@ class Futures:
                 future.set_exception(error)
             finally:
                 if in_store:
-                    self._table.view_dropped.append(entry)
+                    self._table.drop_view(entry, is_inherited=False)
 
         def settled() -> None:
             try:

@@ -68,6 +68,7 @@ class ObjectTable:
         self.futures = Futures(self, link)
         self._release: list[bytes] = []
         self._unread: list[bytes] = []
+        self._inherited: deque[bytes] = deque()  # the objects of views that forked processes may still have
 
     def new_ref(self, entry: Entry) -> ObjectRef:
         with self.lock:
@@ -158,13 +159,16 @@ class ObjectTable:
         if len(self.view_dropped) >= SETTLE_VIEWS:
             with self.lock:
                 self._unviewed += self.settle_views()
-        if self._release or self._unread:
+        if self._release or self._unread or self._inherited:
             self.flush_releases()
 
     def flush_releases(self) -> None:
         """Report to the node which readings and holds have ended."""
         with self.lock:
-            messages: list[tuple[Any, ...]] = [("unread", oid) for oid in self._unread]
+            messages: list[tuple[Any, ...]] = []
+            while self._inherited:
+                messages.append(("retire", self._inherited.popleft()))
+            messages += [("unread", oid) for oid in self._unread]
             if self._release:
                 messages.append(("release", self._release))
             self._unread, self._release = [], []
@@ -213,7 +217,7 @@ class ObjectTable:
     def open_view(self, entry: Entry) -> Any:
         """Count a new view of a block, and return its location. Return None if the block is not in memory.
 
-        The caller appends the entry to `view_dropped` when the view is gone.
+        The caller calls `drop_view` when the view is gone.
         """
         with self.lock:
             if entry.state != BLOCK or not entry.reading:
@@ -221,6 +225,12 @@ class ObjectTable:
             entry.views += 1
             entry.count += 1
             return entry.payload
+
+    def drop_view(self, entry: Entry, is_inherited: bool) -> None:
+        """A view is gone from this process. It takes no lock, so the garbage collector may call it."""
+        if is_inherited:
+            self._inherited.append(entry.id)  # first, because the node must know it before the reading ends
+        self.view_dropped.append(entry)
 
     def take_no_room(self, entry: Entry) -> bytes | None:
         """Return and forget the error of `on_no_room`, so that the next read requests the object again."""

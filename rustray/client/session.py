@@ -291,6 +291,7 @@ class Session:
         """Release the parent's sockets in a forked child, without sending anything."""
         self.link.ended = SessionError.forked(self.link.pid)
         self.link.connection.abandon()
+        self.blocks.abandon()
 
     def flush(self) -> bool:
         """Send the data that waits for room in the node's socket. Return whether everything was sent."""

@@ -24,6 +24,7 @@ from rustray.client.threads import Shield
 from rustray.errors import GetTimeoutError, ObjectStoreFullError
 from rustray.serialization import Packed
 from rustray.store import shared_memory
+from rustray.store.copy_on_write import OnRelease
 from rustray.store.shared_memory import Mapping
 from rustray.wire.frames import Message
 
@@ -153,7 +154,7 @@ class Reader:
         location = self._table.open_view(entry)
         if location is None:
             return None
-        return self._blocks.read(location, partial(self._table.view_dropped.append, entry))
+        return self._blocks.read(location, partial(self._table.drop_view, entry))
 
     def wait(
         self, refs: Sequence[Waitable], num_returns: int, timeout: float | None
@@ -402,8 +403,8 @@ STEADY_S = 0.05
 """If two values are stored within this many seconds, a block for a third one is requested in advance."""
 KEEP_AHEAD_S = 0.2
 """Seconds after which a block that was requested in advance is returned unused."""
-MAX_MAPPINGS = 256
-"""Maximum number of segments that a process maps at the same time. Each segment needs an open file."""
+MAX_OPEN_SEGMENTS = 64
+"""Maximum number of segments whose files a process keeps open. macOS allows 256 open files. Views need none."""
 Location = tuple[int, int, int]
 """Segment, offset, and size in bytes."""
 
@@ -516,9 +517,7 @@ class Blocks:
         return self._ahead.popleft() if self._ahead else None
 
     def tick(self) -> None:
-        """Free the changed pages of released arrays, and return blocks that were requested in advance but not used."""
-        for mapping in tuple(self._mappings.values()):
-            mapping.discard_written()
+        """Return blocks that were requested in advance but not used."""
         self.flush()  # the submitter of a task may have ended before its result was sent
         with self._lock:
             if time.monotonic() - self._last < KEEP_AHEAD_S or not all(
@@ -530,9 +529,7 @@ class Blocks:
         if blocks:
             self._send(*[("abandon", *block) for block in blocks])
 
-    def read(
-        self, location: Location, on_release: Callable[[], object]
-    ) -> tuple[memoryview, list[memoryview]]:
+    def read(self, location: Location, on_release: OnRelease) -> tuple[memoryview, list[memoryview]]:
         """Return (pickle, buffers) of the value at `location`, as views of shared memory.
 
         `on_release` is called when all views were garbage-collected.
@@ -541,7 +538,7 @@ class Blocks:
         try:
             mapping = self._mapping(segment)
         except BaseException:  # for example an interrupt
-            on_release()
+            on_release(False)
             raise
         return shared_memory.read_block(mapping.view(offset, size, on_release))
 
@@ -553,7 +550,7 @@ class Blocks:
                 mapping = self._mappings.get(segment)
                 if mapping is None:
                     mapping = self._mappings[segment] = Mapping(reply.fds[0], reply.fields[0])
-                    if len(self._mappings) > MAX_MAPPINGS:
+                    if len(self._mappings) > MAX_OPEN_SEGMENTS:
                         del self._mappings[next(iter(self._mappings))]  # closed when no thread uses it
                 else:
                     Mapping(reply.fds[0], reply.fields[0]).close()
@@ -564,6 +561,10 @@ class Blocks:
             mapping = self._mappings.pop(segment, None)
         if mapping is not None:
             mapping.close()
+
+    def abandon(self) -> None:
+        """Close the segments in a forked child, so that it keeps only the memory of its views."""
+        self._mappings = {}
 
     def close(self) -> None:
         with self._lock:

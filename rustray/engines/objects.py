@@ -168,13 +168,13 @@ class EngineBlocks:
     def write(self, packed: serialization.Packed) -> Native:
         return self._engine.put(self.pickled(packed))
 
-    def read(self, ref: Native, on_release: Callable[[], object]) -> tuple[bytes, list[memoryview]]:
+    def read(self, ref: Native, on_release: Callable[[bool], object]) -> tuple[bytes, list[memoryview]]:
         try:
             data, buffers, sources = self._engine.get(ref)
         except Exception as error:
             raise self._engine.error(error, "the object") from None
         finally:
-            on_release()  # the buffers keep their memory alive
+            on_release(False)  # the buffers keep their memory alive
         self._objects.add_sources(sources)
         # Other tasks may use the same memory, so `deserialize` must copy it.
         return data, [memoryview(buffer.raw).toreadonly() for buffer in buffers]

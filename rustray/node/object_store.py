@@ -153,6 +153,7 @@ class StoreService:
             "retract": carry_out(ledger.retract),
             "want": carry_out(ledger.want),
             "unread": carry_out(ledger.unread),
+            "retire": carry_out(ledger.retire),
             "hold": carry_out(ledger.hold),
             "release": carry_out(ledger.release),
             "hold_for": carry_out(ledger.hold_for),

@@ -6,6 +6,8 @@ page. So segments are reused, and dropped only if their memory is needed for ano
 Blocks of up to a few MiB share segments. A larger block has its own segment. Later, the segment can be reused
 for a block of at least 1/1.3 of the segment's size. All blocks start and end on a page, so views of them are aligned.
 
+The range of a retired block is never reused (`copy_on_write.py`). Its segment is dropped as soon as it has no blocks.
+
 This module only calculates. A segment is a number here, and the node creates it.
 """
 
@@ -37,6 +39,7 @@ class Allocator:
     limit: the total size that segments can have now. It is below `capacity` if the system could not create a segment.
     total, used: the size of all segments, and of all blocks.
     idle: the ready segments without blocks. The segment that has been idle longest comes first.
+    retired: the idle segments that have retired ranges.
     """
 
     def __init__(self, capacity: int, is_on_disk: bool = False) -> None:
@@ -47,6 +50,7 @@ class Allocator:
         self.used = 0
         self.segments: dict[int, Segment] = {}
         self.idle: dict[int, Segment] = {}
+        self.retired: dict[int, Segment] = {}
         # A small store has small segments, so that an eighth of it can be cleared at a time.
         self._shared_size = pages(min(32 * MIB, max(MIB, capacity // 8)))
         self.max_shared_block = self._shared_size // 8
@@ -84,7 +88,7 @@ class Allocator:
             _, number, offset = self._gaps[index]
             segment = self.segments[number]
             self._cut_gap(segment, offset, length)
-        self.idle.pop(segment.number, None)
+        self._end_idle(segment)
         return self._create_block(segment, offset, length, client)
 
     def extend(self, block: Block, count: int) -> list[Block]:
@@ -136,7 +140,7 @@ class Allocator:
     def drop(self, segment: Segment) -> None:
         assert not segment.blocks
         del self.segments[segment.number]
-        self.idle.pop(segment.number, None)
+        self._end_idle(segment)
         self.total -= segment.size
         for offset, size in segment.gaps.items():
             self._gaps.remove((size, segment.number, offset))
@@ -151,10 +155,19 @@ class Allocator:
         del segment.blocks[offset]
         self.used -= size
         segment.last_writer = block.client
-        if segment.is_shared:
+        if block.is_retired:
+            segment.retired[offset] = Block(segment, offset, size, None, is_retired=True)
+            segment.is_reusable = False
+        elif segment.is_shared:
             self._merge_gap(segment, offset, size)
         if segment.is_ready and not segment.blocks:
             self.idle[segment.number] = segment
+            if segment.retired:
+                self.retired[segment.number] = segment
+
+    def _end_idle(self, segment: Segment) -> None:
+        self.idle.pop(segment.number, None)
+        self.retired.pop(segment.number, None)
 
     def _create_block(self, segment: Segment, offset: int, length: int, client: int | None) -> Block:
         block = segment.blocks[offset] = Block(segment, offset, length, client)

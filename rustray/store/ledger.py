@@ -8,8 +8,9 @@ the names of the clients' messages. A client is a number that is never reused, a
 2. A client holds an object before it declares or publishes it, because a value without references is not kept. A
    declaration ends with its value, with its owner, or with the last reference.
 3. Each `want` gets one answer. A `want` does not hold the object.
-4. A client reads a delivered block until it has sent one `unread` for each delivery. Such a block is never evicted,
-   even if the client has released the object.
+4. A client reads a delivered block until it has sent one `unread` for each delivery. Such a block is never evicted or
+   reused, even if nothing holds the object. If a reading ends in any other way, the block is retired: its range is
+   never used again, because a process may still map it (`copy_on_write.py`).
 5. While the node copies a value to disk, its block does not change.
 6. The value of a repeated task replaces the old value, unless a client is reading the old value.
 """
@@ -73,8 +74,8 @@ class Ledger:
         self._room.disconnect(client)
         for entry in gone.reading:
             del entry.readers[client]
-            if entry.remote is not None:
-                table.recheck(entry)
+            table.retire(entry)
+            table.recheck(entry)
         for entry in gone.awaited:
             del entry.waiting[client]
             if entry.state != PENDING:
@@ -154,11 +155,20 @@ class Ledger:
         entry = table.entry(oid)
         entry.origin = origin
         connected_holder = holder if holder in table.clients else None
+        is_owned_here = entry.remote is None or not entry.remote.owner_node
+        # The holder gets the location from the writer. The reading is not counted reliably if the holder has
+        # disconnected, or if it may still send `unread` for an earlier block.
+        is_uncounted = connected_holder is None or entry.sealed_for is not None
+        block.is_retired = reading and holder is not None and is_owned_here and is_uncounted
         if entry.has_seal_reader and entry.sealed_for in entry.readers:
-            table.end_reading(entry, entry.sealed_for)  # the holder never got the location of the first block
+            table.retire(entry)  # the holder may have got the location of the first block, or not
+            table.end_reading(entry, entry.sealed_for)
         if connected_holder is not None and entry.sealed_for is None:
             entry.sealed_for = connected_holder
             table.add_holds(entry, connected_holder, 1)
+            reading = (
+                reading and connected_holder in entry.holds
+            )  # `unread` and `release` may have come first
         if entry.state == PULLING and entry.block is None:
             lifecycle.pulls.stop(entry)
         if table.is_replaceable(entry):
@@ -168,7 +178,7 @@ class Ledger:
             table.mark_used(block)
         else:
             entry.spare_blocks.append((block, size))
-        if entry.remote is not None and entry.remote.owner_node:
+        if not is_owned_here:
             lifecycle.copies.on_sealed(entry, size, holder)
         elif reading and connected_holder is not None:
             table.start_reading(entry, connected_holder)
@@ -208,6 +218,7 @@ class Ledger:
             if entry is not None and entry.sealed_for == client:
                 entry.sealed_for = None
                 if entry.has_seal_reader and client in entry.readers:
+                    table.retire(entry)
                     table.end_reading(entry, client)
                 table.add_holds(entry, client, -1)
         return self._lifecycle.finish()
@@ -242,11 +253,17 @@ class Ledger:
             self._table.end_reading(entry, client)
             if client == entry.sealed_for:
                 entry.has_seal_reader = False
-            if entry.remote is not None:
+            if entry.remote is not None or not entry.holds:
                 self._table.recheck(entry)
             elif not self._room.delayed:
                 return []
         return self._lifecycle.finish()
+
+    def retire(self, client: int, oid: bytes) -> list[Action]:
+        """A process that `client` has forked may still map the block of an object."""
+        if (entry := self._table.entries.get(oid)) is not None:
+            self._table.retire(entry)
+        return []
 
     def ask_owners(self) -> list[Action]:
         """Ask owners for objects that have been awaited and unknown since the last call. Call it every few seconds.

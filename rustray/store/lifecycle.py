@@ -53,8 +53,8 @@ class Lifecycle:
             self.room.serve()
             if not table.to_recheck and not self._retry():
                 break
-        if table.disk.idle:
-            self.room.drop_unused_files()
+        if table.disk.idle or table.memory.retired:
+            self.room.drop_unusable()
         if self._freed:
             self.table.out.extend(Freed(owner, oids) for owner, oids in self._freed.items())
             self._freed = {}
@@ -119,7 +119,7 @@ class Lifecycle:
     def wait_for(self, entry: Entry, client: int) -> None:
         """Deliver the value if it is in a block here. Otherwise let the client wait, and start fetching the value."""
         table, state, remote = self.table, entry.state, entry.remote
-        if state in (BLOCK, SPILLING) and (remote is not None or table.is_held(entry)):
+        if state in (BLOCK, SPILLING) and (remote is not None or table.is_held(entry) or entry.readers):
             assert entry.block is not None
             table.mark_used(entry.block)
             self.deliver_block(entry, client)
@@ -202,8 +202,10 @@ class Lifecycle:
                 return True
         if entry.holds or entry.containers or state == SPILLING:
             return True
-        if remote is not None and any(map(is_node, entry.readers)):
-            return True  # another node is copying the value
+        if len(entry.readers) > (entry.owner in entry.readers):
+            return (
+                True  # the owner does not count, because it may not know that `Ledger.seal` made it a reader
+            )
         is_being_filled = entry.block is not None and state == PULLING
         if entry.waiting:
             if state < LOST:
@@ -217,6 +219,7 @@ class Lifecycle:
         del table.entries[entry.oid]
         self.prefetch.cancel(entry)
         for client in entry.readers:
+            table.retire(entry)
             table.clients[client].reading.pop(entry, None)
         owner = table.clients.get(entry.owner)
         if owner is not None:

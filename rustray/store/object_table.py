@@ -144,6 +144,13 @@ class ObjectTable:
     def put_block(self, entry: Entry, block: Block) -> None:
         entry.block, block.entry = block, entry
 
+    def retire(self, entry: Entry) -> None:
+        """Never reuse the present blocks of an object, because a reader cannot report the end of its views."""
+        if entry.block is not None:
+            entry.block.is_retired = True
+        for block, _size in entry.spare_blocks:
+            block.is_retired = True
+
     def free(self, block: Block) -> None:
         (self.disk if block.segment.is_on_disk else self.memory).free(block)
         self.has_released = True

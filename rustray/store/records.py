@@ -20,10 +20,11 @@ class Segment:
     is_shared: bool  # by small blocks; otherwise the segment holds one large block
     is_on_disk: bool
     is_ready: bool = False  # the node has created the segment
-    is_reusable: bool = True  # not the file of a durable value
+    is_reusable: bool = True  # not the file of a durable value, and without retired ranges
     blocks: dict[int, Block] = field(default_factory=dict)  # by offset
     gaps: dict[int, int] = field(default_factory=dict)  # the size of each free range, by offset
     gap_offsets: list[int] = field(default_factory=list)  # sorted
+    retired: dict[int, Block] = field(default_factory=dict)  # freed blocks that are never reused, by offset
     last_writer: int | None = None  # a client
     last_used: int = 0  # a sequence number: when one of the objects was created or requested last
 
@@ -36,6 +37,7 @@ class Block:
     client: int | None  # the writer, or None if the node fills the block
     entry: Entry | None = None  # the object in the block, once it is sealed
     request: Request | None = None  # the request to answer when the segment is ready
+    is_retired: bool = False  # a process may map the block, and cannot report when it stops
 
 
 @dataclass(slots=True, eq=False, repr=False)

@@ -73,6 +73,7 @@ class Room:
     def disconnect(self, client: int) -> None:
         self._table.has_released = True
         for block in self.unsealed.pop(client).values():
+            block.is_retired = block.segment.is_ready  # the process may still be writing to it
             self._table.free(block)
         self.delayed = {request: None for request in self.delayed if request.client != client}
 
@@ -144,9 +145,10 @@ class Room:
                 self._lifecycle.answer(entry, client, STORE_FULL, self._refusal_text(request, client))
             self._table.recheck(entry)
 
-    def drop_unused_files(self) -> None:
-        for segment in list(self._disk.idle.values()):
-            self._disk.drop(segment)
+    def drop_unusable(self) -> None:
+        """Drop the idle segments that are on disk or have retired ranges."""
+        for segment in [*self._disk.idle.values(), *self._memory.retired.values()]:
+            self._allocator_of(segment.number).drop(segment)
             self._table.out.append(DropSegment(segment.number))
 
     def on_segment_ready(self, number: int) -> None:
@@ -194,7 +196,7 @@ class Room:
         block, entry.spill_block = entry.spill_block, None
         assert block is not None
         self._disk.free(block)
-        self.drop_unused_files()
+        self.drop_unusable()
         self._disk.limit = self._disk.total
         self._error = error
         self._end_spill(entry)
@@ -379,11 +381,10 @@ def _find_adjacent(segment: Segment, length: int, is_evictable: Callable[[Block]
     """Return evictable blocks that, together with the gaps between them, have `length` bytes."""
     blocks: list[Block] = []
     start = 0
-    for offset in sorted(segment.blocks):
+    for offset, block in sorted((segment.blocks | segment.retired).items()):
         if offset - start >= length:
             return blocks
-        block = segment.blocks[offset]
-        if is_evictable(block):
+        if is_evictable(block) and not block.is_retired:
             blocks.append(block)
         else:
             blocks = []

@@ -22,8 +22,9 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TypeAlias
 
-from rustray.store.copy_on_write import HUGE_PAGE, Pages, PrivateViews, madvise
+from rustray.store.copy_on_write import OnRelease, private_view
 from rustray.system.files import write_at
+from rustray.system.mappings import SharedPages, can_use_huge_pages
 from rustray.system.memory import disk_file, memory_file, memory_folder, send_range
 
 _PAGE = 4096
@@ -66,10 +67,9 @@ def copy_range(source: int, offset: int, size: int, target: int, target_offset: 
 
 # Mappings
 
-# Since Linux 5.14. On other systems madvise fails.
-_MADV_POPULATE_READ, _MADV_POPULATE_WRITE = 22, 23
-_MADV_COLLAPSE = 25  # since Linux 6.1; it works even if the system does not use huge pages for shared memory
-_COPIES_BEFORE_HUGE_PAGES = 16
+_HUGE = 4 << 20  # smaller ranges are not moved into huge pages
+_COST_OF_HUGE_PAGES, _COST_OF_COPY, _COST_OF_VIEW = 16, 1, 4
+"""The relative times to move a range into huge pages, and that a copy to it or a view of it loses without them."""
 _CHUNK_BITS = 18  # the use of a segment is recorded in chunks of 256 KiB
 _BIG = 1 << 20  # larger copies release the interpreter lock
 _PARALLEL = 16 << 20
@@ -82,16 +82,33 @@ _TWICE, _MAPPED = 2, 3
 _AFTER_WRITE = bytes((1, 2, 2, 3)) + bytes(252)
 
 
-class Mapping(PrivateViews):
+class Mapping:
     """The mappings of one segment in a process. They own `fd`. Threads may use them at the same time."""
 
     def __init__(self, fd: int, size: int) -> None:
-        super().__init__(fd, size)
-        self._file = fd
+        self._fd = self._file = fd
+        self.size = size
         self._is_exiting: Callable[[], bool] = sys.is_finalizing  # the module's globals may be gone at exit
-        self._shared: tuple[Pages, memoryview] | None = None
+        self._shared: tuple[SharedPages, memoryview] | None = None
         self._uses = bytearray(-(-size >> _CHUNK_BITS))
-        self._copies: dict[int, int] = {}  # the number of large copies to each offset
+        self._costs: dict[
+            int, int
+        ] = {}  # the time that small pages have cost, by the offset of a large range
+
+    def view(self, offset: int, size: int, on_release: OnRelease) -> memoryview:
+        """Return a private view of a range: see `private_view`. Raises ValueError if it is outside the segment."""
+        self._check(offset, offset + size)
+        if size >= _HUGE:
+            self._add_cost(offset, size, _COST_OF_VIEW)
+        return private_view(self._file, offset, size, on_release)
+
+    def _check(self, start: int, end: int) -> None:
+        if self._fd < 0:
+            raise ValueError("the mapping of the segment is closed")
+        if not 0 <= start <= end <= self.size:
+            raise ValueError(
+                f"bytes {start} to {end} are outside of the segment, which has {self.size} bytes"
+            )
 
     def write(self, offset: int, parts: Sequence[Part]) -> int:
         """Copy buffers to `offset`, one after the other, and return the number of bytes.
@@ -110,9 +127,9 @@ class Mapping(PrivateViews):
             self._write_mapped(offset, views, chunks)
         return size
 
-    def _map_shared(self) -> tuple[Pages, memoryview]:
+    def _map_shared(self) -> tuple[SharedPages, memoryview]:
         if self._shared is None:
-            pages = Pages(self._fd, self.size, mmap.MAP_SHARED)
+            pages = SharedPages(self._fd, self.size)
             window = (ctypes.c_ubyte * self.size).from_address(pages.address)
             self._shared = pages, memoryview(window).cast("B")
         return self._shared
@@ -122,26 +139,24 @@ class Mapping(PrivateViews):
         if self._uses.find(_TWICE, chunks.start, chunks.stop) >= 0:
             start = chunks.start << _CHUNK_BITS
             length = min(chunks.stop << _CHUNK_BITS, self.size) - start
-            if (
-                madvise(pages.address + start, length, _MADV_POPULATE_WRITE)
-                and ctypes.get_errno() == errno.ENOMEM
-            ):
-                raise OSError(errno.ENOMEM, f"cannot map {length:,} bytes of shared memory")
+            pages.populate_or_raise(start, length)
             self._uses[chunks] = bytes((_MAPPED,)) * (chunks.stop - chunks.start)
         for view in views:
             if len(view) >= _BIG:
                 _copy(pages.address + offset, view)
                 if len(view) >= _PARALLEL:
-                    self._count_copy(pages, offset, len(view))
+                    self._add_cost(offset, len(view), _COST_OF_COPY)
             else:
                 target[offset : offset + len(view)] = view
             offset += len(view)
 
-    def _count_copy(self, pages: Pages, offset: int, size: int) -> None:
-        """Move a range into huge pages if it is written often. This is slow, but later copies are faster."""
-        self._copies[offset] = count = self._copies.get(offset, 0) + 1
-        if count == _COPIES_BEFORE_HUGE_PAGES and sys.platform == "linux":
-            _start_thread(_use_huge_pages, pages, offset, size)
+    def _add_cost(self, offset: int, size: int, cost: int) -> None:
+        """Move a range into huge pages if it is used often. Then copies are faster, and views have few page faults."""
+        before = self._costs.get(offset, 0)
+        self._costs[offset] = before + cost
+        if before < _COST_OF_HUGE_PAGES <= before + cost and can_use_huge_pages(self._file):
+            with suppress(OSError):  # small pages work too
+                _start_thread(self._map_shared()[0].use_huge_pages, offset, size)
 
     def close(self) -> None:
         """End writing and viewing. Existing views remain valid.
@@ -150,7 +165,6 @@ class Mapping(PrivateViews):
         same number.
         """
         self._fd = -1
-        super().close()
         self._shared = None
 
     def __del__(self) -> None:
@@ -190,8 +204,7 @@ class SegmentFile(Mapping):
         if not self._try_to_map():
             return False
         start, end = chunks.start << _CHUNK_BITS, min(chunks.stop << _CHUNK_BITS, self.size)
-        # _MADV_POPULATE_READ makes pages of shared memory writable too, twice as fast as _MADV_POPULATE_WRITE.
-        if madvise(self._map_shared()[0].address + start, end - start, _MADV_POPULATE_READ):
+        if not self._map_shared()[0].try_to_populate(start, end - start):
             return False
         self._uses[chunks] = bytes((_MAPPED,)) * (chunks.stop - chunks.start)
         return True
@@ -205,12 +218,6 @@ class SegmentFile(Mapping):
 
 def _chunks(offset: int, size: int) -> slice:
     return slice(offset >> _CHUNK_BITS, -(-(offset + size) >> _CHUNK_BITS))
-
-
-def _use_huge_pages(pages: Pages, offset: int, size: int) -> None:
-    """Ask the system to move a range into huge pages. The bytes stay the same, and an error has no effect."""
-    start, end = -(-offset // HUGE_PAGE) * HUGE_PAGE, (offset + size) // HUGE_PAGE * HUGE_PAGE
-    madvise(pages.address + start, end - start, _MADV_COLLAPSE)
 
 
 def _start_thread(function: Callable[..., None], *arguments: object) -> None:

@@ -158,6 +158,7 @@ CLIENT_TO_NODE: dict[str, Fields] = {
     "retract": Fields("A worker has died. Remove the holds that `seal` has created.", objects=OBJECTS),
     "want": Fields("The client reads an object. The answer is `object`.", object=OBJECT),
     "unread": Fields("The client has stopped reading an object, so it may be moved.", object=OBJECT),
+    "retire": Fields("A forked process may read the block of an object. Never reuse it.", object=OBJECT),
     "hold": Fields("The client has a reference to each object.", objects=OBJECTS),
     "release": Fields("The client has dropped a reference to each object.", objects=OBJECTS),
     "hold_for": Fields("The client sends references to another client.", client=CLIENT, objects=OBJECTS),

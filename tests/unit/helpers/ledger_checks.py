@@ -54,7 +54,8 @@ def check_ledger(ledger: Ledger) -> None:
     _check_clients(table)
     check_allocator(table.memory)
     check_allocator(table.disk)
-    assert not table.disk.idle and not table.memory.segments.keys() & table.disk.segments.keys()
+    assert not table.disk.idle and not table.memory.retired
+    assert not table.memory.segments.keys() & table.disk.segments.keys()
     _check_room(table, lifecycle.room, lifecycle.prefetch.client)
 
 
@@ -82,8 +83,8 @@ def _check_entry(table: ObjectTable, entry: Entry) -> None:
             return
     assert state not in (REMOTE, PULLING) or entry.remote is not None
     has_owner = entry.owner in table.clients
-    is_read_by_node = any(map(is_node, entry.readers))
-    assert is_used or (state == PENDING and has_owner) or is_read_by_node, "nothing uses the entry"
+    is_read = entry.readers.keys() - {entry.owner}
+    assert is_used or (state == PENDING and has_owner) or is_read, "nothing uses the entry"
     assert state != PENDING or has_owner, "the owner of a declared object is gone"
     assert not (entry.waiting and state in (UNKNOWN, PENDING, LOST)) or has_owner, (
         "clients wait for a dead owner"
@@ -175,7 +176,7 @@ def check_allocator(allocator: Allocator) -> None:
 
 
 def _check_ranges(segment: Segment) -> None:
-    blocks = [(block.offset, block.size, False) for block in segment.blocks.values()]
+    blocks = [(block.offset, block.size, False) for block in (segment.blocks | segment.retired).values()]
     gaps = [(offset, size, True) for offset, size in segment.gaps.items()]
     end, after_gap = 0, False
     for offset, size, is_gap in sorted(blocks + gaps):

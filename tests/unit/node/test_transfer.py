@@ -20,9 +20,10 @@ from rustray.model.ids import make_object_id, node_client
 from rustray.node import transfer
 from rustray.node.object_store import StoreService
 from rustray.node.transfer import CHUNK_BYTES, Puller, Source
-from rustray.store import copy_on_write, shared_memory
+from rustray.store import shared_memory
 from rustray.store.records import DropSegment
 from rustray.store.shared_memory import SegmentFile, create_segment
+from rustray.system import mappings
 from rustray.wire.frames import Message
 
 X = b"x" * 16
@@ -154,7 +155,7 @@ def test_objects_arrive_in_a_range_that_is_used_again(
     loop: asyncio.AbstractEventLoop, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, place: str
 ) -> None:
     if place == "memory that cannot be mapped":
-        monkeypatch.setattr(copy_on_write, "_mmap", lambda *_arguments: copy_on_write._MAP_FAILED)
+        monkeypatch.setattr(mappings, "_mmap", lambda *_arguments: mappings._MAP_FAILED)
     way = Way(loop, str(tmp_path) if place == "disk" else None, CHUNK_BYTES + 17)
     for _ in range(3):
         way.value, way.done = os.urandom(len(way.value)), loop.create_future()

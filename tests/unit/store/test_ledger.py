@@ -13,6 +13,7 @@ from rustray.store.records import (
     Action,
     CreateSegment,
     Deliver,
+    DropSegment,
     Freed,
     Granted,
     InvalidRequest,
@@ -76,14 +77,17 @@ def store() -> Store:
     return Store()
 
 
-def test_a_block_is_freed_after_the_last_release(store: Store) -> None:
+def test_a_block_is_freed_after_the_last_release_and_the_last_reading(store: Store) -> None:
     assert store.put(A, X) == []
     [delivered] = store.do("want", B, X)
     assert delivered == Deliver(B, X, IN_BLOCK, (1, 0, 1000))
     store.do("hold", B, [X])
     assert store.do("release", A, [X]) == []
     assert store.used() > 0
-    assert store.do("release", B, [X]) == [Freed(A, [X])]
+    assert store.do("release", B, [X]) == []
+    assert store.do("want", C, X) == [Deliver(C, X, IN_BLOCK, (1, 0, 1000))]
+    assert store.do("unread", C, X) == []
+    assert store.do("unread", B, X) == [Freed(A, [X])]
     assert store.used() == store.ledger.stats()["objects"] == 0
 
 
@@ -149,7 +153,7 @@ def test_a_value_without_references_is_freed(store: Store) -> None:
     assert store.do("publish", A, X, 0, "value", ()) == [Freed(A, [X])]
     grant = store.grant(B)
     store.do("disconnect", A)
-    assert store.do("seal", B, X, grant.segment, grant.offset, 1000, (), A) == []
+    assert store.do("seal", B, X, grant.segment, grant.offset, 1000, (), A) == [DropSegment(1)]
     assert store.ledger.stats()["objects"] == store.used() == 0
 
 
@@ -211,6 +215,7 @@ def test_a_value_remains_after_its_owner_while_others_hold_it(store: Store) -> N
     store.do("disconnect", A)
     assert store.do("want", B, Y) == [Deliver(B, Y, 0, "value")]
     assert store.do("want", B, X) == [Deliver(B, X, IN_BLOCK, (1, 0, 1000))]
+    store.do("unread", B, X)
     assert store.do("release", B, [X, Y]) == []  # the owner is gone
     assert store.ledger.stats()["objects"] == store.used() == 0
 
@@ -222,7 +227,7 @@ def test_everything_of_a_client_is_removed_when_it_disconnects(store: Store) -> 
     store.do("want", B, oid(C, 9))
     store.grant(B)
     store.do("release", A, [X])
-    assert store.do("disconnect", B) == [Freed(A, [X])]
+    assert store.do("disconnect", B) == [DropSegment(1), Freed(A, [X])]
     stats = store.ledger.stats()
     assert stats["objects"] == stats["used"] == 0
 
@@ -237,6 +242,8 @@ def test_a_lost_object_is_recovered_once_and_delivered(store: Store) -> None:
         Deliver(B, X, IN_BLOCK, (1, 0, 1000)),
         Deliver(C, X, IN_BLOCK, (1, 0, 1000)),
     ]
+    store.do("unread", B, X)
+    store.do("unread", C, X)
     store.do("release", B, [X])
     assert store.do("release", A, [X]) == [Freed(A, [X])], "the second seal adds no reference"
 
@@ -264,7 +271,7 @@ def test_a_repeated_task_seals_again_and_adds_no_reference(store: Store) -> None
     store.do("disconnect", B)
     store.put(C, X, contains=(Z,), holder=A, reading=True)
     assert store.used() == PAGE, "the first block was freed"
-    assert store.do("release", A, [X]) == [Freed(A, [X])]
+    assert store.do("release", A, [X]) == [DropSegment(1), Freed(A, [X])]
     assert store.used() == 0
 
 
@@ -274,6 +281,8 @@ def test_a_repeated_task_does_not_replace_a_block_that_is_being_read(store: Stor
     store.put(C, X, holder=A)
     assert store.do("want", C, X) == [first]
     assert store.used() == 2 * PAGE, "both blocks are in use, because the holder also got the second location"
+    store.do("unread", C, X)
+    store.do("unread", C, X)
     store.do("release", A, [X])
     assert store.used() == 0
 
@@ -281,8 +290,54 @@ def test_a_repeated_task_does_not_replace_a_block_that_is_being_read(store: Stor
 def test_an_owner_retracts_the_reference_from_a_dead_worker(store: Store) -> None:
     store.put(B, X, holder=A, reading=True)
     store.do("disconnect", B)
-    assert store.do("retract", A, [X, Y]) == [Freed(A, [X])]
+    assert store.do("retract", A, [X, Y]) == [DropSegment(1), Freed(A, [X])]
     assert store.used() == 0
+
+
+ENDS: dict[str, list[tuple[object, ...]]] = {
+    "the reader disconnects": [("want", C, X), ("disconnect", C), ("unread", A, X), ("release", A, [X])],
+    "the owner disconnects": [("disconnect", A)],
+    "the owner has forked": [("retire", A, X), ("unread", A, X), ("release", A, [X])],
+    "the owner releases what it reads": [("release", A, [X])],
+    "the owner retracts": [("retract", A, [X])],
+}
+
+
+@pytest.mark.parametrize("size", [1000, 10 * MIB])
+@pytest.mark.parametrize("end", ENDS)
+def test_a_block_is_never_reused_if_a_process_may_still_map_it(store: Store, end: str, size: int) -> None:
+    first = store.grant(B, size)
+    store.do("seal", B, X, first.segment, first.offset, size, (), A)
+    store.put(B, oid(B))  # shares the segment of a small block
+    for method, *fields in ENDS[end]:
+        store.do(str(method), *fields)
+    second = store.grant(B, size)
+    assert (second.segment, second.offset) != (first.segment, first.offset)
+    store.do("abandon", B, second.segment, second.offset)
+    store.do("release", B, [oid(B)])
+    assert first.segment not in store.ledger._table.memory.segments and store.used() == 0
+
+
+def test_a_block_is_never_reused_if_its_writer_has_disconnected(store: Store) -> None:
+    store.put(A, X)
+    first = store.grant(B)
+    store.do("disconnect", B)
+    assert store.grant(A).offset == first.offset + PAGE
+
+
+def test_a_repeated_task_does_not_free_a_block_that_the_owner_may_map(store: Store) -> None:
+    store.put(B, X, holder=A, reading=True)
+    store.put(B, X, holder=A, reading=True)
+    store.do("unread", A, X)  # this may be about either block
+    store.do("lose", X)
+    assert store.grant(B).segment == 2
+
+
+def test_a_block_is_reused_if_the_owner_is_done_before_the_seal_arrives(store: Store) -> None:
+    store.do("unread", A, X)
+    store.do("release", A, [X])
+    assert store.put(B, X, holder=A, reading=True) == [Freed(A, [X])]
+    assert store.grant(B) == Granted(B, 7, 1, 0, PAGE)
 
 
 def test_a_client_can_only_write_to_its_own_blocks(store: Store) -> None:

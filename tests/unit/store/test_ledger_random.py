@@ -1,7 +1,7 @@
 """Random events on one ledger: clients that die, messages that overtake each other, and failures of disk and memory.
 
-After each event, the records must be consistent, and no block may change while a client reads it. At the end, all
-objects must be freed.
+After each event, the records must be consistent, and no block may change while a process maps it, even if the
+process was forked or has lost its session. At the end, all objects must be freed.
 """
 
 from __future__ import annotations
@@ -42,6 +42,7 @@ class Node:
         self.clients: dict[int, Process] = {}
         self.memory: dict[tuple[int, int], bytes] = {}  # by segment and page
         self.segments: set[int] = set()
+        self.mapped: set[tuple[int, int]] = set()  # the pages that processes without a session still map
         self.jobs: list[Callable[[], list[Action]]] = []  # running I/O
         self.seen: Counter[str] = Counter()
         self.numbers = 0
@@ -55,10 +56,13 @@ class Node:
     def write(self, segment: int, offset: int, size: int, tag: bytes) -> None:
         assert segment in self.segments
         for page in range(offset // PAGE, -(-(offset + size) // PAGE)):
+            assert (segment, page) not in self.mapped, "a block changed while a process was mapping it"
             self.memory[segment, page] = tag
 
+    def keep_mapped(self, segment: int, offset: int, size: int) -> None:
+        self.mapped |= {(segment, page) for page in range(offset // PAGE, -(-(offset + size) // PAGE))}
+
     def read(self, segment: int, offset: int, size: int) -> set[bytes]:
-        assert segment in self.segments
         pages = range(offset // PAGE, -(-(offset + size) // PAGE))
         return {self.memory[segment, page] for page in pages}
 
@@ -203,7 +207,10 @@ class Process:
             oid = self.node.random.choice(sorted(self.refs))
             if oid in self.wants:
                 return
-            self.unread_all(oid)
+            if (
+                self.node.random.random() < 0.8
+            ):  # otherwise a task still reads an argument that it does not hold
+                self.unread_all(oid)
             self.send("release", [oid] * self.refs.pop(oid))
 
     def unread_all(self, oid: bytes) -> None:
@@ -221,6 +228,9 @@ class Process:
     def stop_reading(self) -> None:
         if self.readings:
             oid, location = self.readings.pop(self.node.random.randrange(len(self.readings)))
+            if self.node.random.random() < 0.2:  # a forked process has the view
+                self.node.keep_mapped(*location)
+                self.send("retire", oid)
             self.send("unread", oid)
 
 
@@ -274,6 +284,8 @@ def die(node: Node, client: Process) -> None:
     while client.socket:
         node.do(client.socket.popleft()())
     del node.clients[client.number]
+    for _oid, location in client.readings:
+        node.keep_mapped(*location)
     node.do(node.ledger.disconnect(client.number))
 
 
@@ -305,8 +317,9 @@ def test_random_events_leave_no_open_requests_and_no_objects(seed: int) -> None:
     for client in node.clients.values():
         assert not client.wants, "a client still waits for a value"
         assert not client.requests, "a client still waits for a block"
+        while client.readings:
+            client.stop_reading()
         for oid in list(client.refs):
-            client.unread_all(oid)
             client.send("release", [oid] * client.refs.pop(oid))
     drain(node)
     stats = ledger_stats(node.ledger)

@@ -75,7 +75,7 @@ def test_a_client_gets_several_adjacent_blocks() -> None:
     first = store.grant(1000)
     store.do("abandon", A, first.segment, first.offset)
     assert store.do("reserve", A, 1, 5000, 3) == [Granted(A, 1, first.segment, 0, 8192, 3)]
-    store.do("seal", A, oid(1), first.segment, 8192, 5000, (), A)
+    store.do("seal", A, oid(1), first.segment, 8192, 5000, (), A, False)
     store.do("release", A, [oid(1)])
     assert store.do("reserve", B, 1, 5000) == [Granted(B, 1, first.segment, 8192, 8192)]
     store.do("disconnect", A)
@@ -257,7 +257,20 @@ def test_delayed_requests_are_served_in_order() -> None:
         assert isinstance(store.run("reserve", B, number, SIZE)[-1], Delayed)
     actions = store.run("abandon", A, first.segment, first.offset)
     assert actions[0] == Granted(B, 1, first.segment, 0, SIZE) and isinstance(actions[-1], Delayed)
-    assert store.run("disconnect", A) == [Granted(B, 2, second.segment, 0, SIZE)]
+    dropped, granted = store.run("disconnect", A)
+    assert dropped == DropSegment(second.segment) and isinstance(granted, Granted) and granted.request == 2
+
+
+def test_a_retired_block_is_not_evicted_for_its_range() -> None:
+    store = Store(MIB)
+    for number in range(8):
+        store.put(number, MIB // 8)
+    store.do("want", B, oid(7))  # keeps the segment
+    store.do("retire", A, oid(0))
+    store.do("retire", A, oid(1))
+    store.do("release", A, [oid(1)])
+    actions = store.run("reserve", A, 0, MIB // 8)
+    assert [action.oid for action in actions if isinstance(action, Spill)] == [oid(2)]
 
 
 def test_the_requests_of_a_disconnected_client_end() -> None:

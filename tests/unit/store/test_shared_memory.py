@@ -5,7 +5,6 @@ import gc
 import itertools
 import os
 import pickle
-import queue
 import subprocess
 import sys
 import threading
@@ -18,8 +17,10 @@ import numpy as np
 import pytest
 
 from rustray.store import shared_memory
-from rustray.store.copy_on_write import HUGE_PAGE, madvise
 from rustray.store.shared_memory import Mapping, create_segment
+from rustray.system import mappings
+from rustray.system.files import is_in_memory
+from rustray.system.mappings import HUGE_PAGE
 
 SIZE = 8 << 20
 
@@ -36,7 +37,7 @@ def mapping(fd: int) -> Iterator[Mapping]:
     made.close()
 
 
-def nothing() -> None:
+def nothing(_is_inherited: bool) -> None:
     pass
 
 
@@ -86,23 +87,31 @@ def test_the_pieces_of_a_copy_cover_each_byte_once(size: int) -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="Only Linux can move memory into huge pages.")
-def test_a_range_that_is_written_often_moves_into_huge_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    requests: queue.SimpleQueue[tuple[int, int]] = queue.SimpleQueue()
+@pytest.mark.parametrize("use", ["written", "viewed", "viewed on disk"])
+def test_a_range_that_is_used_often_moves_into_huge_pages(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, use: str
+) -> None:
+    if use == "viewed on disk" and is_in_memory(str(tmp_path)):
+        pytest.skip("The temporary folder is in memory.")
+    moved: list[int] = []
+    madvise = mappings._madvise
 
     def record(address: int, size: int, advice: int) -> int:
-        result: int = madvise(address, size, advice)  # the system may have no free huge pages
-        if advice == shared_memory._MADV_COLLAPSE:
-            requests.put((address % HUGE_PAGE, size))
-        return result
+        if advice == mappings._MADV_COLLAPSE:
+            moved.append(address % HUGE_PAGE + size)
+        return int(madvise(address, size, advice))  # the system may have no free huge pages
 
-    monkeypatch.setattr(shared_memory, "madvise", record)
+    monkeypatch.setattr(mappings, "_madvise", record)
+    monkeypatch.setattr(shared_memory, "_start_thread", lambda function, *arguments: function(*arguments))
     offset, size = 4096, 8 * HUGE_PAGE
-    mapping = Mapping(create_segment(None, offset + size), offset + size)
-    for turn in range(30):  # the pages move during these copies
-        value = np.full(size, turn, "u1")
+    folder = str(tmp_path) if use == "viewed on disk" else None
+    mapping = Mapping(create_segment(folder, offset + size), offset + size)
+    value = np.full(size, 29, "u1")
+    for _ in range(20 if use == "written" else 1):
         mapping.write(offset, [memoryview(value)])
-        assert (np.frombuffer(mapping.view(offset, size, nothing), "u1") == turn).all()
-    assert requests.get(timeout=60) == (0, 7 * HUGE_PAGE) and requests.empty()
+    for _ in range(0 if use == "written" else 20):
+        assert np.frombuffer(mapping.view(offset, size, nothing), "u1").ctypes.data % HUGE_PAGE == offset
+    assert moved == ([] if folder else [HUGE_PAGE] * 7)
     changed, other = mapping.view(offset, size, nothing), mapping.view(offset, size, nothing)
     changed[size // 2] = 200
     assert other[size // 2] == 29
@@ -123,7 +132,7 @@ def test_another_mapping_of_the_segment_has_the_same_bytes(mapping: Mapping, fd:
 
 def test_the_release_is_reported_once_after_the_last_use_of_a_view(mapping: Mapping) -> None:
     released: deque[str] = deque()
-    view = mapping.view(0, 8000, lambda: released.append("view"))
+    view = mapping.view(0, 8000, lambda _: released.append("view"))
     part = view[8:800]
     array = np.frombuffer(part)
     reshaped = array[:90].reshape(9, 10)[::2]
@@ -141,7 +150,7 @@ def test_arrays_keep_their_block(mapping: Mapping) -> None:
     raw = [buffer.raw() for buffer in buffers]
     size = mapping.write(0, shared_memory.block_parts(data, raw))
     released: list[int] = []
-    pickled, buffers_of_block = shared_memory.read_block(mapping.view(0, size, lambda: released.append(1)))
+    pickled, buffers_of_block = shared_memory.read_block(mapping.view(0, size, lambda _: released.append(1)))
     back = pickle.loads(pickled, buffers=buffers_of_block)
     del pickled, buffers_of_block
     np.testing.assert_equal(back, value)
@@ -228,7 +237,7 @@ def test_threads_write_and_view_at_the_same_time(mapping: Mapping) -> None:
         for turn in range(20):
             value = bytes([number * 20 + turn]) * (2 << 20)
             mapping.write(offset, [value])
-            view = mapping.view(offset, len(value), lambda: released.append(number))
+            view = mapping.view(offset, len(value), lambda _: released.append(number))
             if view != value:
                 wrong.append(number)
 
@@ -250,7 +259,7 @@ mapping = Mapping(create_segment(sys.argv[1], 1 << 20), 1 << 20)
 mapping.write(0, [bytes(1 << 20)])
 class Leak: pass
 leak = Leak(); leak.self = leak
-leak.array = np.frombuffer(mapping.view(0, 1 << 20, lambda: print("released")))
+leak.array = np.frombuffer(mapping.view(0, 1 << 20, lambda _: print("released")))
 sys.kept = leak
 """
     done = subprocess.run([sys.executable, "-c", code, str(tmp_path)], capture_output=True, text=True)

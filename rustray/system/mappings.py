@@ -1,0 +1,101 @@
+"""Maps files into memory. Python's `mmap` is not used, because it keeps a file descriptor open for each mapping."""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import mmap
+import os
+import sys
+
+HUGE_PAGE = 2 << 20
+MAX_MAPPINGS = 65_530
+"""The mappings that Linux allows one process by default (vm.max_map_count). Threads and `malloc` need some of them."""
+
+_IS_LINUX = sys.platform == "linux"
+_PROT_NONE, _PROT_READ_WRITE = 0, mmap.PROT_READ | mmap.PROT_WRITE
+_MAP_FIXED = 0x10
+# Without this flag, Linux refuses a private mapping that is larger than the memory. macOS never reserves memory.
+_MAP_NORESERVE = getattr(mmap, "MAP_NORESERVE", 0x4000) if _IS_LINUX else 0
+_MADV_POPULATE_READ, _MADV_POPULATE_WRITE = 22, 23  # since Linux 5.14
+_MADV_COLLAPSE = 25  # since Linux 6.1; it works even if the system does not use huge pages for shared memory
+_F_GET_SEALS = 1034
+_MAP_FAILED = ctypes.c_void_p(-1).value
+
+_libc = ctypes.CDLL(None, use_errno=True)
+_mmap = _libc.mmap
+_mmap.restype = ctypes.c_void_p
+_mmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_int64]
+unmap = _libc.munmap
+unmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t]
+_madvise = _libc.madvise
+_madvise.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int]
+
+
+def map_private(fd: int, offset: int, size: int) -> int:
+    """Map a range that starts on a page, and return its address. A write copies the page. Raises OSError."""
+    return _map_file(fd, offset, size, mmap.MAP_PRIVATE | _MAP_NORESERVE)
+
+
+def can_use_huge_pages(fd: int) -> bool:
+    """Return whether `SharedPages.use_huge_pages` can help. The file must be in memory: only such files have seals."""
+    return _IS_LINUX and _libc.fcntl(fd, _F_GET_SEALS) >= 0
+
+
+class SharedPages:
+    """A shared mapping of a whole file. It is unmapped when nothing refers to it. Raises OSError if mapping fails."""
+
+    # `__del__` needs these functions, and the module's globals may be gone at exit.
+    _unmap = staticmethod(unmap)
+    _is_exiting = staticmethod(sys.is_finalizing)
+    _size = 0
+
+    def __init__(self, fd: int, size: int) -> None:
+        self.address = _map_file(fd, 0, size, mmap.MAP_SHARED)
+        self._size = size
+
+    def populate_or_raise(self, offset: int, size: int) -> None:
+        """Map all pages of a range for writing, if the system can do that. Raises OSError if memory is short."""
+        has_failed = _IS_LINUX and _madvise(self.address + offset, size, _MADV_POPULATE_WRITE)
+        if has_failed and ctypes.get_errno() == errno.ENOMEM:
+            raise OSError(errno.ENOMEM, f"cannot map {size:,} bytes of shared memory")
+
+    def try_to_populate(self, offset: int, size: int) -> bool:
+        """Map all pages of a range of a file in memory. Return whether it is certain that a write will succeed."""
+        # _MADV_POPULATE_READ makes pages of shared memory writable too, twice as fast as _MADV_POPULATE_WRITE.
+        return _IS_LINUX and not _madvise(self.address + offset, size, _MADV_POPULATE_READ)
+
+    def use_huge_pages(self, offset: int, size: int) -> None:
+        """Move a range into huge pages, for all processes. The bytes stay the same, and an error has no effect."""
+        for start in range(-(-offset // HUGE_PAGE) * HUGE_PAGE, offset + size - HUGE_PAGE + 1, HUGE_PAGE):
+            _madvise(self.address + start, HUGE_PAGE, _MADV_COLLAPSE)  # a process cannot end during this call
+
+    def __del__(self) -> None:
+        if self._size and not self._is_exiting():
+            self._unmap(self.address, self._size)
+
+
+def _map_file(fd: int, offset: int, size: int, flags: int) -> int:
+    if not _IS_LINUX or size < 2 * HUGE_PAGE:
+        return _map(0, size, _PROT_READ_WRITE, flags, fd, offset)
+    # Huge pages need an aligned address. So reserve a larger range, map the file inside it, and return the rest.
+    size = -(-size // mmap.PAGESIZE) * mmap.PAGESIZE
+    start = _map(0, size + HUGE_PAGE, _PROT_NONE, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS, -1, 0)
+    before = (offset - start) % HUGE_PAGE
+    try:
+        address = _map(start + before, size, _PROT_READ_WRITE, flags | _MAP_FIXED, fd, offset)
+    except OSError:
+        unmap(start, size + HUGE_PAGE)
+        raise
+    if before:
+        unmap(start, before)
+    unmap(address + size, HUGE_PAGE - before)
+    return address
+
+
+def _map(address: int, size: int, protection: int, flags: int, fd: int, offset: int) -> int:
+    mapped: int = _mmap(address, size, protection, flags, fd, offset)
+    if mapped == _MAP_FAILED:
+        error = ctypes.get_errno()
+        raise OSError(error, f"cannot map {size:,} bytes: {os.strerror(error)}")
+    return mapped
