@@ -128,11 +128,12 @@ class Mapping:
         return size
 
     def _map_shared(self) -> tuple[SharedPages, memoryview]:
-        if self._shared is None:
+        shared = self._shared  # another thread may call `close`
+        if shared is None:
             pages = SharedPages(self._fd, self.size)
             window = (ctypes.c_ubyte * self.size).from_address(pages.address)
-            self._shared = pages, memoryview(window).cast("B")
-        return self._shared
+            shared = self._shared = pages, memoryview(window).cast("B")
+        return shared
 
     def _write_mapped(self, offset: int, views: Sequence[memoryview], chunks: slice) -> None:
         pages, target = self._map_shared()
