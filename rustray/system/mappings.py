@@ -67,8 +67,10 @@ class SharedPages:
 
     def use_huge_pages(self, offset: int, size: int) -> None:
         """Move a range into huge pages, for all processes. The bytes stay the same, and an error has no effect."""
-        for start in range(-(-offset // HUGE_PAGE) * HUGE_PAGE, offset + size - HUGE_PAGE + 1, HUGE_PAGE):
-            _madvise(self.address + start, HUGE_PAGE, _MADV_COLLAPSE)  # a process cannot end during this call
+        starts = [*range(-(-offset // HUGE_PAGE) * HUGE_PAGE, offset + size - HUGE_PAGE + 1, HUGE_PAGE)]
+        for _attempt in range(3):  # a page cannot move during a page fault of a reader
+            # One page at a time, because a process cannot end during this call.
+            starts = [start for start in starts if _madvise(self.address + start, HUGE_PAGE, _MADV_COLLAPSE)]
 
     def __del__(self) -> None:
         if self._size and not self._is_exiting():

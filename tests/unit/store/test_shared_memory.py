@@ -97,9 +97,11 @@ def test_a_range_that_is_used_often_moves_into_huge_pages(
     madvise = mappings._madvise
 
     def record(address: int, size: int, advice: int) -> int:
-        if advice == mappings._MADV_COLLAPSE:
-            moved.append(address % HUGE_PAGE + size)
-        return int(madvise(address, size, advice))  # the system may have no free huge pages
+        result: int = madvise(address, size, advice)
+        if advice != mappings._MADV_COLLAPSE:
+            return result
+        moved.append(address % HUGE_PAGE + size)
+        return 0  # the system may have no free huge pages
 
     monkeypatch.setattr(mappings, "_madvise", record)
     monkeypatch.setattr(shared_memory, "_start_thread", lambda function, *arguments: function(*arguments))
