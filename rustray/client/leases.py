@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
-from weakref import WeakValueDictionary
+from weakref import WeakValueDictionary, ref
 
 from rustray import error_packing
 from rustray.client import losses
@@ -75,7 +75,7 @@ class Lease:
             self.connection.send([("run", batch)])
         else:
             self.has_function, code = True, target.code
-            function = "function", code.key, code.pickle, code.name, tuple(code.surroundings)
+            function = "function", code.key, code.pickle, code.name, target.key, tuple(code.surroundings)
             self.connection.send([function, ("run", batch)])
 
     def answered(self, results: Iterable[Any], now: float) -> list[tuple[Task, Any]]:
@@ -435,7 +435,10 @@ CLASSES_KEPT = 200
 """Number of classes, including unused ones, that the node keeps for their scheduling levels and for the status."""
 UNUSED_S = 10.0
 """Seconds after which the node may forget an unused class if there are more than `CLASSES_KEPT`."""
-CHECK_EVERY_S = 2.0
+CHECK_EVERY_S = 0.5
+LARGE_CODE_BYTES = 32 << 10
+RELEASE_S = 0.6
+"""Seconds after which an unused class with large code is released. Its counters were reported by then."""
 
 
 class ClassCache:
@@ -444,11 +447,15 @@ class ClassCache:
     A class exists as long as a remote function or a task refers to it. The node forgets classes that were not used for
     a while, but never a class with waiting tasks or leases. The client describes a forgotten class again when it needs
     workers for it.
+
+    If the code of a class is large or refers to objects, the cache keeps the class only while it is in use. When its
+    remote function is gone too, the node and the workers forget the class at once.
     """
 
     def __init__(self, send: Callable[..., None]) -> None:
         self._send = send
         self._classes: dict[bytes, SchedulingClass] = {}
+        self._released: dict[bytes, ref[SchedulingClass]] = {}
         self._due = 0.0
 
     def get(self, key: bytes) -> SchedulingClass | None:
@@ -457,30 +464,40 @@ class ClassCache:
     def add(self, target: SchedulingClass) -> None:
         if target.key not in self._classes:
             self._classes[target.key] = target
+            self._released.pop(target.key, None)
             self._send(("class", target.key, target.spec))
 
     def classes(self) -> list[SchedulingClass]:
         return list(self._classes.values())
 
     def tick(self, now: float) -> None:
-        """If the node knows too many classes, let it forget the least recently used ones."""
-        excess = len(self._classes) - CLASSES_KEPT
-        if excess <= 0 or now < self._due:
+        """Let the node forget deleted classes, and the least recently used ones if it knows too many."""
+        if now < self._due:
             return
         self._due = now + CHECK_EVERY_S
-        unused = [
-            target
-            for target in self._classes.values()
-            if not (target.queue or target.leases) and now - target.unused_since > UNUSED_S
-        ]
-        unused.sort(key=lambda target: target.unused_since)
-        for target in unused[:excess]:
+        gone = [key for key, target in self._released.items() if target() is None]
+        for key in gone:
+            del self._released[key]
+        unused = [target for target in self._classes.values() if not (target.queue or target.leases)]
+        large = (
+            target for target in unused if target.code.refs or len(target.code.pickle) >= LARGE_CODE_BYTES
+        )
+        for target in self._remove([target for target in large if now - target.unused_since > RELEASE_S]):
+            self._released[target.key] = ref(target)
+        if (excess := len(self._classes) - CLASSES_KEPT) > 0:
+            old = [one for one in unused if one.key in self._classes and now - one.unused_since > UNUSED_S]
+            old.sort(key=lambda target: target.unused_since)
+            gone += [target.key for target in self._remove(old[:excess])]
+        if gone:
+            self._send(("unused", gone))
+
+    def _remove(self, targets: list[SchedulingClass]) -> list[SchedulingClass]:
+        """Remove the classes that still have no tasks, and return them."""
+        for target in targets:
             target.lower_demand()
         # The demand is lowered first, so that a thread that enqueues a task now asks for a worker itself.
-        forgotten = [target for target in unused[:excess] if not target.queue]
-        if not forgotten:
-            return
-        report_run_times(forgotten, self._send)
-        for target in forgotten:
+        removed = [target for target in targets if not target.queue]
+        report_run_times(removed, self._send)
+        for target in removed:
             del self._classes[target.key]
-        self._send(("unused", [target.key for target in forgotten]))
+        return removed

@@ -194,10 +194,13 @@ class TaskClasses:
 
     def on_unused_everywhere(self, keys: Sequence[bytes]) -> None:
         """No client of the cluster used these classes when the head sent this message."""
-        for key in keys:
-            if key not in self._users:
-                self.by_key.pop(key, None)
-                self._refused.pop(key, None)
+        unused = [key for key in keys if key not in self._users]
+        jobs = {self.by_key.pop(key).job for key in unused if key in self.by_key}
+        for key in unused:
+            self._refused.pop(key, None)
+        for client in self._clients.connected.values():
+            if client.worker is not None and client.worker.actor is None and client.job in jobs:
+                self._clients.send(client.client, ("forget", unused))
 
     def report(self, leased: set[bytes]) -> list[tuple[bytes, int, dict[str, Any], bool]]:
         """Return (key, job, spec, whether a client of this node uses it) for each class, for a new head.

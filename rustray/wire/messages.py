@@ -251,6 +251,7 @@ NODE_TO_WORKER: dict[str, Fields] = {
     ),
     "host": Fields("Create an actor.", actor=OBJECT, spec=ANY),
     "terminate": Fields("Interrupt the running task and exit."),
+    "forget": Fields("No client uses these classes. Remove their functions.", keys=ListOf(BYTES)),
     "retire": Fields("Exit, unless there is something left to do."),
     "exit_when_idle": Fields("Exit after all calls that have arrived."),
 }
@@ -261,6 +262,7 @@ OWNER_TO_WORKER: dict[str, Fields] = {
         key=BYTES,
         code=BYTES,
         name=TEXT,
+        class_key=BYTES,
         surroundings=SURROUNDINGS,
     ),
     "run": Fields("Tasks as (number, function, arguments, needed objects, results).", tasks=ListOf(ANY)),

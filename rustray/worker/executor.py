@@ -44,7 +44,6 @@ from rustray.errors import (
 from rustray.model import ids
 from rustray.model.option_checks import type_text
 from rustray.model.text import counted
-from rustray.serialization import classes
 from rustray.worker.channel import Channel, Running
 from rustray.worker.interruption import Interruption, WorkerStopped
 from rustray.worker.metrics import RunMetrics
@@ -554,52 +553,3 @@ def _exit_child(error: BaseException | None = None) -> NoReturn:
         code = 1
         traceback.print_exception(error, file=sys.__stderr__)
     os._exit(code if isinstance(code, int) else 0 if code is None else 1)
-
-
-FUNCTIONS_KEPT = 200
-
-
-class FunctionCache:
-    """Keeps the last `FUNCTIONS_KEPT` functions that this worker has received.
-
-    Each lease begins with the code of its function, so the functions of the present leases are among them.
-    """
-
-    def __init__(self) -> None:
-        self._code: dict[bytes, tuple[bytes, str]] = {}
-        self._functions: dict[bytes, tuple[Callable[..., Any], list[classes.Update]]] = {}
-        """Each loaded function, and the updates of the classes that have arrived with it."""
-        self._switched = False
-
-    def add(self, key: bytes, code: bytes, name: str) -> None:
-        """Add the pickled function `code`. `name` is its name in messages."""
-        others = [item for item in self._code.items() if item[0] != key]
-        # A new dict, because the main thread may be reading the old one.
-        self._code = dict([*others[1 - FUNCTIONS_KEPT :], (key, (code, name))])
-        for old in self._functions.keys() - self._code.keys():
-            del self._functions[old]
-
-    def name_of(self, function: Any) -> str:
-        """Return the name of a function by its key. The key of an actor's method is its name."""
-        code = self._code.get(function)
-        return str(function) if code is None else code[1]
-
-    def named(self, name: str) -> Callable[..., Any]:
-        """Return the newest function with this name."""
-        return self.load(next(key for key, (_code, other) in reversed(self._code.items()) if other == name))
-
-    def switch(self) -> None:
-        """Prepare for the tasks of another lease. They must see their own state of the program's classes."""
-        self._switched = True
-        classes.forget_order()
-
-    def load(self, key: bytes) -> Callable[..., Any]:
-        loaded = self._functions.get(key)
-        if loaded is None:
-            with classes.recording() as updates:
-                loaded = self._functions[key] = serialization.deserialize(self._code[key][0]), updates
-        elif self._switched:
-            for update in loaded[1]:
-                update()
-        self._switched = False
-        return loaded[0]

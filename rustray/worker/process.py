@@ -34,7 +34,8 @@ from rustray.wire.page import LeasePage
 from rustray.worker import main_module
 from rustray.worker.actor import ActorHost
 from rustray.worker.channel import FLUSH_S, Channel, Inbox, Running, SlotLending, running
-from rustray.worker.executor import FUNCTIONS_KEPT, Executor, Exit, FunctionCache, Invoke
+from rustray.worker.executor import Executor, Exit, Invoke
+from rustray.worker.function_cache import FUNCTIONS_KEPT, FunctionCache
 from rustray.worker.interruption import Interruption
 from rustray.worker.output import TaskOutput
 from rustray.worker.process_state import ProcessState
@@ -72,6 +73,7 @@ class Worker:
                 "serve": self._on_serve,
                 "host": self._on_host,
                 "terminate": self._on_terminate,
+                "forget": lambda keys: self._functions.forget(keys),
                 "retire": self._on_retire,
                 "exit_when_idle": self._on_exit_when_idle,
             },
@@ -272,8 +274,8 @@ class Worker:
             if op == "run":
                 self._receive(channel, message[1])
             elif op == "function":
-                self._add_function(*message[1:4])
-                channel.surroundings = Changes(*message[4])
+                self._add_function(channel, *message[1:5])
+                channel.surroundings = Changes(*message[5])
             elif op == "cancel":
                 self._cancel(channel, message[1], message[2])
             elif op == "taken":
@@ -281,9 +283,9 @@ class Worker:
             elif op == "return_tasks":
                 self._inbox.return_tasks(channel)
 
-    def _add_function(self, key: bytes, code: bytes, name: str) -> None:
+    def _add_function(self, channel: Channel, key: bytes, code: bytes, name: str, class_key: bytes) -> None:
         with self._inbox.lock:
-            self._functions.add(key, code, name)
+            self._functions.add(key, code, name, class_key, channel.lease)
             if len(self._durations) > 2 * FUNCTIONS_KEPT:
                 self._durations.clear()
 
@@ -302,6 +304,7 @@ class Worker:
         calls = self._hooks.cancelled_calls
         self._hooks.cancelled_calls = {call for call in calls if call[0] != channel.client}
         self._inbox.drop(channel)
+        self._functions.end_lease(channel.lease)
 
     def _cancel(self, channel: Channel, number: int, recursive: bool) -> None:
         if recursive:
@@ -324,6 +327,8 @@ class Worker:
     def _tick(self) -> None:
         now = time.monotonic()
         self._interruption.tick()
+        if self._functions.remove_unused():
+            gc.collect()  # classes and recursive functions are parts of reference cycles
         if self._executor.retiring and not self._is_needed():
             self._on_exit_when_idle()
         self._lending.tick(next(iter(self._running_tasks()), None), time.monotonic(), time.process_time())

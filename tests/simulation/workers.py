@@ -55,6 +55,7 @@ class SimulatedWorker:
             serve=self._on_serve,
             host=self._on_host,
             terminate=self._on_terminate,
+            forget=lambda _keys: None,
             retire=self._on_retire,
             exit_when_idle=self._on_exit_when_idle,
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import os
 import weakref
 
 import numpy as np
@@ -12,7 +13,7 @@ import rustray
 from rustray import serialization
 from rustray.client import leases
 from rustray.client.session import current
-from rustray.worker import executor
+from rustray.worker import function_cache
 from tests.integration.tasks.functions import BIG, CPUS
 from tests.support import eventually, tick, ticks
 
@@ -83,11 +84,37 @@ class TestDroppedFunctions:
         eventually(lambda: (gc.collect(), oid in current().objects.entries)[1] is False)
 
 
+class Table:
+    """Data that a function captures. A worker counts in a file when its copy is deleted."""
+
+    def __init__(self, path, size):
+        self.path, self.data, self.pid, self.cycle = path, bytes(size), os.getpid(), self
+
+    def __del__(self):
+        if self.pid != os.getpid():
+            tick(self.path)
+
+
+@pytest.mark.parametrize("size", [100_000, 2 << 20], ids=["in messages", "in the store"])
+def test_old_definitions_are_freed_in_the_workers_and_in_the_store(tmp_path, size):
+    def define(table):
+        return rustray.remote(lambda: len(table.data))
+
+    stored = set(current().writer._code)
+    for run in range(3):
+        function = define(Table(tmp_path / str(run), size + run))
+        assert rustray.get(function.remote()) == size + run
+    eventually(lambda: ticks(tmp_path / "0") and ticks(tmp_path / "1"))
+    assert not ticks(tmp_path / "2"), "the newest definition stays"
+    del function
+    eventually(lambda: ticks(tmp_path / "2") and set(current().writer._code) <= stored)
+
+
 def test_a_function_that_a_worker_has_dropped_can_be_called_again():
     def make_function(x):
         return lambda: x
 
-    count = 2 * executor.FUNCTIONS_KEPT + 50
+    count = 2 * function_cache.FUNCTIONS_KEPT + 50
     functions = [rustray.remote(num_cpus=CPUS)(make_function(x)) for x in range(count)]
     for _ in range(2):
         assert [rustray.get(function.remote()) for function in functions] == list(range(len(functions)))

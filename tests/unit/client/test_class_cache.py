@@ -16,7 +16,7 @@ from rustray.client.functions import Code
 from rustray.client.leases import UNUSED_S
 from rustray.metrics.functions import Owned
 from rustray.serialization import serialize_code
-from rustray.worker import executor
+from rustray.worker import function_cache
 from tests.unit.helpers.leases import KEY, Bench, numbers
 
 
@@ -148,11 +148,35 @@ class TestUnusedClasses:
         assert captured() is None
 
 
+def test_a_class_with_large_code_is_forgotten_when_its_function_is_gone(bench: Bench) -> None:
+    code = Code(b"large", bytes(leases.LARGE_CODE_BYTES), "f")
+    target = bench.session.leases.scheduling_class(b"large", code, {})
+    bench.to_node.receive()
+    look(bench, 10.0)
+    look(bench, 20.0)
+    assert class_messages(bench) == []
+    del target
+    look(bench, 30.0)
+    assert class_messages(bench) == [("unused", [b"large"])]
+
+
 def test_a_worker_keeps_the_latest_functions(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(executor, "FUNCTIONS_KEPT", 2)
-    functions = executor.FunctionCache()
+    monkeypatch.setattr(function_cache, "FUNCTIONS_KEPT", 2)
+    functions = function_cache.FunctionCache()
     code = serialize_code(abs, "abs").pickle
     for key in (b"1", b"2", b"1", b"3"):
-        functions.add(key, code, key.decode())
+        functions.add(key, code, key.decode(), b"class", 1)
         assert functions.load(key)(-1) == 1
     assert [functions.name_of(key) for key in (b"1", b"2", b"3")] == ["1", str(b"2"), "3"]
+
+
+def test_a_worker_removes_a_function_after_its_last_class_and_lease() -> None:
+    functions = function_cache.FunctionCache()
+    for lease, class_key in enumerate((b"one", b"two")):
+        functions.add(b"key", serialize_code(abs, "abs").pickle, "abs", class_key, lease)
+    functions.end_lease(0)
+    for class_key in (b"one", b"two"):
+        functions.forget([class_key])
+        assert not functions.remove_unused() and functions.load(b"key") is abs
+    functions.end_lease(1)
+    assert functions.remove_unused() and functions.name_of(b"key") != "abs"
