@@ -6,7 +6,7 @@ The caches of cloudpickle are shared with other libraries, such as Dask and jobl
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, MutableMapping
-from types import CodeType
+from types import CellType, CodeType
 from typing import Any, TypeVar
 
 from cloudpickle import cloudpickle
@@ -71,6 +71,12 @@ def function_slots(reduced: tuple[Any, ...]) -> dict[str, Any]:
 
 SUBMODULES = "_cloudpickle_submodules"
 """The key in `function_slots` with a list of modules that the receiver imports."""
+
+
+def with_cells(reduced: tuple[Any, ...], cells: tuple[CellType, ...]) -> tuple[Any, ...]:
+    """Replace the empty cells from which the receiver creates the closure of a function."""
+    make, arguments, *state = reduced
+    return make, (*arguments[:-1], cells), *state
 
 
 def names_in_instructions(code: CodeType) -> Collection[str]:

@@ -19,8 +19,10 @@ from typing import Any
 
 from IPython.core.inputtransformer2 import TransformerManager
 
-from rustray.serialization.global_names import names_in_text
+from rustray.serialization.global_names import names_in_expression, names_in_text
 
+_LOOKUP = re.compile(r"(?<![\w.])(eval\(|(globals|locals|vars|dir)\(\))")
+"""A call that finds variables by their names as texts."""
 _DEFINITIONS = (ast.Import, ast.ImportFrom, ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 
 
@@ -58,6 +60,8 @@ def read_cell(source: str, file: str, given: Iterable[str] = ()) -> CellCode:
     tree = ast.parse(source, file)
     _compile(tree, source, file)
     reads = dict.fromkeys(_reads(tree.body, set(given)))
+    if _LOOKUP.search(source):  # as in `if "model" not in globals():`
+        reads |= dict.fromkeys(sorted(set().union(*map(names_in_expression, _texts(tree))).difference(given)))
     binds = set().union(*(_names(statement)[1] for statement in _with_magic_code(tree.body)))
     made = [s for s in tree.body if isinstance(s, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef)]
     return CellCode(

@@ -10,6 +10,7 @@ It does not notice changes inside other values, such as arrays. docs/functions.m
 
 from __future__ import annotations
 
+import builtins
 import contextlib
 import functools
 from collections import deque
@@ -105,7 +106,7 @@ class Bindings:
                 self._variables.add((id(variables), name))
                 self._entries.append((variables, name, variables[name]))
                 parts.append(variables[name])
-        if any(name not in variables and name not in function.__builtins__ for name in names.used):
+        if any(name not in variables and name not in vars(builtins) for name in names.used):
             self._sizes.append((variables, len(variables)))  # the program may define the name later
         for cell in function.__closure__ or ():
             with contextlib.suppress(ValueError):  # the variable has no value yet

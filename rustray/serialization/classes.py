@@ -14,7 +14,6 @@ It also restores members of enums, `__slots__`, and the markers in dataclasses, 
 from __future__ import annotations
 
 import contextlib
-import dis
 import functools
 import marshal
 import pickle
@@ -27,7 +26,6 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from enum import Enum
 from hashlib import blake2b
-from itertools import chain
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -42,12 +40,17 @@ from rustray.integrations.cloudpickle import (
     track,
     travels_by_name,
 )
-from rustray.serialization.annotations import CLASS_ANNOTATIONS, add_class_annotations, identify_annotations
-from rustray.serialization.global_names import global_names
+from rustray.serialization.annotations import add_class_annotations
 from rustray.serialization.hooks import collecting
+from rustray.serialization.snapshots import (
+    GENERATED,
+    Snapshot,
+    identify_methods,
+    is_constant,
+    method_code,
+    take_snapshot,
+)
 
-Snapshot = list[Any]
-"""Objects and ids. Two snapshots of an unchanged class are equal."""
 Versions = dict[str, int]
 """How often the value of each attribute has changed in the process that has defined the class."""
 
@@ -298,7 +301,7 @@ def _class_state(cls: type) -> dict[str, Any]:
     state = {  # in the order of the definition
         name: found[name] if name in found else _repeated(cls, name, value)
         for name, value in vars(cls).items()
-        if name in found or (name not in _GENERATED and _is_repeated(cls, name, value))
+        if name in found or (name not in GENERATED and _is_repeated(cls, name, value))
     }
     state |= found
     state.pop("__slotnames__", None)  # a cache of copyreg
@@ -322,7 +325,7 @@ def _is_repeated(cls: type, name: str, value: object) -> bool:
 def _repeated(cls: type, name: str, value: object) -> object:
     """Return what to send for an attribute that a base has, too. A shared list or marker must not become a copy."""
     base = _base_with(cls, name)
-    if base is None or vars(base)[name] is not value or _add_constant(value, []):
+    if base is None or vars(base)[name] is not value or is_constant(value):
         return value
     return value if method_code(value) is not None and travels_by_value(base) else _Inherited
 
@@ -331,7 +334,31 @@ def _base_with(cls: type, name: str) -> type | None:
     return next((base for base in cls.__mro__[1:] if name in vars(base)), None)
 
 
+@contextlib.contextmanager
+def _without_hooks(kind: type, bases: tuple[type, ...]) -> Iterator[None]:
+    """Disable the code that received classes run for a new class. It has run where the class was defined.
+
+    Its effects, such as entries in a registry, arrive with the classes. Here it would see a class without attributes.
+    """
+    parents = {parent for base in types.resolve_bases(bases) for parent in base.__mro__}
+    hooks = [(parent, "__init_subclass__") for parent in parents]
+    hooks += [(meta, name) for meta in kind.__mro__ for name in ("__new__", "__init__")]
+    removed = [(cls, name, vars(cls)[name]) for cls, name in hooks if name in vars(cls) and cls in _received]
+    for cls, name, _hook in removed:
+        type.__delattr__(cls, name)
+    try:
+        yield
+    finally:
+        for cls, name, hook in removed:
+            type.__setattr__(cls, name, hook)
+
+
 def _make_class(kind: type, name: str, bases: tuple[type, ...], namespace: dict[str, Any]) -> type:
+    with _lock, _without_hooks(kind, bases):
+        return _new_class(kind, name, bases, namespace)
+
+
+def _new_class(kind: type, name: str, bases: tuple[type, ...], namespace: dict[str, Any]) -> type:
     try:
         return types.new_class(name, bases, {"metaclass": kind}, lambda empty: empty.update(namespace))
     except TypeError:
@@ -352,7 +379,11 @@ def _make_class(kind: type, name: str, bases: tuple[type, ...], namespace: dict[
 def _enum_arguments(cls: type[Enum]) -> tuple[Any, ...]:
     members = {name: member.value for name, member in cls.__members__.items()}
     boundary = getattr(cls, "_boundary_", None)  # only flags have one
-    return cls.__bases__, cls.__name__, cls.__qualname__, cls.__module__, members, boundary
+    arguments = cls.__bases__, cls.__name__, cls.__qualname__, cls.__module__, members, boundary
+    # A member of `class Unit(str, Enum)` is a text. With its own `__new__`, this text may differ from its value.
+    data_type: Any = next((kind for kind in (int, float, str, bytes) if issubclass(cls, kind)), None)
+    data = {name: data_type.__getnewargs__(each)[0] for name, each in cls.__members__.items() if data_type}
+    return (*arguments, data) if data and data != members else arguments
 
 
 def _enum_state(cls: type[Enum]) -> dict[str, Any]:
@@ -366,172 +397,31 @@ def _enum_state(cls: type[Enum]) -> dict[str, Any]:
     return state
 
 
+def _new_member(cls: type[Enum], data: Any, value: object) -> Enum:
+    data_type: Any = type(data)
+    member: Enum = data_type.__new__(cls, data)
+    member._value_ = value
+    return member
+
+
 def _make_enum(
-    bases: tuple[type, ...], name: str, qualname: str, module: str, members: dict[str, Any], boundary: Any
+    bases: tuple[type, ...],
+    name: str,
+    qualname: str,
+    module: str,
+    members: dict[str, Any],
+    boundary: Any,
+    data: dict[str, Any] | None = None,
 ) -> type:
     kind: Any = type(bases[-1])
     namespace = kind.__prepare__(name, bases)
     namespace.update({"__module__": module, "__qualname__": qualname})
+    if data:
+        namespace["__new__"] = _new_member
     for key, value in members.items():
-        namespace[key] = value
+        namespace[key] = (data[key], value) if data else value
     made: type = kind(name, bases, namespace, **({} if boundary is None else {"boundary": boundary}))
     return made
-
-
-# -- snapshots ---------------------------------------------------------------------------------------------
-#
-# A snapshot shows whether a class has changed since it was pickled. It works for classes with only constants and
-# methods, if the methods use only their arguments, modules, and other such classes and functions. Most classes are like
-# that. Comparing snapshots is ten times as fast as a new pickle.
-
-_CONSTANTS = frozenset({int, float, complex, str, bytes, bool, type(None), type(Ellipsis), range})
-_DESCRIPTIONS = frozenset(
-    {
-        "__annotations__",
-        "__dataclass_fields__",
-        "__dataclass_params__",
-        "__orig_bases__",
-        "__parameters__",
-        "__static_attributes__",
-        "__type_params__",
-    }
-)
-"""Attributes that describe the class. They are replaced, but not changed in place."""
-_GENERATED = frozenset(
-    {"__dict__", "__weakref__", "__module__", "__qualname__", "__firstlineno__", "__slotnames__"}
-)
-
-_writes: dict[int, tuple[types.CodeType, bool]] = {}
-
-
-def method_code(value: Any) -> types.CodeType | None:
-    """Return the code of a method, or of a property's getter. Return None for any other value."""
-    if isinstance(value, (classmethod, staticmethod)):
-        value = value.__func__
-    elif type(value) is property:
-        value = value.fget
-    return value.__code__ if type(value) is types.FunctionType else None
-
-
-def identify_methods(attributes: dict[str, Any]) -> Snapshot:
-    """Return the code of all methods, and the ids of the global variables that they use."""
-    items: Snapshot = []
-    for name, value in attributes.items():
-        parts = (value.fget, value.fset, value.fdel) if type(value) is property else (value,)
-        for part in parts:
-            code = method_code(part)
-            if code is not None:
-                function: Any = getattr(part, "__func__", part)
-                used = chain(*global_names(function))
-                items += name, code, *(id(function.__globals__.get(global_name)) for global_name in used)
-    return items
-
-
-def take_snapshot(cls: type) -> Snapshot | None:
-    """Return a snapshot of the current state of a class, or None if only a new pickle can show a change."""
-    items: Snapshot = []
-    return items if _add_class(cls, items, set()) else None
-
-
-def _add_class(cls: type, items: Snapshot, seen: set[int]) -> bool:
-    if id(cls) in seen:
-        return True
-    seen.add(id(cls))
-    if type(cls) is not type:
-        return False
-    items += id(cls), *identify_annotations(cls)
-    for base in cls.__bases__:
-        if not (base is object or travels_by_name(base)) and not _add_class(base, items, seen):
-            return False
-    for name, value in cls.__dict__.items():
-        if name in _GENERATED or name in CLASS_ANNOTATIONS:
-            continue
-        items.append(name)
-        if name in _DESCRIPTIONS:
-            items += id(value), len(value) if hasattr(value, "__len__") else 0
-        elif type(value) in _CONSTANTS or type(value) in (tuple, frozenset):
-            if not _add_constant(value, items):
-                return False
-        elif type(value) is types.MemberDescriptorType:
-            pass
-        elif type(value) is property:
-            for function in (value.fget, value.fset, value.fdel):
-                if function is not None and not _add_function(function, items, seen):
-                    return False
-        else:
-            if isinstance(value, (classmethod, staticmethod)):
-                value = value.__func__
-            if not _add_function(value, items, seen):
-                return False
-    return True
-
-
-def _add_function(function: Any, items: Snapshot, seen: set[int]) -> bool:
-    if type(function) is not types.FunctionType:
-        return False
-    if id(function) in seen:
-        return True
-    seen.add(id(function))
-    code = function.__code__
-    items.append(code)
-    if function.__dict__ or _writes_globals(code):
-        return False
-    for value in (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()):
-        if not _add_constant(value, items):
-            return False
-    for cell in function.__closure__ or ():
-        try:
-            content = cell.cell_contents
-        except ValueError:
-            return False
-        if not _add_reference(content, items, seen):
-            return False
-    variables = function.__globals__
-    for name in chain(*global_names(function)):
-        if name in variables and not _add_reference(variables[name], items, seen):
-            return False
-    return True
-
-
-def _add_reference(value: Any, items: Snapshot, seen: set[int]) -> bool:
-    """Add an object that a method uses. Return False if it is not code, because other code may replace its value."""
-    if isinstance(value, types.ModuleType):
-        items.append(id(value))
-        return travels_by_name(value)
-    if isinstance(value, (type, types.FunctionType)):
-        if travels_by_name(value):
-            items.append(id(value))
-            return True
-        return (
-            _add_class(value, items, seen) if isinstance(value, type) else _add_function(value, items, seen)
-        )
-    if isinstance(value, types.BuiltinFunctionType):
-        items.append(id(value))
-        return isinstance(value.__self__, (types.ModuleType, type(None)))
-    return False
-
-
-def _add_constant(value: Any, items: Snapshot) -> bool:
-    kind = type(value)
-    items.append(kind)  # 1 equals True
-    if kind in (tuple, frozenset):
-        items.append(len(value))
-        return all(_add_constant(item, items) for item in value)
-    items.append(value)
-    return kind in _CONSTANTS
-
-
-def _writes_globals(code: types.CodeType) -> bool:
-    entry = _writes.get(id(code))
-    if entry is None:
-        writes = any(
-            instruction.opname in ("STORE_GLOBAL", "DELETE_GLOBAL")
-            for instruction in dis.get_instructions(code)
-        ) or any(_writes_globals(const) for const in code.co_consts if isinstance(const, types.CodeType))
-        if len(_writes) > 10_000:
-            _writes.clear()
-        entry = _writes[id(code)] = code, writes
-    return entry[1]
 
 
 # A value that a notebook stores by name may outlive its kernel. The next kernel runs the same cells, so it defines the

@@ -51,7 +51,7 @@ def global_names(function: FunctionType) -> GlobalNames:
         texts = [text for text in _texts(code) if len(text) <= MAX_TEXT and text != function.__doc__]
         mentioned = set().union(*map(_explicit_names, texts))
         if "globals" in used or "eval" in used:  # as in globals().get("DEBUG", False)
-            mentioned.update(*(_names(_parse(text)) for text in texts))
+            mentioned.update(*map(names_in_expression, texts))
         names = _by_code[code] = GlobalNames(tuple(used), tuple(sorted(mentioned.difference(used))))
     return names
 
@@ -66,6 +66,11 @@ def names_in_text(text: str) -> set[str]:
     return names.union(
         _explicit_names(text), _CALL.findall(text), *(re.findall(r"\w+", part) for part in tables)
     )
+
+
+def names_in_expression(text: str) -> set[str]:
+    """Return the names in a text for `globals()` or `eval`."""
+    return _names(_parse(text)) if len(text) <= MAX_TEXT else set()
 
 
 def _explicit_names(text: str) -> set[str]:

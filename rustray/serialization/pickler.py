@@ -17,19 +17,20 @@ import pickle
 import typing
 from collections.abc import Callable
 from io import BytesIO
-from types import CodeType, FunctionType, MethodType, SimpleNamespace
+from types import CellType, CodeType, FunctionType, MethodType, SimpleNamespace
 from typing import Any
 from weakref import WeakValueDictionary
 
 import cloudpickle
 
-from rustray.integrations import find_reducer, integration
+from rustray.integrations import find_reducer, integration, pickles_like, set_attributes
 from rustray.integrations.cloudpickle import (
     REDUCERS,
     function_slots,
     identity_of,
     is_importable,
     reduce_code,
+    with_cells,
 )
 from rustray.serialization.annotations import (
     LAZY_REDUCERS,
@@ -40,7 +41,9 @@ from rustray.serialization.annotations import (
 from rustray.serialization.classes import reduce_class, travels_by_value
 from rustray.serialization.global_names import global_names
 from rustray.serialization.hooks import collecting, is_bare_array, is_common, reduce_common, reducers
+from rustray.serialization.markers import reduce_marker
 from rustray.serialization.random_generators import GENERATORS, reduce_generator
+from rustray.task_error import create_exception, read_state
 
 # -- decorators and annotations ------------------------------------------------------------------------------
 # Decorators and annotations create objects from functions and classes that a worker cannot import. cloudpickle fails
@@ -115,9 +118,17 @@ def _shell_of_receiver() -> Any:
     return importlib.import_module("rustray.worker.displays").get_ipython
 
 
+def _reduce_exception(error: BaseException) -> tuple[Any, ...]:
+    """Reduce an exception with its own `__init__`. pickle would call it with the finished message as its argument."""
+    state = read_state(error)
+    arguments = type(error), state._replace(attributes={})
+    return create_exception, arguments, state.attributes, None, None, set_attributes
+
+
 _reducers: dict[type, Callable[[Any], Any]] = {
     CodeType: reduce_code,
     MethodType: _reduce_method,
+    object: reduce_marker,
     type(functools.lru_cache(lambda: None)): _reduce_cached,
     functools.cached_property: _reduce_descriptor,
     functools.singledispatchmethod: _reduce_descriptor,
@@ -135,9 +146,15 @@ class _DispatchTable(dict[type, Callable[[Any], Any]]):
 
     def __missing__(self, kind: type) -> Callable[[Any], Any]:
         reducer = copyreg.dispatch_table.get(kind) or find_reducer(kind)
-        if reducer is None:
-            raise KeyError(kind)
-        return reducer
+        if reducer is not None:
+            return reducer
+        if (
+            issubclass(kind, BaseException)
+            and type(kind.__init__) is FunctionType
+            and pickles_like(kind, Exception)
+        ):
+            return _reduce_exception
+        raise KeyError(kind)
 
 
 dispatch_table = _DispatchTable({**REDUCERS, **_reducers})
@@ -160,6 +177,8 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
     dispatch_table = dispatch_table
     globals_ref: dict[int, Any] | None = None
     complete: type | None = None
+    _cells: dict[int, tuple[CellType, CellType]]
+    """Each closure variable by its id, with the empty cell that stands for it."""
 
     def reducer_override(self, value: Any) -> Any:
         kind = type(value)
@@ -169,13 +188,16 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
             if (annotate := reduce_annotate(value)) is not None:
                 return annotate
             if self.globals_ref is None:
-                self.globals_ref = {}
+                self.globals_ref, self._cells = {}, {}
             reduced = super().reducer_override(without_annotations(value))
             if reduced is NotImplemented:  # the worker can import the function
                 return reduced
             slots = function_slots(reduced)
             self._add_globals(value, slots["__globals__"])
             add_lazy_parts(value, slots)
+            if value.__closure__:  # cloudpickle would give each function its own copy of a shared variable
+                pairs = (self._cells.setdefault(id(cell), (cell, CellType())) for cell in value.__closure__)
+                reduced = with_cells(reduced, tuple(empty for _cell, empty in pairs))
             return _with_source(value, reduced)
         if issubclass(kind, type):
             if travels_by_value(value):

@@ -216,3 +216,9 @@ def test_the_card_of_an_earlier_kernel_shows_its_start_and_its_variables() -> No
 
 def test_cells_with_the_same_name_get_numbers() -> None:
     assert labels(["fit", "plot", "fit", "fit"]) == ["fit#1", "plot", "fit#2", "fit"]
+
+
+def test_a_cell_reads_the_variables_that_it_looks_up_by_name() -> None:
+    assert "model" in read_cell("if 'model' not in globals():\n    model = 1", "cell").reads
+    assert "rate" in read_cell("eval('2 * rate')", "cell").reads
+    assert "model" not in read_cell("print('model', vars(options))", "cell").reads

@@ -430,3 +430,43 @@ def test_a_subclass_keeps_the_attributes_that_it_repeats(tmp_path: Path) -> None
         assert worker.run(look) == (1, None, True, [], "step", "step", ["retries", "label", "registry", "run"])
         """,
     )
+
+
+def test_definitions_have_their_effects_only_once(tmp_path: Path) -> None:
+    run_program(
+        tmp_path,
+        """
+        import enum
+
+        class Counting(type):
+            made = []
+            def __new__(kind, name, *rest):
+                Counting.made.append(name)
+                return super().__new__(kind, name, *rest)
+
+        class Base(metaclass=Counting):
+            count = 0
+            def __init_subclass__(cls):
+                Base.count += 1
+
+        class First(Base):
+            pass
+
+        class Unit(str, enum.Enum):
+            def __new__(cls, text, factor):
+                member = str.__new__(cls, text)
+                member._value_ = factor
+                return member
+            KILO = "k", 1000
+
+        MISSING = object()
+
+        def look(marker):
+            before = Base.count, First.__name__, list(Counting.made)
+            class Local(Base):
+                pass
+            return before, Base.count, Counting.made[-1], Unit(1000) + "m", marker is MISSING, MISSING
+
+        assert worker.run(look, MISSING) == look(MISSING)
+        """,
+    )

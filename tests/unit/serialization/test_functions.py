@@ -12,7 +12,7 @@ import cloudpickle
 import numpy as np
 import pytest
 
-from rustray.serialization import deserialize, serialize_code
+from rustray.serialization import deserialize, markers, serialize_code
 
 
 def there_and_back(value: Any) -> Any:
@@ -133,3 +133,37 @@ def test_other_generators_are_copied(make: Any) -> None:
     generator = make(3)
     copy = there_and_back(generator)
     assert copy is not generator and copy.random() == generator.random()
+
+
+def test_functions_still_share_their_closure_variables() -> None:
+    def counter() -> Any:
+        count = 0
+
+        def add() -> None:
+            nonlocal count
+            count += 1
+
+        return add, lambda: count
+
+    (add, read), (_add, read_other) = there_and_back([counter(), counter()])
+    add()
+    assert (read(), read_other()) == (1, 0)
+
+
+def test_markers_keep_their_identity_while_they_are_used() -> None:
+    marker = object()
+    pickled = serialize_code(marker, "marker").pickle
+    for _ in range(10):
+        there_and_back([object() for _ in range(500)])
+    assert deserialize(pickled) is marker
+    assert len(markers._markers._by_identity) < 2500
+
+
+def test_an_exception_is_not_initialized_twice() -> None:
+    class Failure(Exception):
+        def __init__(self, code: int, text: str = "failed") -> None:
+            super().__init__(f"{code}: {text}")
+            self.code, self.itself = code, self
+
+    copy = there_and_back(Failure(3))
+    assert (str(copy), copy.code, copy.itself) == ("3: failed", 3, copy)
