@@ -158,7 +158,8 @@ def _reads(statements: Iterable[ast.stmt], bound: set[str]) -> Iterator[str]:
                     yield from _reads([ast.Expr(item.context_expr)], bound)
                     if item.optional_vars is not None:
                         yield from _reads([_assignment(item.optional_vars)], bound)
-                yield from _reads(statement.body, bound)
+                may_end_early = any("suppress(" in ast.unparse(item) for item in statement.items)
+                yield from _reads(statement.body, bound.copy() if may_end_early else bound)
             case ast.For() | ast.AsyncFor():
                 yield from _reads([ast.Expr(statement.iter)], bound)
                 yield from _reads([_assignment(statement.target), *statement.body], bound.copy())
@@ -183,6 +184,8 @@ def _reads(statements: Iterable[ast.stmt], bound: set[str]) -> Iterator[str]:
                     yield from _reads(handler.body, bound | {handler.name or ""})
                 yield from _reads(statement.finalbody, bound)
             case _:
+                if isinstance(statement, ast.ClassDef):  # `rate = rate` in its body reads the global variable
+                    yield from _reads(statement.body, bound.copy())
                 for simple in _with_magic_code([statement]):
                     yield from (name for name in _names(simple)[0] if name not in bound)
                     bound |= _always_bound(simple)

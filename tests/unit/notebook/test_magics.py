@@ -27,6 +27,8 @@ from rustray.notebook.cell_source import read_cell
         ("[i * k for i in xs if i]", {"xs", "k"}),
         ("lambda v: v + u", {"u"}),
         ("class A(Base):\n    y = z\n    def m(self):\n        return q + self.y", {"Base", "z", "q"}),
+        ("class A:\n    rate = rate\n    size = 1\n    twice = 2 * size", {"rate"}),
+        ("with suppress(E):\n    x = f()\nx", {"suppress", "E", "f", "x"}),
         ("with a as t:\n    pass\nt", {"a"}),
         ("with open(p) as f, g(f) as h:\n    t = f, h\nt", {"open", "p", "g"}),
         ("for i, x in xs:\n    y = x + i + k\nelse:\n    i\ny", {"xs", "k", "i", "y"}),
