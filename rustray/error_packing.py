@@ -18,16 +18,14 @@ from io import BytesIO
 from typing import Any, NamedTuple
 
 from rustray.errors import ObjectLostError, OwnerDiedError, TaskCancelledError
+from rustray.exception_state import ExceptionState, create_exception, read_state
 from rustray.task_error import (
     Caller,
-    ExceptionState,
     RustRayError,
     TaskError,
-    create_exception,
     frames_text,
     is_raised_by_rustray,
     plain_error,
-    read_state,
     traceback_text,
 )
 

@@ -23,6 +23,7 @@ from weakref import WeakValueDictionary
 
 import cloudpickle
 
+from rustray.exception_state import create_exception, read_state
 from rustray.integrations import find_reducer, integration, pickles_like, set_attributes
 from rustray.integrations.cloudpickle import (
     REDUCERS,
@@ -43,7 +44,6 @@ from rustray.serialization.global_names import global_names
 from rustray.serialization.hooks import collecting, is_bare_array, is_common, reduce_common, reducers
 from rustray.serialization.markers import reduce_marker
 from rustray.serialization.random_generators import GENERATORS, reduce_generator
-from rustray.task_error import create_exception, read_state
 
 # -- decorators and annotations ------------------------------------------------------------------------------
 # Decorators and annotations create objects from functions and classes that a worker cannot import. cloudpickle fails

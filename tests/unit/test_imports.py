@@ -19,6 +19,7 @@ PACKAGE = Path(__file__).resolve().parents[2] / "rustray"
 # "rustray" is only rustray/__init__.py.
 LAYERS: tuple[tuple[str, ...], ...] = (
     ("rustray.system",),
+    ("rustray.exception_state",),
     ("rustray.task_error",),
     ("rustray.errors",),
     ("rustray.exceptions",),
