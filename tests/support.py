@@ -34,6 +34,13 @@ def eventually(condition: Callable[[], T], timeout: float = WAIT_S, pause: float
     return result
 
 
+def seeds(count: int, quick: int) -> list[object]:
+    """Return `count` seeds as parameters of a random test. All but the first `quick` are marked as slow."""
+    import pytest
+
+    return [pytest.param(seed, marks=pytest.mark.slow) if seed >= quick else seed for seed in range(count)]
+
+
 def tick(path: Path) -> int:
     """Count a run of a task in a file, and return the number of runs so far. Works in every process."""
     with open(path, "ab", buffering=0) as file:

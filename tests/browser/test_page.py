@@ -13,6 +13,9 @@ from rustray.clusters import Cluster
 from .lab import Lab
 from .sidebar import seen
 
+pytestmark = pytest.mark.slow
+
+
 HIDE = """hidden => {
   Object.defineProperty(document, "visibilityState", { configurable: true, get: () => hidden ? "hidden" : "visible" });
   document.dispatchEvent(new Event("visibilitychange"));

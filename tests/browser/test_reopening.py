@@ -13,6 +13,9 @@ from rustray.clusters import Cluster
 from .lab import Lab
 from .notebook import cell_with, kernel_is_ready, output_of, run_cell, write_notebook
 
+pytestmark = pytest.mark.slow
+
+
 CONNECT = "%load_ext rustray\n%rustray init --name reopened"
 STEPS = """\
 %%remote {options}

@@ -16,6 +16,9 @@ from .lab import Lab
 from .notebook import cell_with, output_of, run_cell, write_notebook
 from .sidebar import card, open_sidebar, seen
 
+pytestmark = pytest.mark.slow
+
+
 REQUESTS = "**/rustray/api/**"
 TOP = "node => node.getBoundingClientRect().top"
 MOVE_BELOW = """() => {

@@ -139,6 +139,7 @@ def test_large_code_is_stored_once_and_freed_after_its_last_use() -> None:
     eventually(lambda: used() <= before)
 
 
+@pytest.mark.slow
 def test_large_code_causes_a_warning_and_then_an_error() -> None:
     with pytest.warns(UserWarning, match="12 MiB") as caught:
         actor_class(12).remote()

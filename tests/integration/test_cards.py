@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import nbformat
+import pytest
 from nbclient import NotebookClient
 from nbformat.v4 import new_code_cell, new_notebook
 
@@ -18,6 +19,7 @@ def saved_card(notebook: nbformat.NotebookNode, index: int) -> str:
     return str(card.data["text/plain"])
 
 
+@pytest.mark.slow
 def test_cards_in_a_notebook_that_ran_without_a_front_end(tmp_path: Path) -> None:
     codes = (
         OPEN,

@@ -93,6 +93,7 @@ def test_tasks_show_displays_and_figures(notebook: Notebook) -> None:
     assert [sorted(data) for data in again.displays] == [sorted(data) for data in shown.displays]
 
 
+@pytest.mark.slow
 def test_figures_of_cells_use_the_settings_of_the_notebook(notebook: Notebook) -> None:
     pytest.importorskip("matplotlib")
     notebook.run("%load_ext rustray\n%matplotlib inline\nimport matplotlib, matplotlib.pyplot as plt")
@@ -147,6 +148,7 @@ def test_a_display_shows_its_last_update_without_a_flood(notebook: Notebook) -> 
     assert shown.order.count("update_display_data") < 300
 
 
+@pytest.mark.slow
 def test_drawings_and_widgets_of_libraries(notebook: Notebook) -> None:
     notebook.run(
         "%load_ext rustray\nimport ipywidgets\nfrom bokeh.io import output_notebook, show\n"
@@ -207,6 +209,7 @@ def test_a_progress_bar_uses_one_line(notebook: Notebook) -> None:
     assert steps[-1].rstrip().endswith(") done")
 
 
+@pytest.mark.slow
 def test_a_flood_of_output_is_limited(notebook: Notebook) -> None:
     notebook.run("@rustray.remote\ndef flood(n):\n    for i in range(n):\n        print('line', i)")
     cell = notebook.start("rustray.get([flood.remote(100_000), flood.remote(100_000)])")

@@ -124,6 +124,7 @@ def test_a_stopped_cell_returns_the_variables_that_it_has_assigned(notebook: Not
 
 
 @pytest.mark.parametrize("stop", ["button", "timeout"])
+@pytest.mark.slow
 def test_values_of_finished_elements_are_kept_after_a_stop(notebook: Notebook, stop: str) -> None:
     options = "--name part --map 'n in [1, 60, 2, 60]'" + (" --timeout 6" if stop == "timeout" else "")
     cell = notebook.start(
@@ -176,6 +177,7 @@ def test_a_background_cell_returns_refs_and_updates_its_card(notebook: Notebook,
     assert shown.text["stdout"] == "begins\n"
 
 
+@pytest.mark.slow
 def test_a_card_shows_the_expected_end_from_earlier_runs(notebook: Notebook) -> None:
     body = "import time\ntime.sleep(5)"
     cell = notebook.start(f"%%remote --name first\n{body}")

@@ -25,6 +25,7 @@ from tests.unit.helpers.registry import register
 pytestmark = pytest.mark.usefixtures("runtime_folder")
 
 
+@pytest.mark.slow
 def test_a_cluster_from_start_to_stop(tmp_path: Path, runtime_folder: Path) -> None:
     cluster = rustray.clusters.start("work", num_cpus=1)
     assert (cluster.state, cluster.heads, cluster.nodes) == ("running", 1, 1)
@@ -67,6 +68,7 @@ def test_a_cluster_from_start_to_stop(tmp_path: Path, runtime_folder: Path) -> N
         rustray.clusters.find("work")
 
 
+@pytest.mark.slow
 def test_a_contact_is_not_a_job_and_does_not_keep_a_cluster_alive(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -125,6 +127,7 @@ def test_the_cluster_of_a_notebook_is_listed() -> None:
         server.stop()
 
 
+@pytest.mark.slow
 def test_a_killed_cluster_is_stale(tmp_path: Path) -> None:
     cluster = rustray.clusters.start("work", num_cpus=1)
     pids = family(process.pid for process in cluster.processes)
@@ -217,6 +220,7 @@ def test_a_removed_node_finishes_its_task(tmp_path: Path) -> None:
 class TestPlainCommands:
     """`rustray start --head` and its nodes are in the same registry."""
 
+    @pytest.mark.slow
     def test_start_list_scale_logs_stop(self) -> None:
         assert "No cluster" in rustray_command("list")
         output = rustray_command("start", "--head", "--port", "0", "--num-cpus", "1", "--name", "work")
@@ -236,6 +240,7 @@ class TestPlainCommands:
         assert "1 head and 3 nodes" in rustray_command("stop", "work")
         assert registry.processes() == []
 
+    @pytest.mark.slow
     def test_clusters_without_a_name_get_default_names(self) -> None:
         for name in ("default", "default-2"):
             assert f'rustray.init("{name}")' in rustray_command(

@@ -91,6 +91,7 @@ def test_daemons_continue_after_the_end_of_their_worker(own_cluster):
     assert all(map(is_running, pids))
 
 
+@pytest.mark.slow
 def test_daemons_end_with_their_job():
     program = """
         import sys, rustray

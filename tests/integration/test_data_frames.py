@@ -55,6 +55,7 @@ def test_frames_that_arrive_can_be_changed_and_the_sender_keeps_its_own():
         rustray.shutdown()
 
 
+@pytest.mark.slow
 def test_remote_cells_use_the_classes_functions_and_options_of_the_notebook(notebook: Notebook):
     notebook.run(
         "import numpy as np, pandas as pd, enum\npd.set_option('display.precision', 1)\n"
@@ -69,6 +70,7 @@ def test_remote_cells_use_the_classes_functions_and_options_of_the_notebook(note
     assert notebook.run("total.iloc[0].round(3).item(), 'km' in frame").value == "(4.218, False)"
 
 
+@pytest.mark.slow
 def test_texts_can_name_variables_of_the_notebook(notebook: Notebook):
     notebook.run(
         "import pandas as pd, threading\nframe = pd.DataFrame({'x': range(4)})\nlimit, lock = 1, threading.Lock()\n"
@@ -104,6 +106,7 @@ def change_first(array: np.ndarray) -> None:
     ],
     ids=["integers", "columns first", "dates", "objects", "numbers", "texts"],
 )
+@pytest.mark.slow
 def test_cells_share_a_stored_variable_until_it_changes(value, change):
     rustray.init(num_cpus=1)
     try:

@@ -9,6 +9,9 @@ import pytest
 
 from tests.support import ROOT
 
+pytestmark = pytest.mark.slow
+
+
 NOTEBOOKS = sorted((ROOT / "notebooks").glob("*.ipynb"))
 EXPECTED = {
     "image_pipeline": "sharpness",

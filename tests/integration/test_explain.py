@@ -198,6 +198,7 @@ DRIVER_THAT_WAITS = """
 """
 
 
+@pytest.mark.slow
 def test_a_get_behind_an_actor_prints_one_warning() -> None:
     lines = run_program(DRIVER_THAT_WAITS).splitlines()
     (warning,) = [line for line in lines if line.startswith("rustray:")]
@@ -234,6 +235,7 @@ TASK_THAT_WAITS = """
 """
 
 
+@pytest.mark.slow
 def test_a_task_behind_an_actor_prints_one_warning_in_its_output() -> None:
     lines = run_program(TASK_THAT_WAITS).splitlines()
     warnings = [line for line in lines if "rustray: " in line]
@@ -243,6 +245,7 @@ def test_a_task_behind_an_actor_prints_one_warning_in_its_output() -> None:
     assert [line for line in lines if line in ("one", "two")] == ["one", "two"]
 
 
+@pytest.mark.slow
 def test_explanations_across_nodes(tmp_path: Path) -> None:
     program = f"""
         import os, time, rustray

@@ -102,6 +102,7 @@ def test_tasks_and_writes_continue_after_the_leader_is_killed(cluster, tmp_path)
 
 
 @pytest.mark.parametrize("heads", [1, 3])
+@pytest.mark.slow
 def test_a_running_task_continues_while_all_heads_are_restarted(heads, tmp_path):
     gate = Gate(tmp_path / "gate")
 
@@ -134,6 +135,7 @@ def test_a_running_task_continues_while_all_heads_are_restarted(heads, tmp_path)
         rustray.shutdown()
 
 
+@pytest.mark.slow
 def test_a_restarted_head_can_become_the_leader_again(cluster):
     for round_ in range(3):
         leader = cluster.leader
@@ -145,6 +147,7 @@ def test_a_restarted_head_can_become_the_leader_again(cluster):
     assert rustray.get([count.remote(i) for i in range(50)], timeout=30) == list(range(50))
 
 
+@pytest.mark.slow
 def test_an_actor_that_dies_while_no_head_runs_is_restarted_later(cluster):
     @rustray.remote(max_restarts=-1, max_task_retries=-1)
     class Fragile:
@@ -166,6 +169,7 @@ def test_an_actor_that_dies_while_no_head_runs_is_restarted_later(cluster):
     assert rustray.get(fragile.pid.remote(), timeout=40) != pid
 
 
+@pytest.mark.slow
 def test_requests_that_need_a_head_fail_while_no_head_runs(monkeypatch, capsys):
     @rustray.remote(num_cpus=0.5)
     def other():

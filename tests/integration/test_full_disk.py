@@ -16,6 +16,9 @@ from rustray.clusters import processes
 from rustray.testing import Cluster
 from tests.support import eventually, run_program, small_disk
 
+pytestmark = pytest.mark.slow
+
+
 SECOND_DRIVER = """
 import sys, rustray
 rustray.init(sys.argv[1])

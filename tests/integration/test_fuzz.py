@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.fuzz.run import run
+
+pytestmark = pytest.mark.slow
 
 
 def test_wrong_messages_of_one_program_do_not_disturb_others() -> None:

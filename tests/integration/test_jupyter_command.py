@@ -52,6 +52,7 @@ def jupyter_rustray(*arguments: str, status: int = 0) -> str:
     return output
 
 
+@pytest.mark.slow
 def test_a_cluster_from_start_to_stop(tmp_path: Path) -> None:
     config = tmp_path / "jupyter_config_dir"
     config.mkdir()
@@ -98,6 +99,7 @@ def test_a_cluster_from_start_to_stop(tmp_path: Path) -> None:
         (["dashboard"], 1, "No cluster"),
     ],
 )
+@pytest.mark.slow
 def test_errors_are_one_line(arguments: list[str], status: int, message: str) -> None:
     printed = jupyter_rustray(*arguments, status=status)
     assert message in printed and printed.count("\n") == 1
@@ -117,6 +119,7 @@ def test_an_interrupted_start_stops_all_processes() -> None:
     assert registry.processes() == []
 
 
+@pytest.mark.slow
 def test_the_cluster_keeps_running_when_lab_stops(tmp_path: Path) -> None:
     pytest.importorskip("jupyterlab")
     folder = tmp_path / "work"

@@ -76,6 +76,7 @@ def test_background_cells_continue_after_a_restart_of_the_kernel(tmp_path: Path,
 
 
 @pytest.mark.parametrize("how", ["restart", "restart at once", "crash"])
+@pytest.mark.slow
 def test_a_running_cell_continues_after_a_restart(tmp_path: Path, how: str) -> None:
     notebook = Notebook()
     try:
@@ -135,6 +136,7 @@ def test_large_variables_elements_and_results_survive_a_restart(tmp_path: Path, 
         notebook.close()
 
 
+@pytest.mark.slow
 def test_attached_cells_can_be_cancelled(tmp_path: Path) -> None:
     notebook = Notebook()
     try:
@@ -154,6 +156,7 @@ def test_attached_cells_can_be_cancelled(tmp_path: Path) -> None:
         notebook.close()
 
 
+@pytest.mark.slow
 def test_attach_names_other_clusters(
     tmp_path: Path, runtime_folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -176,6 +179,7 @@ def test_attach_names_other_clusters(
             cluster.stop()
 
 
+@pytest.mark.slow
 def test_init_new_starts_a_new_cluster_after_a_restart() -> None:
     notebook = Notebook()
     servers = []
@@ -200,6 +204,7 @@ def test_init_new_starts_a_new_cluster_after_a_restart() -> None:
             wait_for_end(server)
 
 
+@pytest.mark.slow
 def test_a_shutdown_stops_all_processes(tmp_path: Path) -> None:
     notebook = Notebook()
     try:
@@ -212,6 +217,7 @@ def test_a_shutdown_stops_all_processes(tmp_path: Path) -> None:
     wait_for_end(server)
 
 
+@pytest.mark.slow
 def test_cells_without_a_kernel_end_after_the_grace_period() -> None:
     notebook = Notebook(RUSTRAY_KERNEL_GRACE_S="5")
     try:

@@ -89,6 +89,7 @@ def test_the_largest_allowed_value() -> None:
     kv.delete("large")
 
 
+@pytest.mark.slow
 def test_values_in_a_named_namespace_are_kept_after_the_job() -> None:
     with rustray.testing.Cluster(num_cpus=1) as cluster:
         program = f"""

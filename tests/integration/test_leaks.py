@@ -128,6 +128,7 @@ def test_a_get_that_is_interrupted_before_it_reads(monkeypatch):
     assert rustray.get(ref).size == BIG
 
 
+@pytest.mark.slow
 def test_arguments():
     held = rustray.put(np.ones(BIG))
     refs = []
@@ -183,6 +184,7 @@ def test_refs_in_big_objects():
         assert rustray.get(rustray.get(ref)[1]).size == BIG
 
 
+@pytest.mark.slow
 def test_nested_tasks():
     @rustray.remote
     def parent(n):
@@ -247,6 +249,7 @@ def test_cancelled_tasks():
             pass  # the task was cancelled before its end
 
 
+@pytest.mark.slow
 def test_killed_workers():
     @rustray.remote(max_retries=1)
     def die(array, box):

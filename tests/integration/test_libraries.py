@@ -86,6 +86,7 @@ class TestExecutor:
 
         assert asyncio.run(main()) == 49
 
+    @pytest.mark.slow
     def test_emcee_gives_the_same_chain_as_without_the_cluster(self):
         import emcee
 
@@ -117,6 +118,7 @@ class TestExecutor:
         assert study.best_params == {"x": 2}
         assert {trial.value for trial in study.trials} == {0, 1, 4}
 
+    @pytest.mark.slow
     def test_tasks_can_have_their_own_executor(self):
         def nested(x):
             with Executor() as inner:
@@ -225,6 +227,7 @@ class TestJoblib:
         sums = Parallel()(delayed(lambda part, row: part[row].sum())(array, row) for row in range(8))
         assert sums == [1000.0] * 8 and len(stored) == 1
 
+    @pytest.mark.slow
     def test_scikit_learn_with_nested_calls(self):
         pytest.importorskip("sklearn")
         from sklearn.datasets import load_iris
@@ -263,6 +266,7 @@ class TestDask:
         assert dask.compute(squares[3], {"a": squares[4]}, 5) == (9, {"a": 16}, 5)
         assert dask.delayed(os.getpid)().compute() != os.getpid()
 
+    @pytest.mark.slow
     def test_arrays(self):
         import dask.array
 
@@ -271,6 +275,7 @@ class TestDask:
         assert np.allclose((array @ array.T).compute(), values @ values.T)
         assert array.persist().sum().compute() == values.sum()
 
+    @pytest.mark.slow
     def test_tables_are_shuffled_without_local_files(self):
         frames = pytest.importorskip("dask.dataframe")
         import pandas as pd
@@ -323,6 +328,7 @@ class TestDask:
         with pytest.raises(ValueError, match="no three"):
             dask.compute(dask.delayed(fail_at_three)(3), dask.delayed(gate.wait)())
 
+    @pytest.mark.slow
     def test_progress_bars_move(self):
         import dask
         from dask.diagnostics import ProgressBar

@@ -201,6 +201,7 @@ def test_clusters_are_shown_as_tables(notebook: Notebook) -> None:
     assert ">my-data</td>" in shown.text["stdout"], shown
 
 
+@pytest.mark.slow
 def test_a_named_cluster_from_start_to_stop() -> None:
     opened = Notebook()
     try:

@@ -127,6 +127,7 @@ def test_status_and_dashboard(notebook: Notebook) -> None:
     assert "dashboard" in (notebook.run("%rustray dashboard").value or "")
 
 
+@pytest.mark.slow
 def test_panels_are_updated_while_a_cell_runs(notebook: Notebook) -> None:
     notebook.run("shown = rustray.dashboard('resources', 'tasks', 'nodes')\nshown")
     # While the cell waits, the widget receives new samples and the bar of the task.

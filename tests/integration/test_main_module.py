@@ -91,6 +91,7 @@ PROGRAM = """
 """
 
 
+@pytest.mark.slow
 def test_pickles_process_pools_and_actor_classes_find_the_names_of_the_program():
     assert run_program(PROGRAM).strip().endswith("done")
 
@@ -121,6 +122,7 @@ LOGGING = """
 """
 
 
+@pytest.mark.slow
 def test_tasks_log_with_the_settings_of_the_program():
     first, second = run_program(LOGGING).split("second")
     assert "<app.part detail>" in first and "hidden" not in first and "information" not in first
@@ -239,6 +241,7 @@ def test_breakpoint_opens_a_debugger_in_the_terminal(tmp_path):
     assert "('answer', 42)" in shown
 
 
+@pytest.mark.slow
 def test_a_remote_cell_asks_the_user_of_the_notebook(notebook: Notebook):
     notebook.run("class Known:\n    value = 5\nimport pickle\ndata = pickle.dumps(Known())")
     assert notebook.run("%%remote\npickle.loads(data).value").value == "5"

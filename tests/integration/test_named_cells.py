@@ -20,6 +20,7 @@ def notebook() -> Iterator[Notebook]:
         opened.close()
 
 
+@pytest.mark.slow
 def test_the_extension_defines_two_variables(notebook: Notebook) -> None:
     assert notebook.run("rustray.__name__, rustray_cells").value == "('rustray', {})"
     assert notebook.run("%%remote\nrustray.__name__").value == "'rustray'"

@@ -97,6 +97,7 @@ def read_refs(name):
     return int(rustray.get(large)[0]), rustray.get(small), int(rustray.get(rustray.get(box)[0])[0])
 
 
+@pytest.mark.slow
 def test_the_objects_of_refs_inside_a_value_survive_nodes(cluster: Cluster) -> None:
     nodes = {name: add_node(cluster, name) for name in "ab"}
     rustray.get(store_refs.options(resources={"a": 1}).remote("pair", replicas=2))
@@ -120,6 +121,7 @@ def compute():
     return np.ones(300_000)
 
 
+@pytest.mark.slow
 def test_results_with_replicas_survive_a_node(cluster: Cluster) -> None:
     """The result is on the node "a" and on another one, so it is not computed again."""
     node = add_node(cluster, "a")
@@ -152,6 +154,7 @@ def add_up(refs):
     return int(large[0] + rustray.get(box[0])[0])
 
 
+@pytest.mark.slow
 def test_copies_survive_the_node_of_their_owner(cluster: Cluster) -> None:
     """The copies are on random nodes, and most tasks read them from another node."""
     node = add_node(cluster, "a")
@@ -178,6 +181,7 @@ def count_copies(ref: rustray.ObjectRef) -> int:
     return sum(row["object_id"] == ref.hex() for row in state.list_objects())
 
 
+@pytest.mark.slow
 def test_memory_is_summed_up_by_code(cluster: Cluster) -> None:
     held = [rustray.put(np.ones(100_000)) for _ in range(5)]
     rustray.put(np.ones(200_000), name="model")
@@ -199,6 +203,7 @@ def data_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
+@pytest.mark.slow
 def test_a_draining_node_passes_its_values_on(data_folder: Path, cluster: Cluster) -> None:
     node = add_node(cluster, "a")
     rustray.get(store.options(resources={"a": 1}).remote("moved", 2))
@@ -258,6 +263,7 @@ def test_durable_values_survive_the_cluster(
             rustray.shutdown()
 
 
+@pytest.mark.slow
 def test_a_restarted_node_brings_its_durable_values_back(data_folder: Path, cluster: Cluster) -> None:
     node = add_node(cluster, "a")
     rustray.get(store.options(resources={"a": 1}).remote("back", 3, durable=True))
@@ -294,6 +300,7 @@ COUNT = """
 
 
 @pytest.mark.parametrize("has_same_heads", [False, True])
+@pytest.mark.slow
 def test_a_killed_transaction_is_complete_or_has_no_effect(
     has_same_heads: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -80,6 +80,7 @@ def stored_objects() -> int:
     return sum(row["object_size"] >= 7_000_000 for row in state.list_objects())
 
 
+@pytest.mark.slow
 def test_removed_and_unnamed_objects_are_freed(cluster: Cluster) -> None:
     before = stored_objects()
     ref = rustray.put(np.zeros(900_000), name="removed", keep=1)
@@ -162,6 +163,7 @@ def test_errors_name_what_exists(cluster: Cluster) -> None:
         rustray.put(3, namespace="mine")
 
 
+@pytest.mark.slow
 def test_an_error_names_the_packages_that_have_another_version(cluster: Cluster, tmp_path: Path) -> None:
     module = tmp_path / "changing_package.py"
     module.write_text("__version__ = '1.0'\nclass Model: pass")
@@ -310,6 +312,7 @@ class Transfers(threading.Thread):
             self.history.append((values.commit, read, written))
 
 
+@pytest.mark.slow
 def test_transactions_are_serializable_while_leaders_are_killed() -> None:
     accounts = [f"account/{number}" for number in range(4)]
     with PatientCluster(heads=3, nodes=1, num_cpus=1) as cluster:
@@ -377,6 +380,7 @@ def test_watch_snapshots_and_large_values_continue_after_the_leader_is_killed() 
     assert seen == list(range(count))
 
 
+@pytest.mark.slow
 def test_ipython_in_a_terminal_stores_variables(cluster: Cluster) -> None:
     program = """
         import sys, rustray
@@ -391,6 +395,7 @@ def test_ipython_in_a_terminal_stores_variables(cluster: Cluster) -> None:
     assert rustray.get("typed") == 5
 
 
+@pytest.mark.slow
 def test_variables_are_restored_although_other_notebooks_use_the_same_names(cluster: Cluster) -> None:
     program = """
         import sys, types, rustray
@@ -422,6 +427,7 @@ def test_variables_are_restored_although_other_notebooks_use_the_same_names(clus
     assert "'data': 'b.ipynb'" in other and "The value is from b.ipynb" in other
 
 
+@pytest.mark.slow
 def test_a_restarted_kernel_has_its_values_and_classes_back(running: Cluster) -> None:
     model = (
         "class Model:\n    def __init__(self, x):\n        self.x = x\n"

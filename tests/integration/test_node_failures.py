@@ -50,6 +50,7 @@ def test_tasks_of_a_dead_node_run_again_on_another_node(cluster, tmp_path):
     eventually(lambda: killed.name not in alive())
 
 
+@pytest.mark.slow
 def test_a_task_without_retries_fails_when_its_node_dies(cluster, tmp_path):
     never = Gate(tmp_path / "never")
 
@@ -73,6 +74,7 @@ def test_lost_results_are_computed_again(cluster):
 
     refs = [make.remote(i) for i in range(3)]
     rustray.wait(refs, num_returns=3, timeout=30, fetch_local=False)
+    assert rustray.get(refs[0], timeout=30)[0] == 0  # this result now has a second copy
     cluster.add_node(num_cpus=2)
     cluster.kill_node(killed)
     assert [int(array[0]) for array in rustray.get(refs, timeout=40)] == [0, 1, 2]
@@ -98,6 +100,7 @@ def test_actors_of_a_dead_node_restart_on_another_node(cluster):
         rustray.get(mortal.where.remote(), timeout=30)
 
 
+@pytest.mark.slow
 def test_a_call_that_has_just_started_is_not_repeated_when_its_node_dies(cluster, tmp_path):
     """The caller cannot know whether the call has started, because the worker's last report did not arrive."""
     killed, trace = cluster.nodes[1], tmp_path / "trace"
@@ -124,6 +127,7 @@ def test_a_call_that_has_just_started_is_not_repeated_when_its_node_dies(cluster
     assert ticks(trace) == 1
 
 
+@pytest.mark.slow
 def test_a_paused_node_joins_again_as_a_new_node(cluster, tmp_path):
     stopped = cluster.nodes[1]
     gate = Gate(tmp_path / "gate")
@@ -148,6 +152,7 @@ def test_a_paused_node_joins_again_as_a_new_node(cluster, tmp_path):
     assert rustray.get(result, timeout=40) == (2, stopped.name)
 
 
+@pytest.mark.slow
 def test_a_removed_node_finishes_its_tasks(cluster, tmp_path):
     leaving = cluster.nodes[1]
     gate = Gate(tmp_path / "gate")
@@ -167,6 +172,7 @@ def test_a_removed_node_finishes_its_tasks(cluster, tmp_path):
     assert rustray.get(work.remote(), timeout=30) == other.name
 
 
+@pytest.mark.slow
 def test_results_on_a_removed_node_are_kept(cluster, tmp_path):
     """No process has read the results before the node leaves."""
     leaving, trace = cluster.nodes[1], tmp_path / "trace"
@@ -191,6 +197,7 @@ def test_results_on_a_removed_node_are_kept(cluster, tmp_path):
     assert sorted(trace.read_text().split()) == list("012345"), "a task has run twice"
 
 
+@pytest.mark.slow
 def test_an_infeasible_task_runs_when_a_suitable_node_joins(cluster):
     @rustray.remote(resources={"rare": 1})
     def rare():
@@ -202,6 +209,7 @@ def test_an_infeasible_task_runs_when_a_suitable_node_joins(cluster):
     assert rustray.get(ref, timeout=30) == new.name
 
 
+@pytest.mark.slow
 def test_a_driver_loses_its_session_when_its_node_dies(cluster):
     rustray.shutdown()
     home = cluster.add_node(num_cpus=0)
@@ -221,6 +229,7 @@ def test_a_driver_loses_its_session_when_its_node_dies(cluster):
     eventually(lambda: not psutil.pid_exists(pid), timeout=60)
 
 
+@pytest.mark.slow
 def test_soft_affinity_to_a_dead_node_selects_another_node(cluster):
     killed = cluster.nodes[1]
     cluster.add_node(num_cpus=1)

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import time
 
+import pytest
+
 import rustray
 from rustray.head.nodes import HUNG_S, NODE_TIMEOUT_S
 from rustray.testing import Cluster
 from rustray.util.state import list_nodes
 from tests.integration.actors.classes import Counter
 from tests.support import eventually
+
+pytestmark = pytest.mark.slow
 
 
 def node_states() -> list[tuple[str, bool]]:

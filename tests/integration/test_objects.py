@@ -222,6 +222,7 @@ class TestPressure:
         for name in ("spilled_per_s", "restored_per_s"):
             eventually(lambda name=name: any(sample[name] > 0 for sample in query("metrics", began)))
 
+    @pytest.mark.slow
     def test_spilled_objects_of_different_sizes(self):
         sizes = [200_000, 5 * MIB, 1 * MIB, 300_000] * 25
         refs = [rustray.put(np.full(size, n % 251, dtype=np.uint8)) for n, size in enumerate(sizes)]
@@ -280,6 +281,7 @@ class TestPressure:
             assert (rustray.get(ref, timeout=20) == number).all()
 
 
+@pytest.mark.slow
 def test_all_objects_can_be_read_while_memory_and_disk_are_full(tmp_path):
     program = """
         import os, sys, warnings

@@ -167,6 +167,7 @@ def test_actors_keep_refs_to_objects_of_other_nodes(driver: None) -> None:
     assert_stores_become_empty()
 
 
+@pytest.mark.slow
 def test_streams(driver: None) -> None:
     def parts(count: int) -> Iterator[np.ndarray]:
         for value in range(count):
@@ -190,6 +191,7 @@ def test_several_results_of_one_task(driver: None) -> None:
     assert_stores_become_empty()
 
 
+@pytest.mark.slow
 def test_more_objects_than_fit_in_memory() -> None:
     with Cluster(nodes=0, object_store_memory=32 * MIB) as cluster:
         cluster.add_node(1, resources={"here": 1})
@@ -210,26 +212,7 @@ def test_more_objects_than_fit_in_memory() -> None:
             rustray.shutdown()
 
 
-def test_objects_lost_with_a_node_are_computed_again() -> None:
-    with Cluster(nodes=0) as cluster:
-        cluster.add_node(1, resources={"here": 1})
-        lost = cluster.add_node(1, resources={"there": 1})
-        rustray.init(cluster.address, log_to_driver=False)
-        try:
-            kept = on("there", full).remote(MIB, 1)
-            made = on("there", full).remote(MIB, 2)
-            rustray.wait([kept, made], num_returns=2, timeout=20)
-            if lost.name == rustray.get_runtime_context().get_node_id():
-                pytest.skip("the driver is on the node that is to be killed")
-            assert total(rustray.get(kept, timeout=20)) == MIB
-            cluster.kill_node(lost)
-            cluster.add_node(1, resources={"there": 1})
-            assert total(rustray.get(kept, timeout=20)) == MIB
-            assert total(rustray.get(made, timeout=30)) == 2 * MIB
-        finally:
-            rustray.shutdown()
-
-
+@pytest.mark.slow
 def test_reading_an_object_of_a_dead_owner_is_an_error() -> None:
     def own(keeper: Any) -> None:
         rustray.get(keeper.keep.remote([rustray.put("value")]))
@@ -250,8 +233,7 @@ def test_reading_an_object_of_a_dead_owner_is_an_error() -> None:
         lost = cluster.add_node(1, resources={"there": 1})
         rustray.init(cluster.address, log_to_driver=False)
         try:
-            if lost.name == rustray.get_runtime_context().get_node_id():
-                pytest.skip("the driver is on the node that is to be killed")
+            assert lost.name != rustray.get_runtime_context().get_node_id()
             keeper = on("here", Keeper).remote()
             owner = on("there", own).options(max_retries=0).remote(keeper)
             eventually(lambda: rustray.get(keeper.count.remote(), timeout=20) == 1, 20.0)

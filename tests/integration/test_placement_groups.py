@@ -327,6 +327,7 @@ class TestOnManyNodes:
             yield cluster
             rustray.shutdown()
 
+    @pytest.mark.slow
     def test_strategies_and_groups_before_and_after_the_loss_of_a_node(self, cluster: Cluster) -> None:
         names = {one.name for one in cluster.nodes}
         actors = [Maker.options(num_cpus=1, scheduling_strategy="SPREAD").remote() for _ in range(3)]

@@ -90,6 +90,7 @@ def test_a_short_task_does_not_wait_for_a_long_task(one_cpu, tmp_path):
         rustray.get(long, timeout=SOON_S)
 
 
+@pytest.mark.slow
 def test_a_series_of_short_tasks_below_its_fair_share_never_waits_long(two_cpus):
     """The short tasks use 40 % of one of two slots. So their class keeps its high priority."""
     long = [sleep_long.remote() for _ in range(4)]
@@ -103,6 +104,7 @@ def test_a_series_of_short_tasks_below_its_fair_share_never_waits_long(two_cpus)
     del long
 
 
+@pytest.mark.slow
 def test_a_suspended_task_returns_its_result(one_cpu, tmp_path):
     long, _process = begin(announce, tmp_path / "pid", 2.0)
     for value in range(20):
@@ -110,6 +112,7 @@ def test_a_suspended_task_returns_its_result(one_cpu, tmp_path):
     assert rustray.get(long, timeout=30) == "finished"
 
 
+@pytest.mark.slow
 def test_a_task_is_not_suspended_while_it_has_locked_a_file(one_cpu, tmp_path):
     path = str(tmp_path / "locked")
 
@@ -131,6 +134,7 @@ def test_a_task_is_not_suspended_while_it_has_locked_a_file(one_cpu, tmp_path):
     assert not rustray.wait([long], timeout=0)[0]
 
 
+@pytest.mark.slow
 def test_tasks_that_are_not_preemptible_are_not_suspended(one_cpu, tmp_path):
     long, process = begin(announce, tmp_path / "pid", 3.0, preemptible=False)
     waiting = quick.remote(1)
@@ -172,6 +176,7 @@ def test_suspended_tasks_end_with_their_session(one_cpu, tmp_path):
     eventually(lambda: not process.is_running(), timeout=SOON_S)
 
 
+@pytest.mark.slow
 def test_two_drivers_share_the_cpu(tmp_path):
     from rustray.testing import Cluster
 
@@ -204,6 +209,7 @@ def test_two_drivers_share_the_cpu(tmp_path):
             first.communicate()
 
 
+@pytest.mark.slow
 def test_actors_are_not_suspended(one_cpu):
     @rustray.remote(num_cpus=1)
     class Busy:

@@ -12,6 +12,8 @@ import textwrap
 import time
 from pathlib import Path
 
+import pytest
+
 from tests.support import ROOT
 
 PREAMBLE = """
@@ -38,6 +40,7 @@ def run(source: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.slow
 def test_each_bar_closes_once_even_if_its_worker_dies() -> None:
     ran = run(
         """
@@ -94,6 +97,7 @@ def test_progress_returns_the_refs_and_counts_failures() -> None:
     assert "1 of 1" in second and "0 of 0" in third
 
 
+@pytest.mark.slow
 def test_ctrl_c_interrupts_progress_but_not_the_tasks(tmp_path: Path) -> None:
     driver, terminal = pty.openpty()
     program = PREAMBLE + textwrap.dedent(

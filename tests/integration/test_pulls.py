@@ -39,6 +39,7 @@ def used() -> int:
     return stats["used"]
 
 
+@pytest.mark.slow
 def test_arguments_of_queued_tasks_are_pulled_in_advance(driver: None, tmp_path: Path) -> None:
     """Each task needs the whole other node. So the second task is queued until the first has finished."""
     started = tmp_path / "started"

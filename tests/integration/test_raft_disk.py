@@ -12,6 +12,9 @@ import pytest
 from tests.raft_cluster import RETRIED, Head, RaftCluster
 from tests.support import eventually, small_disk
 
+pytestmark = pytest.mark.slow
+
+
 LIMIT = (1 << 18) - 1
 """With this limit, a head cannot allocate another segment of 256 KiB. It can write to its existing segments."""
 NO_LIMIT = 1 << 30

@@ -314,6 +314,7 @@ FOR_LOOPS = [name for name in vars(Operations) if name.startswith("a_")]
 FOR_THREADS = [name for name in vars(Operations) if name[0] != "_" and name not in (*HELPERS, *FOR_LOOPS)]
 
 
+@pytest.mark.slow
 def test_random_operations_return_correct_values_and_free_all_objects(tmp_path):
     keeper, coroutines = Keeper.remote(), Coroutines.remote()
     end = time.monotonic() + DURATION_S

@@ -141,6 +141,7 @@ def test_tasks_and_actors_inherit_the_runtime_environment() -> None:
     assert rustray.get(variables.remote()) == ["job", None, None]
 
 
+@pytest.mark.slow
 def test_packages_are_installed_once_per_node(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     wheel = tmp_path / "only_in_wheel-1.0-py3-none-any.whl"
     details = {

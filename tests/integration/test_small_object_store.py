@@ -27,6 +27,9 @@ from rustray.util import state
 from tests.notebook import Notebook
 from tests.support import Gate, eventually
 
+pytestmark = pytest.mark.slow
+
+
 MIB = 1 << 20
 CAPACITY = 32 * MIB
 SIZES = (2_000, 300_000, MIB, 5 * MIB, 20 * MIB)

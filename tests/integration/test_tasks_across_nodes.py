@@ -35,6 +35,7 @@ def add(a, b):
     return a + b
 
 
+@pytest.mark.slow
 def test_hashes_of_strings_agree_between_nodes(cluster: Cluster) -> None:
     nodes = [node["NodeID"] for node in rustray.nodes() if node["Alive"]]
     hashed = [
@@ -185,6 +186,7 @@ def test_two_drivers_share_the_cluster(cluster):
     assert "5050" in text
 
 
+@pytest.mark.slow
 def test_tasks_run_on_the_node_of_their_arguments(cluster, tmp_path):
     gate = Gate(tmp_path / "gate")
 

@@ -91,6 +91,7 @@ def files_of(name: str) -> list[str]:
 
 
 @pytest.mark.parametrize("ending", ENDINGS)
+@pytest.mark.slow
 def test_open_files_of_workers_are_written_at_the_end_of_the_program(tmp_path: Path, ending: str) -> None:
     program = start_program(PROGRAM + ENDINGS[ending], str(tmp_path), folder=tmp_path)
     assert program.stdout is not None
@@ -116,6 +117,7 @@ def test_open_files_of_workers_are_written_at_the_end_of_the_program(tmp_path: P
     assert missing() == []
 
 
+@pytest.mark.slow
 def test_files_are_written_although_a_thread_never_ends(tmp_path: Path) -> None:
     program = PROGRAM.replace(
         "unfinished = actors[2].work.remote()",

@@ -14,6 +14,9 @@ from rustray.node.worker_pool import ENDED, LOG_BYTES
 from rustray.testing import Cluster
 from tests.support import eventually, run_program
 
+pytestmark = pytest.mark.slow
+
+
 JOB = """
 import os, sys, rustray
 rustray.init(sys.argv[1])

@@ -15,6 +15,9 @@ import pytest
 
 from tests.support import ROOT, WAIT_S, run_program
 
+pytestmark = pytest.mark.slow
+
+
 LIMITED_USER = 1_000_000 + os.getpid()
 """A user id without other processes, also if this test runs twice at a time. So its limit affects only this test."""
 PROCESSES = 60

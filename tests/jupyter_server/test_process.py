@@ -5,7 +5,12 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 from ..support import ROOT
+
+pytestmark = pytest.mark.slow
+
 
 PROGRAM = """
 import sys

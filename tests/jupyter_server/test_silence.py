@@ -41,6 +41,7 @@ async def answer_of(jp_fetch: Fetch, cluster: str) -> None:
 
 
 @pytest.mark.usefixtures("cluster")
+@pytest.mark.slow
 async def test_silent_cluster_causes_a_timeout_and_others_respond(
     jp_fetch: Fetch, jp_ws_fetch: Callable[..., Any], jp_serverapp: Any
 ) -> None:

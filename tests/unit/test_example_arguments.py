@@ -26,6 +26,7 @@ from arguments import compare, square  # noqa: E402
         ("image_filter.py --output a.xyz", "its name must end with one of .png"),
     ],
 )
+@pytest.mark.slow
 def test_invalid_options_are_refused(command: str, message: str) -> None:
     name, *options = command.split()
     ran = subprocess.run(

@@ -6,6 +6,7 @@ import ast
 import subprocess
 import sys
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -125,24 +126,27 @@ def modules() -> dict[str, Path]:
     return found
 
 
+@cache
+def import_statements(path: Path) -> list[ast.Import | ast.ImportFrom]:
+    tree = ast.parse(path.read_text())
+    if path == PACKAGE / "__init__.py":  # it shows type checkers the packages that it loads on first use
+        tree.body = [node for node in tree.body if not ast.unparse(node).startswith("if TYPE_CHECKING")]
+    return [node for node in ast.walk(tree) if isinstance(node, ast.Import | ast.ImportFrom)]
+
+
 def imported_by(module: str, path: Path) -> Iterator[tuple[str, int]]:
     """Yield each RustRay module that `module` imports, with the line. Imports inside functions are included."""
     package = module if path.name == "__init__.py" else module.rpartition(".")[0]
-    tree = ast.parse(path.read_text())
-    if module == "rustray":  # it shows type checkers the packages that it loads on first use
-        tree.body = [node for node in tree.body if not ast.unparse(node).startswith("if TYPE_CHECKING")]
-    for node in ast.walk(tree):
+    for node in import_statements(path):
         if isinstance(node, ast.Import):
             names = [alias.name for alias in node.names]
-        elif isinstance(node, ast.ImportFrom):
+        else:
             source = node.module or ""
             if node.level:
                 parents = package.split(".")[: package.count(".") + 2 - node.level]
                 source = ".".join([*parents, *filter(None, [source])])
             # `from rustray.model import ids` imports a module or a value. For a value, yield the module that has it.
             names = [name if (name := f"{source}.{alias.name}") in ALL else source for alias in node.names]
-        else:
-            continue
         yield from ((name, node.lineno) for name in names if is_inside(name, "rustray"))
 
 
@@ -208,9 +212,8 @@ def test_only_one_module_imports_pysyncobj() -> None:
     users = {
         module
         for module, path in ALL.items()
-        for node in ast.walk(ast.parse(path.read_text()))
-        if isinstance(node, ast.Import | ast.ImportFrom)
-        and ast.unparse(node).split()[1].startswith("pysyncobj")
+        for node in import_statements(path)
+        if ast.unparse(node).split()[1].startswith("pysyncobj")
     }
     assert users == {"rustray.consensus.pysyncobj"}
 

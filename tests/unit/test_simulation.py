@@ -11,6 +11,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
 
 
@@ -22,16 +24,21 @@ def simulate(*arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_clusters_become_idle_without_errors() -> None:
-    run = simulate("1-100")
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        "1001-1015 --strict",
+        pytest.param("1-50", marks=pytest.mark.slow),
+        pytest.param("51-100", marks=pytest.mark.slow),
+    ],
+)
+def test_clusters_become_idle_without_errors(arguments: str) -> None:
+    """With --strict, the ledger of the scheduler is checked after every step."""
+    run = simulate(*arguments.split())
     assert run.returncode == 0, run.stdout + run.stderr
 
 
-def test_the_ledger_of_the_scheduler_is_correct_after_every_step() -> None:
-    run = simulate("1001-1015", "--strict")
-    assert run.returncode == 0, run.stdout + run.stderr
-
-
+@pytest.mark.slow
 def test_a_seed_always_gives_the_same_history() -> None:
     one, other = (simulate("7", "--trace").stdout.splitlines()[:-1] for _ in range(2))
     assert len(one) > 100

@@ -106,6 +106,7 @@ if sys.argv[2] == "killed":
 
 
 @pytest.mark.parametrize("end", ["ended", "killed"])
+@pytest.mark.slow
 def test_detached_actors_continue_after_the_end_of_their_driver(standalone: Cluster, end: str) -> None:
     driver = subprocess.run(
         [sys.executable, "-c", DRIVER, standalone.address, end], capture_output=True, text=True, timeout=40

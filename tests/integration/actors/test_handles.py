@@ -158,6 +158,7 @@ def test_objects_kept_by_an_actor_are_freed_with_it() -> None:
     del keeper
 
 
+@pytest.mark.slow
 def test_workers_and_leases_of_ended_actors_are_released() -> None:
     def processes() -> int:
         return sum(row["actor"] is not None for row in current().requests.query("workers"))

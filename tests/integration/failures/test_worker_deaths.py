@@ -46,6 +46,7 @@ def test_infinite_recursion_raises_recursion_error():
         rustray.get(f.remote(0))
 
 
+@pytest.mark.slow
 def test_a_stack_overflow_in_c_code():
     @rustray.remote(max_retries=0)
     def f():
@@ -130,6 +131,7 @@ def test_a_missing_working_dir_is_an_error_until_it_exists_again(tmp_path):
     assert eventually(where) == folder
 
 
+@pytest.mark.slow
 def test_the_task_that_uses_most_memory_is_killed(tmp_path):
     used = psutil.virtual_memory()
     if used.available < 3 << 30:

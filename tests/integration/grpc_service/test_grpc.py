@@ -89,6 +89,7 @@ def test_a_port_in_use_is_an_error_at_the_start(cluster: Cluster) -> None:
         processes.start(settings)
 
 
+@pytest.mark.slow
 def test_an_embedded_cluster_has_the_service_until_its_driver_ends(stubs: Path) -> None:
     context = rustray.init(num_cpus=1)
     try:

@@ -21,6 +21,7 @@ def cluster():
 
 @pytest.mark.usefixtures("cluster")
 @pytest.mark.parametrize("name", [CELL_SERVER_CLASS, "Worker"])
+@pytest.mark.slow
 def test_calls_of_the_cell_server_are_not_counted(name):
     def call(self, fails):
         if fails:

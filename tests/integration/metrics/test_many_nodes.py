@@ -122,6 +122,7 @@ def test_the_commands_metrics_and_timeline(
     assert str(tmp_path / "no" / "file") in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_new_leader_has_the_metrics_of_the_previous_one(cluster: Cluster, kept: list[Any]) -> None:
     work.check_functions(work.measured())
     began = query("metrics")[0]["time"]

@@ -7,12 +7,16 @@ import threading
 import time
 from pathlib import Path
 
+import pytest
+
 import rustray
 from rustray.testing import Cluster, Node
 from tests.integration.partitions.work import BOUND_S, Counter, Writer, index, on, once
 from tests.late_head import LateCluster
 from tests.patient_head import PatientCluster
 from tests.support import eventually
+
+pytestmark = pytest.mark.slow
 
 
 def test_the_leader_is_disconnected_from_the_other_heads(network):

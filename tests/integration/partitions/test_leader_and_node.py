@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import time
 
+import pytest
+
 import rustray
 from rustray.testing import Cluster
 from rustray.wire import certificates
 from tests.integration.partitions.work import BOUND_S, Counter, OtherDriver, Writer, alive, index, on, once
 from tests.patient_head import PatientCluster
 from tests.support import Gate, eventually
+
+pytestmark = pytest.mark.slow
 
 
 def test_the_leader_and_a_node_are_disconnected_for_a_short_time(network, tmp_path):

@@ -5,7 +5,11 @@ from __future__ import annotations
 import os
 import socket
 
+import pytest
+
 from tests.network import Network
+
+pytestmark = pytest.mark.slow
 
 
 def test_network_adds_no_interface_to_this_machine(network: Network) -> None:

@@ -18,6 +18,8 @@ from tests.network import Network
 from tests.patient_head import PatientCluster
 from tests.support import Gate, eventually
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_node_without_a_link_to_the_head_is_removed(network, tmp_path):
     with Cluster(heads=1, nodes=1, num_cpus=0, hosts=[network.hosts[0], network.hosts[3]]) as cluster:

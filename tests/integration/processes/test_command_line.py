@@ -68,6 +68,7 @@ class TestCommandLine:
         root = Path(registry.runtime_folder())
         assert sorted(path.name for path in root.rglob("*")) == ["heads", "names.lock"]
 
+    @pytest.mark.slow
     def test_start_completes_if_its_output_is_closed(self) -> None:
         read, write = os.pipe()
         os.close(read)
@@ -80,6 +81,7 @@ class TestCommandLine:
         assert "'nope'" in error and "default" in error
         rustray_command("stop")
 
+    @pytest.mark.slow
     def test_a_killed_head_can_be_started_again(self, tmp_path: Path) -> None:
         (port,) = free_ports(1)
         command = ["start", "--head", "--port", str(port), "--num-cpus", "1"]
@@ -98,6 +100,7 @@ class TestCommandLine:
         assert run_program(program, folder=tmp_path) == "2\n"
         assert "1 head and 1 node" in rustray_command("stop")
 
+    @pytest.mark.slow
     def test_explain_command(self, tmp_path: Path) -> None:
         rustray_command("start", "--head", "--port", "0", "--num-cpus", "1")
         program = start_program(
@@ -125,6 +128,7 @@ class TestCommandLine:
             program.communicate()
             rustray_command("stop", "--all")
 
+    @pytest.mark.slow
     def test_start_a_cluster_with_three_heads(self, tmp_path: Path) -> None:
         token = tmp_path / "token"
         token.write_text("0123456789abcdef" * 2)
@@ -161,6 +165,7 @@ class TestCommandLine:
             assert len(json.loads(rustray_command("status", "--json", "--address", heads))["nodes"]) == 3
             assert "3 heads and 3 nodes" in rustray_command("stop", "--address", heads)
 
+    @pytest.mark.slow
     def test_status_shows_lost_nodes_and_heads(self, tmp_path: Path) -> None:
         with Cluster(heads=3, nodes=2, num_cpus=1) as cluster:
             lost = cluster.nodes[1].name
@@ -252,6 +257,7 @@ class TestCommandLine:
         assert "num_cpus=-1" in rustray_command(*command, "--num-cpus", "-1", status=1)
         assert registry.processes() == []
 
+    @pytest.mark.slow
     def test_an_interrupt_stops_a_waiting_head(self, tmp_path: Path) -> None:
         ports = free_ports(3)
         heads = ",".join(f"127.0.0.1:{port}" for port in ports)
@@ -278,6 +284,7 @@ class TestCommandLine:
         error = "".join(capsys.readouterr())
         assert error.count("\n") == 1 and "--num-cpus" in error and "rustray start --help" in error
 
+    @pytest.mark.slow
     def test_start_on_a_network_interface_with_tls(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:

@@ -61,6 +61,7 @@ class TestGateway:
         if end != "killed":
             eventually(lambda: os.listdir(other_machine) == [])
 
+    @pytest.mark.slow
     def test_nodes_keep_the_named_values_of_a_gateway(
         self, cluster: Cluster, other_machine: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
@@ -82,6 +83,7 @@ class TestGateway:
         """
         assert run_program(read, cluster.address) == "300000 200000 3\n"
 
+    @pytest.mark.slow
     def test_a_gateway_frees_the_objects_of_removed_versions(
         self, cluster: Cluster, other_machine: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:

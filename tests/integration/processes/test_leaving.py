@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 import rustray
 from rustray.testing import Cluster, family
 from tests.integration.processes.functions import where
 from tests.support import eventually, is_running, start_program
+
+pytestmark = pytest.mark.slow
 
 
 class TestLeaving:

@@ -149,6 +149,7 @@ class TestDeath:
         self.wait_for_all_ends()
         assert not self.folder.exists()
 
+    @pytest.mark.slow
     def test_the_zygote_is_killed(self, program):
         zygote = psutil.Process(self.pids[0]).children()[0]
         zygote.kill()
@@ -170,6 +171,7 @@ class TestDeath:
         server.resume()
         worker.wait(10)
 
+    @pytest.mark.slow
     def test_the_driver_is_interrupted(self, program):
         eventually(lambda: psutil.Process(program.pid).status() == psutil.STATUS_SLEEPING)
         program.send_signal(signal.SIGINT)

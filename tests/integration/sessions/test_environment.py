@@ -66,6 +66,7 @@ class TestEnvironmentOfTasks:
         assert rustray.get(none.remote()) == os.environ.get("CUDA_VISIBLE_DEVICES")
 
     @pytest.mark.linux
+    @pytest.mark.slow
     def test_variables_that_a_program_reads_at_its_start(self, cluster, tmp_path):
         @rustray.remote
         def evaluate(text):

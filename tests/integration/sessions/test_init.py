@@ -167,6 +167,7 @@ def test_drivers_and_workers_do_not_import_large_modules(tmp_path):
     assert output == "[]\n[]\n"
 
 
+@pytest.mark.slow
 def test_more_actors_than_the_soft_limit_of_open_files(tmp_path):
     program = """
         import resource, rustray

@@ -110,6 +110,7 @@ def test_old_definitions_are_freed_in_the_workers_and_in_the_store(tmp_path, siz
     eventually(lambda: ticks(tmp_path / "2") and set(current().writer._code) <= stored)
 
 
+@pytest.mark.slow
 def test_a_function_that_a_worker_has_dropped_can_be_called_again():
     def make_function(x):
         return lambda: x

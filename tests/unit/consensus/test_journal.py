@@ -13,6 +13,7 @@ import pytest
 from rustray.consensus import journal as journal_module
 from rustray.consensus.journal import Entry, Journal, JournalFull, read_header, read_records
 from rustray.errors import ClusterStateError
+from tests.support import seeds
 
 SEGMENT = 4096
 
@@ -42,7 +43,7 @@ def reopened(folder: Path) -> Journal:
     return Journal(folder, SEGMENT)
 
 
-@pytest.mark.parametrize("seed", range(16))
+@pytest.mark.parametrize("seed", seeds(16, quick=4))
 def test_durable_entries_survive_each_crash(tmp_path: Path, seed: int) -> None:
     rng = random.Random(seed)
     journal = reopened(tmp_path / make(tmp_path, "a"))

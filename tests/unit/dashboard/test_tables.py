@@ -59,6 +59,7 @@ def test_only_empty_panels_have_a_note(panel: str) -> None:
 
 
 @pytest.mark.parametrize("panel", PANELS)
+@pytest.mark.slow
 def test_plots_have_all_models_that_the_table_sets(panel: str) -> None:
     embed = pytest.importorskip("bokeh.embed")
     from rustray.dashboard.plots import PLOTS, sources

@@ -11,6 +11,7 @@ from rustray.head import commands
 from rustray.head.commands import Command
 from rustray.head.records import ALIVE, CREATED, DEAD, REMOVED, RESCHEDULING, TRANSITIONS
 from rustray.head.state import ClusterState
+from tests.support import seeds
 from tests.unit.helpers.commands import alive, cluster, failed, register, start
 
 
@@ -100,7 +101,7 @@ def check_groups(state: ClusterState) -> None:
             assert group.detached or group.job not in state.ended_jobs or group.actor
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", seeds(8, quick=2))
 def test_the_same_log_gives_the_same_state(seed: int) -> None:
     log = random_log(seed, 1500)
     first, second, seen = ClusterState(), ClusterState(), set[str]()

@@ -13,6 +13,7 @@ import pytest
 from rustray.head.commands import Command
 from rustray.head.state import ClusterState
 from rustray.head.versions import VersionIndex, commit_versions
+from tests.support import seeds
 
 
 class Cluster:
@@ -346,7 +347,7 @@ def test_random_transactions_are_serializable(seed: int) -> None:
             del state[name]
 
 
-@pytest.mark.parametrize("seed", range(100))
+@pytest.mark.parametrize("seed", seeds(100, quick=10))
 def test_random_programs_agree_with_a_model(seed: int) -> None:
     """The model keeps a full copy of all names after each commit."""
     random_, cluster = random.Random(seed), Cluster()

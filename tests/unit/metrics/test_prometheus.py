@@ -148,6 +148,7 @@ def test_metrics_follow_the_rules_of_promtool() -> None:
         assert len(metric.labels) <= 2
 
 
+@pytest.mark.slow
 def test_size_is_bounded_with_many_functions_and_nodes() -> None:
     functions = Functions()
     for minute in range(100):

@@ -22,6 +22,7 @@ from rustray.scheduler.events import (
     Tick,
 )
 from rustray.scheduler.records import visible
+from tests.support import seeds
 from tests.unit.scheduler.test_random import REQUESTS, World
 
 ADOPTED = 1 << 40
@@ -135,7 +136,7 @@ class Chaos(World):
         return all(amount <= free.get(name, 0.0) for name, amount in request.items())
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", seeds(20, quick=3))
 def test_invariants_hold_for_a_random_history(seed: int) -> None:
     world = Chaos(seed)
     for _ in range(250):
@@ -145,7 +146,7 @@ def test_invariants_hold_for_a_random_history(seed: int) -> None:
             world.step(event)
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", seeds(20, quick=3))
 def test_every_suspended_worker_continues_after_a_random_history(seed: int) -> None:
     world = Chaos(3000 + seed)
     for _ in range(200):

@@ -15,6 +15,7 @@ from rustray.scheduler.events import (
     LeaseUnblocked,
     NodeAdded,
 )
+from tests.support import seeds
 from tests.unit.helpers.placement_groups import Env
 
 
@@ -88,7 +89,7 @@ def test_job_is_charged_for_the_bundle_and_not_for_the_leases_in_it() -> None:
 # -- random histories
 
 
-@pytest.mark.parametrize("seed", range(25))
+@pytest.mark.parametrize("seed", seeds(25, quick=1))
 def test_all_invariants_hold_through_a_random_history(seed: int) -> None:
     chance = random.Random(seed)
     env = Env(n1=4, n2=4, n3=2)

@@ -110,6 +110,7 @@ def lowest_after(env: Env, work: float, pause: float, seconds: float) -> int:
         (2, 1, 0.05, 0.15, 1),  # more than 20 ms at once, but the pauses are long enough
     ],
 )
+@pytest.mark.slow
 def test_class_that_uses_less_than_its_share_stays_urgent(
     job: int, count: int, work: float, pause: float, expected: int
 ) -> None:

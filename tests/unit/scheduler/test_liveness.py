@@ -9,6 +9,7 @@ import random
 
 import pytest
 
+from tests.support import seeds
 from tests.unit.helpers.scheduler_world import SchedulerWorld
 
 QUICK, MEDIUM, LONG = 0.002, 0.15, 4.0
@@ -49,7 +50,7 @@ def random_world(seed: int, checked: bool = True) -> SchedulerWorld:
     return world
 
 
-@pytest.mark.parametrize("seed", range(50))
+@pytest.mark.parametrize("seed", seeds(50, quick=5))
 def test_all_tasks_are_finished(seed: int) -> None:
     world = random_world(seed)
     world.run(8.01)

@@ -25,6 +25,7 @@ from rustray.scheduler.events import (
     Tick,
 )
 from tests import invariants
+from tests.support import seeds
 
 REQUESTS = [
     *[Resources.of(CPU=1)] * 4,
@@ -173,14 +174,14 @@ class World:
             self.step(JobEnded(job))
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", seeds(12, quick=1))
 def test_all_invariants_hold_through_a_random_history(seed: int) -> None:
     world = World(seed)
     for _ in range(700):
         world.anything()
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", seeds(12, quick=2))
 def test_every_waiting_demand_receives_a_lease(seed: int) -> None:
     """After a random history, revoked leases are returned until every demand was served."""
     world = World(1000 + seed)

@@ -39,6 +39,7 @@ def p95(waits: list[float]) -> float:
 @pytest.mark.parametrize(
     ("task", "pause"), [(0.01, 0.03), (0.01, 0.1), (0.05, 0.15), (0.0, 0.3), (0.05, 1.0)]
 )
+@pytest.mark.slow
 def test_light_stream_never_waits(cpus: int, job: int, task: float, pause: float) -> None:
     world = batch(cpus).cls("quick", job=job)
     waits = stream(world, "quick", task, pause, 60.0)
@@ -48,6 +49,7 @@ def test_light_stream_never_waits(cpus: int, job: int, task: float, pause: float
 
 
 @pytest.mark.parametrize("cpus", [1, 2])
+@pytest.mark.slow
 def test_light_stream_never_waits_beside_other_functions_of_its_job(cpus: int) -> None:
     world = batch(cpus).cls("other").cls("quick")
     world.submit("other", *[LONG] * cpus)
@@ -56,6 +58,7 @@ def test_light_stream_never_waits_beside_other_functions_of_its_job(cpus: int) -
 
 @pytest.mark.parametrize("task", [0.01, 0.2])
 @pytest.mark.parametrize("cpus", [1, 2])
+@pytest.mark.slow
 def test_function_without_pauses_gets_only_its_share(cpus: int, task: float) -> None:
     world = batch(cpus).cls("heavy", job=2)
     world.submit("heavy", *[task] * int(300 * cpus / task))
@@ -100,6 +103,7 @@ def test_many_light_streams_never_wait() -> None:
 
 
 @pytest.mark.parametrize("users", [2, 4, 8, 12])
+@pytest.mark.slow
 def test_many_users_of_a_short_function_never_wait_in_a_large_cluster(users: int) -> None:
     """Each user needs a quarter of a slot. The share of the function is eight slots."""
     world = batch(16).cls("quick", job=2, predicted=0.01)

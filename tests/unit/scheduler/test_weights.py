@@ -36,6 +36,7 @@ def cpu_shares(world: SchedulerWorld, seconds: float) -> list[float]:
 
 @pytest.mark.parametrize("cpus", [1, 2, 3, 4])
 @pytest.mark.parametrize("weights", [(1, 3), (1, 1), (1, 2, 3)])
+@pytest.mark.slow
 def test_short_tasks_follow_the_weights_with_few_slots(cpus: int, weights: tuple[float, ...]) -> None:
     there = world(cpus, *weights)
     fill(there, 0.05, 75.0)
@@ -45,6 +46,7 @@ def test_short_tasks_follow_the_weights_with_few_slots(cpus: int, weights: tuple
 
 
 @pytest.mark.parametrize("cpus", [1, 2, 3, 4])
+@pytest.mark.slow
 def test_job_with_a_small_weight_does_not_starve(cpus: int) -> None:
     there = world(cpus, 1, 50)
     fill(there, 0.05, 135.0)
@@ -63,6 +65,7 @@ def test_long_tasks_roughly_follow_the_weights(cpus: int, nodes: int) -> None:
     assert small == pytest.approx(0.25, rel=0.4)  # slices take 2 s, and no task waits for more than 5 s
 
 
+@pytest.mark.slow
 def test_idle_job_collects_no_credit() -> None:
     there = world(2, 1, 1, 1)
     there.submit("f0", *[0.05] * 10)

@@ -140,6 +140,7 @@ def test_a_changed_method_arrives_when_the_class_has_only_constants(tmp_path: Pa
     )
 
 
+@pytest.mark.slow
 def test_functions_and_methods_of_a_task_share_global_variables(tmp_path: Path) -> None:
     run_program(
         tmp_path,
@@ -157,6 +158,7 @@ def test_functions_and_methods_of_a_task_share_global_variables(tmp_path: Path) 
     )
 
 
+@pytest.mark.slow
 def test_dataclasses_keep_their_markers(tmp_path: Path) -> None:
     run_program(
         tmp_path,
@@ -191,6 +193,7 @@ def test_dataclasses_keep_their_markers(tmp_path: Path) -> None:
     )
 
 
+@pytest.mark.slow
 def test_enums_keep_members_aliases_and_attributes(tmp_path: Path) -> None:
     run_program(
         tmp_path,
@@ -365,6 +368,7 @@ def test_classes_that_register_themselves(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("base", ["int", "str", "dict", "Exception", "list"])
+@pytest.mark.slow
 def test_subclasses_of_builtin_types(tmp_path: Path, base: str) -> None:
     run_program(
         tmp_path,

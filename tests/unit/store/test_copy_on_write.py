@@ -121,6 +121,7 @@ def test_a_view_is_inherited_if_another_thread_is_forking(fd: int) -> None:
     assert released == [True]
 
 
+@pytest.mark.slow
 def test_threads_view_and_write_the_same_range(fd: int) -> None:
     wrong: list[int] = []
 

@@ -30,6 +30,7 @@ from rustray.store.records import (
     Refused,
     Spill,
 )
+from tests.support import seeds
 from tests.unit.helpers.ledger_checks import check_ledger, ledger_stats
 
 
@@ -303,7 +304,7 @@ def drain(node: Node) -> None:
         drain(node)
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", seeds(8, quick=1))
 def test_random_events_leave_no_open_requests_and_no_objects(seed: int) -> None:
     node = Node(Random(seed), capacity=4 * MIB)
     for _ in range(3):

@@ -143,6 +143,7 @@ def vars_of(entry: object) -> str:
 
 
 @pytest.mark.parametrize("deaths", [0.0, 0.1, 0.3, 1.0])
+@pytest.mark.slow
 def test_random_events_lose_no_referenced_object_and_leave_none_behind(deaths: float) -> None:
     seen: Counter[str] = Counter()
     for seed in range(40):
@@ -177,6 +178,7 @@ def test_random_events_that_once_failed(
 
 
 @pytest.mark.parametrize("deaths", [0.0, 0.1])
+@pytest.mark.slow
 def test_random_events_on_many_nodes(deaths: float) -> None:
     for seed in range(10):
         try:
@@ -187,6 +189,7 @@ def test_random_events_on_many_nodes(deaths: float) -> None:
 
 
 @pytest.mark.parametrize("deaths", [0.0, 0.2])
+@pytest.mark.slow
 def test_random_events_with_leaving_nodes(deaths: float) -> None:
     seen: Counter[str] = Counter()
     for seed in range(40):
@@ -198,6 +201,7 @@ def test_random_events_with_leaving_nodes(deaths: float) -> None:
     assert {"left", "evacuate", "keep", "kept"} <= seen.keys(), "some messages were never sent"
 
 
+@pytest.mark.slow
 def test_objects_of_a_node_that_has_left_are_not_computed_again() -> None:
     for seed in range(40):
         seen = storm(seed, 3 + seed % 2, 1500, drains=0.3, faults=0.0)

@@ -143,6 +143,7 @@ def test_stopping_server_waits_for_the_end_of_its_calls(
     run(test, caplog)
 
 
+@pytest.mark.slow
 def test_slow_reader_causes_a_backlog(caplog: pytest.LogCaptureFixture) -> None:
     async def test() -> None:
         process, address = other_process()

@@ -91,6 +91,7 @@ def test_optional_fields_may_be_missing() -> None:
         messages.QUESTIONS,
     ],
 )
+@pytest.mark.slow
 def test_wrong_values_raise_only_field_errors(declared: dict[str, Fields]) -> None:
     values = Values(random.Random(1), {})
     for op, fields in declared.items():

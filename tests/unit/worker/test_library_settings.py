@@ -7,6 +7,7 @@ import pytest
 from rustray.worker.library_settings import read_settings, use_settings
 
 
+@pytest.mark.slow
 def test_tasks_use_the_settings_of_scikit_learn() -> None:
     sklearn = pytest.importorskip("sklearn")
     with sklearn.config_context(transform_output="pandas"):
