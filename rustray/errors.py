@@ -21,6 +21,7 @@ __all__ = [
     "ClusterStateError",
     "ConflictError",
     "DeserializationError",
+    "DurableStoreError",
     "GetTimeoutError",
     "InfeasibleError",
     "NotCommittedError",
@@ -29,6 +30,7 @@ __all__ = [
     "ObjectStoreFullError",
     "OptionError",
     "OutOfMemoryError",
+    "OutcomeUnknownError",
     "OwnerDiedError",
     "PendingCallsLimitExceeded",
     "PlacementGroupNotFoundError",
@@ -270,7 +272,15 @@ class VersionMismatchError(ClusterStartError):
 
 
 class NotCommittedError(RustRayError):
-    """The heads have rejected a change of the cluster's state, or did not agree on it in time."""
+    """A change was not committed, for example because a disk is full. It has no effect, so it is safe to repeat it."""
+
+
+class OutcomeUnknownError(RustRayError):
+    """A change may or may not take effect, because a head, a node or a disk has failed. Check before you repeat it."""
+
+
+class DurableStoreError(RustRayError):
+    """The files of durable values are damaged, have another format, or cannot be read."""
 
 
 def exit_text(exit_code: int) -> str:

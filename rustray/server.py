@@ -74,7 +74,7 @@ class Server(Daemon):
 
     async def begin(self) -> None:
         """Serve the driver. Other services start later."""
-        self.node.named_objects.restore()
+        self.node.durable.refresh()
         self._host.listen()
         self._ticks.start()
         self.loop.call_later(FIRST_DRIVER_TIMEOUT_S, self._stop_without_driver)
@@ -168,8 +168,9 @@ class Server(Daemon):
 def must_end(idle_s: float, linger_s: float, is_needed: bool, is_busy: bool) -> bool:
     """Return whether a server must end. Its last driver disconnected `idle_s` seconds ago.
 
-    `is_needed`: the server has detached actors or named values, which a restarted kernel may use. Such a server waits
-    `linger_s` seconds for the kernel, and for running tasks. If `linger_s` is 0, the server ends with its last driver.
+    `is_needed`: the server has detached actors, or named values that are not durable. A restarted kernel may use them.
+    Such a server waits `linger_s` seconds for the kernel, and for running tasks. If `linger_s` is 0, the server ends
+    with its last driver.
     """
     return not is_needed or not linger_s or (idle_s >= linger_s and not is_busy)
 

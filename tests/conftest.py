@@ -162,3 +162,11 @@ def processes_left() -> list[str]:
 
 def is_marked(process: psutil.Process) -> bool:
     return process.pid != os.getpid() and process.environ().get(MARK) == os.environ[MARK]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def own_durable_store() -> None:
+    """The clusters of a module must not find the durable values of earlier modules."""
+    os.environ["RUSTRAY_DATA_DIR"] = os.path.join(
+        os.environ["RUSTRAY_RUNTIME_DIR"], f"data-{uuid.uuid4().hex}"
+    )

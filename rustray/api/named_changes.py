@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Sequence
 from hashlib import blake2b
@@ -11,11 +12,7 @@ from rustray import serialization
 from rustray.client.objects import ObjectRef
 from rustray.client.records import inline, packed_size
 from rustray.client.session import Session, serialize_with_objects
-from rustray.errors import (
-    NotCommittedError,
-    OptionError,
-    SessionError,
-)
+from rustray.errors import OptionError, SessionError
 from rustray.model.ids import node_of
 
 MAX_INLINE = 4 << 10
@@ -25,7 +22,7 @@ MAX_INLINE = 4 << 10
 def store_all(
     session: Session, values: dict[str, Any], copies: Sequence[tuple[bool, int]]
 ) -> tuple[list[dict[str, Any]], list[ObjectRef]]:
-    """Store values with their replicas, and write the durable ones. `copies` has `durable` and `replicas` of each.
+    """Store values with their replicas. `copies` has `durable` and `replicas` of each.
 
     Return the fields of their versions, and refs. Keep the refs until the versions are committed.
     """
@@ -43,8 +40,7 @@ def store_all(
                 fields["nodes"] = session.requests.query_until_answered("version_copy", *question)
                 if not fields["nodes"]:
                     raise SessionError(f"No node can keep the value {name!r}. Add a node: rustray scale 1.")
-            nodes = nodes or fields["nodes"]  # prefer one node, which can write all values in one step
-        _write(session, versions)
+            nodes = nodes or fields["nodes"]  # a reader of all values then finds them on one node
     except BaseException:
         # This node may keep an object even if its answer to `keep` has not arrived.
         own = [node_of(session.client)]
@@ -65,7 +61,10 @@ def _store(
     if packed.refs and durable:  # a ref is valid only in its cluster
         packed = serialize_with_objects(value, what, lambda ref: session.reader.get([ref], None)[0])
         if packed.refs:
-            raise OptionError(f"{what.capitalize()} contains a handle of an actor, so it cannot be durable.")
+            raise OptionError(
+                f"{what.capitalize()} contains a handle of an actor, so it cannot be durable. "
+                "Use durable=False, or %rustray store --no-durable."
+            )
     digest = blake2b(packed.pickle, digest_size=16)
     for buffer in packed.buffers:
         digest.update(buffer.nbytes.to_bytes(8, "big"))
@@ -79,7 +78,7 @@ def _store(
         "object": b"",
         "nodes": [],
         "replicas": replicas,
-        "durable": durable,
+        "key": os.urandom(16) if durable else b"",
         "info": _environment(session, packed.pickle) | {"has_refs": bool(packed.refs)},
     }
     if is_small:
@@ -100,16 +99,6 @@ def _environment(session: Session, pickled: bytes) -> dict[str, Any]:
     return info
 
 
-def _write(session: Session, versions: list[dict[str, Any]]) -> None:
-    """Write the values of new durable versions to disk. Call this before the versions are committed."""
-    durable = [(fields["object"], fields["nodes"]) for fields in versions if fields["durable"]]
-    if durable and (error := session.requests.query_until_answered("version_write", durable)):
-        raise NotCommittedError(
-            f"Nothing was changed, because a node cannot write the durable values to its disk: {error}. Free space on "
-            "this disk, and repeat the change."
-        )
-
-
 def commit(
     session: Session,
     namespace: str,
@@ -122,16 +111,5 @@ def commit(
 ) -> dict[str, Any]:
     """Commit changes. Wait until changes of durable values are on disk. Return the commit's result."""
     changes = (list(reads), list(prefixes), list(puts), list(deletes), list(aliases))
-    result: dict[str, Any] = session.requests.query(
-        "version_commit", session.client, namespace, snapshot, *changes
-    )
-    if result["snapshots"]:
-        names = list(dict.fromkeys(change[0] for change in (*puts, *deletes, *aliases)))
-        if error := session.requests.query_until_answered(
-            "version_save", namespace, names, result["commit"], result["snapshots"]
-        ):
-            raise NotCommittedError(
-                f"The change was committed, but it is not durable: {error}. Check the disks of the nodes. Then "
-                "store the current values again."
-            )
+    result: dict[str, Any] = session.requests.query("version_commit", namespace, snapshot, *changes)
     return result

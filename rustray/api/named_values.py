@@ -76,11 +76,13 @@ def get(
 ) -> Any:
     """Return a version of a named value. For the parameters see `rustray.get`."""
     session = current()
-    return _value(session, _find(session, _checked_namespace(namespace), _name(name), version), timeout)
+    return _value(
+        session, _find_loaded(session, _checked_namespace(namespace), _name(name), version), timeout
+    )
 
 
 def ref(name: str, *, version: int | str | None = None, namespace: str | None = None) -> ObjectRef:
-    """Return an `ObjectRef` of a named value, without reading the value.
+    """Return an `ObjectRef` of a named value, without unpickling the value.
 
     The ref always stands for the same version, even if the name gets newer ones. The value exists as long as the ref.
 
@@ -93,7 +95,7 @@ def ref(name: str, *, version: int | str | None = None, namespace: str | None = 
     ObjectNotFoundError: there is no such name or version.
     """
     session = current()
-    return _ref(session, _find(session, _checked_namespace(namespace), _name(name), version))
+    return _ref(session, _find_loaded(session, _checked_namespace(namespace), _name(name), version))
 
 
 def names(prefix: str = "", *, namespace: str | None = None) -> list[str]:
@@ -113,6 +115,7 @@ def versions(name: str, *, namespace: str | None = None) -> Table:
     """Return the versions of a name, the oldest first. The fields are version, time, size, copies, durable and aliases.
 
     "copies" is the number of nodes that keep the value. It is None for small values, which all heads keep.
+    It is 0 for a durable value that is only on disk.
     """
     rows = current().requests.query("version_list", _checked_namespace(namespace), _name(name))
     return Table(rows, {**_COLUMNS, "aliases": Column("aliases", ", ".join)}, f"{name!r} has no versions.")
@@ -184,7 +187,9 @@ class Snapshot(Mapping[str, Any]):
 
     def _keep(self, rows: list[Found]) -> list[str]:
         """Keep the versions that the head has sent with a list of names. Return the names."""
-        self._found.update({(row["name"], None): row for row in rows if row["object"] or row["value"]})
+        self._found.update(
+            {(row["name"], None): row for row in rows if row["copies"] is not None or row["value"]}
+        )
         node = node_of(self._session.client)
         self._ahead.add({row["object"]: row["size"] for row in rows if node in row["nodes"]})
         return [row["name"] for row in rows]
@@ -220,7 +225,7 @@ class Snapshot(Mapping[str, Any]):
         if found is None:
             which = "" if version is None else f" with version {version!r}"
             raise ObjectNotFoundError(f"This snapshot has no value named {name!r}{which}.")
-        return found
+        return _load(self._session, self._namespace, found)
 
     def names(self, prefix: str = "") -> list[str]:
         """Return the sorted names that start with `prefix`."""
@@ -282,6 +287,13 @@ class Transaction(Snapshot, MutableMapping[str, Any]):
         found = super()._find(name, version)
         self._reads[name, version] = found["version"] if found is not None else 0
         return found
+
+    def _checked(self, key: str | tuple[str, int | str]) -> Found:
+        try:
+            return super()._checked(key)
+        except VersionGoneError as error:  # another cluster has removed it from the durable store
+            name = key[0] if isinstance(key, tuple) else key
+            raise ConflictError(f"Nothing was written. {error} Use rustray.transact().", name=name) from error
 
     def __getitem__(self, key: str | tuple[str, int | str]) -> Any:
         if isinstance(key, str) and key in self._changes:
@@ -406,7 +418,7 @@ class Watch(Iterator[ObjectRef]):
         for row in rows:
             if row["version"] == self._after + 1:  # the next call reports a gap
                 self._after += 1
-                self._ready.append(_ref(self._session, row))
+                self._ready.append(_ref(self._session, _load(self._session, self._namespace, row)))
 
 
 def watch(name: str, *, after: int | None = None, namespace: str | None = None) -> Watch:
@@ -462,6 +474,26 @@ def _find(session: Session, namespace: str, name: str, version: Selector) -> Fou
     raise ObjectNotFoundError(
         f"{name!r} has no version {version!r}. Its versions are: {existing}. Its aliases: {aliases}."
     )
+
+
+def _find_loaded(session: Session, namespace: str, name: str, version: Selector) -> Found:
+    """Return a version whose value is in memory. If it is removed before it is loaded, look again."""
+    found = _find(session, namespace, name, version)
+    while True:
+        try:
+            return _load(session, namespace, found)
+        except VersionGoneError:
+            gone, found = found, _find(session, namespace, name, version)
+            if found["key"] == gone["key"]:
+                raise
+
+
+def _load(session: Session, namespace: str, found: Found) -> Found:
+    """Let a node load a durable version that is only on disk. Return `found`, which then has its object."""
+    if found["durable"] and not found["copies"]:
+        question = session.client, namespace, found["name"], found["version"]
+        found.update(object=session.requests.query_until_answered("version_load", *question), copies=1)
+    return found
 
 
 def _ref(session: Session, found: Found) -> ObjectRef:

@@ -13,7 +13,7 @@ from typing import Any
 
 from rustray import error_packing
 from rustray.client.reactor import Awaited, Reactor, Waiters
-from rustray.errors import NotCommittedError, RustRayError, SessionError
+from rustray.errors import OutcomeUnknownError, RustRayError, SessionError
 from rustray.wire.frames import Connection, Message
 
 LEND_AFTER_S = 0.002
@@ -143,8 +143,7 @@ QUERIES = {
     "version_list": ("versions()", False),
     "version_wait": ("watch()", False),
     "version_copy": ("The request for replicas", False),
-    "version_write": ("The request to write a durable value", False),
-    "version_save": ("The change was committed, but its write to the disk", True),
+    "version_load": ("get()", False),
     "version_copies": ("put()", False),
     "snapshot_open": ("snapshot()", False),
     "snapshot_find": ("snapshot()", False),
@@ -233,7 +232,7 @@ class Requests:
     def query(self, question: str, *args: Any) -> Any:
         """Ask the node or the head for a plain value. If the answer is an error, raise it.
 
-        Raises NotCommittedError or SessionError if no head answers: see `HeadContact.wait_for_answer`.
+        Raises OutcomeUnknownError or SessionError if no head answers: see `HeadContact.wait_for_answer`.
         """
         call, changes = QUERIES.get(question, (f"The query {question!r}", False))
         return _value(self.ask_head(call, "query", question, args, changes=changes))
@@ -371,8 +370,8 @@ class HeadContact:
     def wait_for_answer(self, awaited: Awaited, call: str, changes: bool) -> None:
         """Block until the head has answered. `call` is the function that the user has called, such as "kv.put()".
 
-        Raises SessionError if there was no head for `GIVE_UP_AFTER_S`. Raises NotCommittedError instead if the request
-        changes the state of the cluster, because the change may still take effect.
+        Raises SessionError if there was no head for `GIVE_UP_AFTER_S`. Raises OutcomeUnknownError instead if the
+        request changes the state of the cluster, because the change may still take effect.
         """
         asked = time.monotonic()
         while not self._wait(awaited, CHECK_EVERY_S):
@@ -388,7 +387,7 @@ class HeadContact:
 
     def _given_up(self, now: float, call: str, changes: bool) -> RustRayError:
         if changes:
-            return NotCommittedError(
+            return OutcomeUnknownError(
                 f"{call} was not confirmed: {self.text(now)}. The change may still take effect once there is a head. "
                 "Check the result before you repeat the call."
             )

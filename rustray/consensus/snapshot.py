@@ -228,6 +228,12 @@ class HeadFolder:
     def __init__(self, path: Path, address: str, others: list[str], segment_bytes: int) -> None:
         self.path = path
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if not (path / "lock").exists() and not any(path.glob("journal-*")):  # no head has used this folder
+            for name in ("spare", "token", "snapshot.new", "snapshot.incoming"):
+                if os.path.lexists(path / name):
+                    raise ClusterStartError(
+                        f"The head would replace {path / name}, which is not its own file. Give it an empty folder."
+                    )
         self._lock = os.open(path / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

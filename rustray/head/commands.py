@@ -19,12 +19,11 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, ParamSpec
 
 from rustray.head import records
-from rustray.head.records import Actor, Job, Node, PlacementGroup
+from rustray.head.records import Actor, Job, Node, PlacementGroup, Refused, Result
 
 if TYPE_CHECKING:
     from rustray.head.state import ClusterState
 
-Result = dict[str, Any]
 P = ParamSpec("P")
 
 # Maximum numbers of ended jobs, removed nodes, dead actors and removed groups whose records are kept.
@@ -46,13 +45,6 @@ class Command(NamedTuple):
     def once(self, operation: str) -> Command:
         """Return the command with an id. A second command with the same id only returns the result of the first."""
         return Command(self.op, {**self.payload, "operation": operation})
-
-
-class Refused(Exception):
-    """The command cannot be applied. `ClusterState.apply` returns `result`."""
-
-    def __init__(self, code: str, message: str, **details: Any) -> None:
-        self.result: Result = {"error": code, "message": message, **details}
 
 
 COMMANDS: dict[str, Callable[..., Result]] = {}
@@ -156,7 +148,7 @@ def remove_node(state: ClusterState, node: str, time: float, cause: str = "") ->
         group.state, group.cause = records.RESCHEDULING, reason
         group.nodes = ["" if name == node else name for name in group.nodes]
     _keep_latest(state.nodes, state.removed_nodes, node, REMOVED_NODES_KEPT)
-    state.versions.close_snapshots(state.versions.snapshots_of(node=record.number))
+    state.on_node_removed(record.number)
     return result
 
 

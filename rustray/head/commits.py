@@ -214,6 +214,24 @@ class Commits:
 
         self._commit(command, operation, committed, retry_on)
 
+    def hold(self, then: Then) -> Then:
+        """Return a function that calls `then`. The current message is not acknowledged before this call.
+
+        So the next leader receives the message again. Later messages of the node do not wait.
+        """
+        handling = self._handling
+        if handling is None:
+            return then
+        handling.pending += 1
+
+        def release(result: dict[str, Any]) -> None:
+            then(result)
+            handling.pending -= 1
+            if not handling.pending and handling.done is not None and self._handling is not handling:
+                handling.done()
+
+        return release
+
     def submit_own(
         self, command: Command, then: Then = lambda _result: None, retry_on: Collection[str] = _NO_ROOM
     ) -> None:
@@ -238,14 +256,20 @@ class Commits:
         if operation:
             command = command.once(operation)
 
+        may_be_applied = False
+
         def submit() -> None:
             self._log.submit(command.op, command.payload, done)
 
         def done(result: dict[str, Any]) -> None:
+            nonlocal may_be_applied
             if self.closed:
                 return
+            if result.get("error") in _NO_ROOM:  # this refusal says nothing about an earlier attempt
+                result = self._log.state.result_of(operation) or result
             error = result.get("error")
-            if error in _UNKNOWN or error in retry_on:
+            may_be_applied |= error == "unknown_outcome"
+            if error in _UNKNOWN or error in retry_on or may_be_applied and error in _NO_ROOM:
                 self._postponed.append(submit)
             else:
                 then(result)
@@ -276,7 +300,7 @@ class Commits:
         operation: the id of the message, the same if the node sends the message again. "" if it is sent only once.
         done: called when all commands of the message are committed.
         """
-        is_ordered = message[0] == "query" and message[3] in ORDERED_BY_LOG
+        is_ordered = (message[3] if message[0] == "query" else message[0]) in ORDERED_BY_LOG
         if not is_ordered and (link.waiting or link.busy and message[0] not in NEED_NOT_WAIT):
             link.waiting.append((message, operation, done))
         else:

@@ -16,6 +16,7 @@ from rustray.head import commands
 from rustray.head.actor_starts import ActorStarts
 from rustray.head.actors import ActorCallers, Actors
 from rustray.head.commits import Commits, Done, Log, NodeLinks, Shared
+from rustray.head.durable_stores import DurableStores
 from rustray.head.jobs import Jobs, RunTimes, TaskClasses
 from rustray.head.leases import Leases
 from rustray.head.metrics import History, NodeMetrics
@@ -83,9 +84,10 @@ class Head:
         )
         remote = self._remote = RemoteQueries(shared, classes, actors, run_times)
         named = self._named_objects = NamedObjects(shared)
-        self._versions = VersionQueries(shared, named)
+        durable = self._durable = DurableStores(shared)
+        self._versions = VersionQueries(shared, named, durable)
         self.queries = Queries(
-            shared, log, classes, actors, metrics, (run_times, groups, remote, self._versions, named)
+            shared, log, classes, actors, metrics, (run_times, groups, remote, self._versions, named, durable)
         )
         self._handlers: dict[str, Callable[..., None]] = {
             "job_start": jobs.on_job_start,
@@ -120,10 +122,11 @@ class Head:
             "kept": named.on_kept,
             "copied": named.on_copied,
             "replicate": named.on_replicate,
-            "saved": named.on_saved,
             "backups": named.on_backups,
             "locate": named.on_locate,
-            "restored": named.on_restored,
+            "durable_records": durable.on_records,
+            "durable_written": durable.on_written,
+            "durable_loaded": durable.on_loaded,
             "explained": remote.on_explained,
             "query": self.queries.on_query,
         }
@@ -175,6 +178,8 @@ class Head:
     def _on_result(self, result: dict[str, Any]) -> None:
         self._groups.release(result.get("groups_removed", ()))
         self._named_objects.release(result.get("released", ()))
+        self._durable.advance()
+        self._versions.wake_watchers()
 
     def _on_draining(self, node: str) -> None:
         self.step(events.NodeDraining(node))
@@ -207,4 +212,5 @@ class Head:
         self.starts.tick(now)
         self._remote.tick(now)
         self._versions.tick(now)
+        self._durable.tick(now)
         self.step(events.Tick())

@@ -132,3 +132,14 @@ class PlacementGroup:
     state: str = PENDING
     cause: str = ""
     removed: float | None = None
+
+
+Result = dict[str, Any]
+"""The result of a command."""
+
+
+class Refused(Exception):
+    """The command cannot be applied. `ClusterState.apply` returns `result`."""
+
+    def __init__(self, code: str, message: str, **details: Any) -> None:
+        self.result: Result = {"error": code, "message": message, **details}

@@ -16,8 +16,8 @@ from dataclasses import asdict
 from typing import Any, ClassVar
 
 from rustray.head import commands
-from rustray.head.commands import Refused, Result
-from rustray.head.records import DEAD, REMOVED, Actor, Job, Node, PlacementGroup
+from rustray.head.records import DEAD, REMOVED, Actor, Job, Node, PlacementGroup, Refused, Result
+from rustray.head.version_commands import DurableState, forget_removed_nodes
 from rustray.head.versions import VersionIndex
 
 log = logging.getLogger(__name__)
@@ -47,6 +47,7 @@ class ClusterState:
     ended_jobs, removed_nodes, dead_actors, removed_groups: keys of records that are over, the oldest first.
     groups_removed: the placement groups that the current command has removed. `apply` adds them to the result.
     versions: the named values.
+    durable: the durable stores, and the commits that wait for them.
     """
 
     READS: ClassVar[Collection[str]] = commands.READS
@@ -66,6 +67,7 @@ class ClusterState:
         self.group_names: dict[tuple[str, str], bytes] = {}
         self.kv: dict[str, dict[bytes, bytes]] = {}
         self.versions = VersionIndex()
+        self.durable = DurableState()
         self.ended_jobs: dict[int, None] = {}
         self.removed_nodes: dict[str, None] = {}
         self.dead_actors: dict[bytes, None] = {}
@@ -98,6 +100,15 @@ class ClusterState:
                 del self._results[next(iter(self._results))]
         return result
 
+    def result_of(self, operation: str) -> Result | None:
+        """Return the result of the command with this id, or None if it has not been applied."""
+        return deepcopy(self._results.get(operation))
+
+    def on_node_removed(self, number: int) -> None:
+        """Update the named values, as a part of the command that removes a node."""
+        self.versions.close_snapshots(self.versions.snapshots_of(node=number))
+        forget_removed_nodes(self)
+
     def member_numbers(self) -> set[int]:
         """Return the numbers of the nodes that have not left the cluster."""
         return {node.number for node in self.nodes.values() if node.removed is None}
@@ -118,6 +129,7 @@ class ClusterState:
             **{name: [asdict(each) for each in getattr(self, name).values()] for name in _RECORDS},
             **{name: list(getattr(self, name)) for name in _FINISHED},
             "versions": self.versions.to_dict(),
+            "durable": asdict(self.durable),
             "results": deepcopy(self._results),
         }
 
@@ -133,6 +145,7 @@ class ClusterState:
         named = [group for group in state.groups.values() if group.name and group.state != REMOVED]
         state.group_names = {(group.namespace, group.name): group.id for group in named}
         state.versions = VersionIndex.from_dict(saved["versions"])
+        state.durable = DurableState(**saved["durable"])
         state._results = saved["results"]
         for name in _FINISHED:
             setattr(state, name, dict.fromkeys(saved[name]))

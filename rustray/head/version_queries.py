@@ -11,11 +11,19 @@ from functools import partial
 from typing import Any
 
 from rustray import error_packing
-from rustray.errors import ConflictError, ObjectNotFoundError, RustRayError
-from rustray.head import versions
+from rustray.errors import (
+    ConflictError,
+    DurableStoreError,
+    NotCommittedError,
+    ObjectNotFoundError,
+    OutcomeUnknownError,
+    RustRayError,
+)
+from rustray.head import version_commands
 from rustray.head.commits import Part, Shared, refusal
+from rustray.head.durable_stores import DurableStores
 from rustray.head.queries import Answer
-from rustray.head.versions import Name, Selector, Version
+from rustray.head.versions import Name, Selector, Version, new_change
 from rustray.model.ids import node_client, owner_node_of
 
 WAIT_S = 2.0
@@ -31,82 +39,85 @@ SENT_VALUES_BYTES = 64 << 10
 class VersionQueries(Part):
     """The named values of the cluster, on the leading head. `wire.messages.QUESTIONS` describes the queries."""
 
-    def __init__(self, shared: Shared, objects: NamedObjects) -> None:
+    def __init__(self, shared: Shared, objects: NamedObjects, durable: DurableStores) -> None:
         super().__init__(shared)
         self.objects = objects
+        self._durable = durable
+        self._watched_commit = 0
         self._waiting: list[tuple[float, Callable[[], bool], Answer]] = []
         """Clients that wait for a version: deadline, function that answers if the version exists, and client."""
 
     # -- changes ---------------------------------------------------------------------------------------
 
-    def ask_version_commit(
-        self,
-        answer: Answer,
-        client: int,
-        namespace: str,
-        snapshot: int,
-        reads: Any,
-        prefixes: Any,
-        puts: Any,
-        deletes: Any,
-        aliases: Any,
-    ) -> None:
-        """Commit a change. For the arguments see `versions.commit_versions`."""
+    def ask_version_commit(self, answer: Answer, namespace: str, *fields: Any) -> None:
+        """Commit a change. For the arguments see `versions.Change`."""
+        change = new_change(namespace, self._wall(), *fields)
 
         def done(result: dict[str, Any]) -> None:
-            if "error" not in result:
-                answer(True, {name: result[name] for name in ("commit", "versions", "snapshots")})
-                self._waiting = [each for each in self._waiting if not each[1]()]
-                return
-            self.objects.release(
-                [(fields["object"], fields["nodes"]) for _name, _keep, fields in puts if fields["object"]]
-            )
-            answer(False, error_packing.pack_system_error(_error(result)))
+            if "error" in result:
+                needed = self._state.versions.nodes_of_objects()  # an unknown outcome may be a commit
+                objects = [(put["object"], put["nodes"]) for _name, _keep, put in change["puts"]]
+                self.objects.release([(oid, nodes) for oid, nodes in objects if oid and oid not in needed])
+            _answer(answer, result, lambda: {name: result[name] for name in ("commit", "versions")})
 
-        command = versions.commit_versions(
-            client, namespace, snapshot, reads, prefixes, puts, deletes, aliases, self._wall()
-        )
-        self._commits.submit(command, done, retry_on=())
+        self._durable.commit(change, done)
+
+    def wake_watchers(self) -> None:
+        """Answer the clients that wait for a version that exists now."""
+        if self._watched_commit != self._state.versions.commit:
+            self._watched_commit = self._state.versions.commit
+            self._waiting = [each for each in self._waiting if not each[1]()]
+
+    def _check_stores(self) -> None:
+        """Raise DurableStoreError if a store cannot be read. An answer could then lack names or versions."""
+        for problem in self._state.durable.problems.values():
+            raise DurableStoreError(problem)
 
     def ask_snapshot_open(self, answer: Answer, client: int, namespace: str) -> None:
         def done(result: dict[str, Any]) -> None:
             _answer(answer, result, lambda: (result["snapshot"], result["commit"], names(result["commit"])))
+            if "snapshot" in result and self._state.durable.problems:
+                self._commits.submit(version_commands.close_snapshots([result["snapshot"]]))
 
         def names(commit: int) -> list[dict[str, Any]] | None:
+            self._check_stores()
             found = list(
                 itertools.islice(self._state.versions.list_from(namespace, "", commit), SENT_NAMES + 1)
             )
             return self._rows(found, SENT_VALUES_BYTES) if len(found) <= SENT_NAMES else None
 
-        self._commits.submit(versions.open_snapshot(client), done)
+        self._commits.submit(version_commands.open_snapshot(client), done)
 
     def ask_snapshot_close(self, answer: Answer, snapshot: int) -> None:
         self._commits.submit(
-            versions.close_snapshots([snapshot]), lambda result: _answer(answer, result, lambda: None)
+            version_commands.close_snapshots([snapshot]), lambda result: _answer(answer, result, lambda: None)
         )
 
     def on_client_gone(self, client: int) -> None:
         """A client has ended. Close its snapshots."""
         if snapshots := self._state.versions.snapshots_of(client):
-            self._commits.submit(versions.close_snapshots(snapshots))
+            self._commits.submit(version_commands.close_snapshots(snapshots))
 
     # -- reads -----------------------------------------------------------------------------------------
 
     def _read(self, answer: Answer, read: Callable[[], Any]) -> None:
         """Answer with `read()` after all earlier changes."""
         self._commits.submit(
-            versions.read_versions(), lambda result: _answer(answer, result, read), retry_on=()
+            version_commands.read_versions(), lambda result: _answer(answer, result, read), retry_on=()
         )
 
     def ask_version_find(self, answer: Answer, namespace: str, name: str, version: Selector) -> None:
         def find() -> dict[str, Any] | None:
             found = self._state.versions.find(namespace, name, version)
+            if found is None or found.key:
+                self._check_stores()
             return self._rows([(name, found)])[0] if found is not None else None
 
         self._read(answer, find)
 
     def ask_version_names(self, answer: Answer, namespace: str, prefix: str) -> None:
         def find() -> list[dict[str, Any]]:
+            self._check_stores()
             index = self._state.versions
             return [
                 {**row, "origins": index.names[namespace, row["name"]].origins()}
@@ -115,9 +126,17 @@ class VersionQueries(Part):
 
         self._read(answer, find)
 
-    def version_copies(self, namespace: str, names: list[str]) -> list[tuple[bool, int]]:
-        newest = [self._state.versions.find(namespace, name) for name in names]
-        return [(each.durable, each.replicas) if each is not None else (False, 1) for each in newest]
+    def ask_version_copies(self, answer: Answer, namespace: str, names: list[str]) -> None:
+        def find() -> list[tuple[bool, int]]:
+            newest = [self._state.versions.find(namespace, name) for name in names]
+            if any(each is None for each in newest):
+                self._check_stores()  # the name may be durable
+            return [(bool(each.key), each.replicas) if each is not None else (False, 1) for each in newest]
+
+        if self._durable.open_reports:
+            self._read(answer, find)
+        else:
+            _answer(answer, {}, find)
 
     def snapshot_find(
         self, namespace: str, name: str, version: Selector, commit: int
@@ -136,6 +155,7 @@ class VersionQueries(Part):
 
     def ask_version_list(self, answer: Answer, namespace: str, name: str) -> None:
         def find() -> list[dict[str, Any]]:
+            self._check_stores()
             record = self._state.versions.names.get((namespace, name))
             if record is None:
                 return []
@@ -156,7 +176,9 @@ class VersionQueries(Part):
             answer(True, (last, self._rows([(name, version) for version in later])))
             return True
 
-        if not look():
+        if self._state.durable.problems and self._state.versions.find(namespace, name) is None:
+            _answer(answer, {}, self._check_stores)
+        elif not look():
             deadline = self._now() + WAIT_S
             self._waiting.append((deadline, look, answer))
             self._wake_at(deadline)
@@ -177,7 +199,7 @@ class VersionQueries(Part):
         rows = []
         for name, version in named:
             nodes = [node for node in version.nodes if node in members]
-            if not version.object:
+            if version.value is not None:
                 values_bytes -= version.size
             rows.append(
                 {
@@ -188,8 +210,9 @@ class VersionQueries(Part):
                     "value": version.value if values_bytes >= 0 else None,
                     "object": version.object,
                     "nodes": nodes,
-                    "copies": len(nodes) if version.object else None,
-                    "durable": version.durable,
+                    "copies": len(nodes) if version.value is None else None,
+                    "key": version.key,
+                    "durable": bool(version.key),
                     "replicas": version.replicas,
                     "info": version.info,
                 }
@@ -199,15 +222,6 @@ class VersionQueries(Part):
 
 Objects = list[tuple[bytes, list[int]]]
 """Objects, and the nodes that keep each of them."""
-
-
-@dataclass(slots=True)
-class _Saving:
-    """A change of durable values that nodes are writing to their disks. `then` receives an error, or ""."""
-
-    missing: set[int]
-    then: Callable[[str], None]
-    error: str = ""
 
 
 @dataclass(slots=True)
@@ -231,8 +245,6 @@ class NamedObjects(Part):
     def __init__(self, shared: Shared) -> None:
         super().__init__(shared)
         self._copying: dict[bytes, _Copying] = {}
-        self._saving: dict[bytes, _Saving] = {}
-        self._own_tokens = itertools.count(1)
         self._draining: set[int] = set()
         self._backups: dict[int, set[bytes]] = {}
         """For each node, the objects of other nodes that it keeps if their owner node is lost."""
@@ -297,122 +309,9 @@ class NamedObjects(Part):
             del self._copying[oid]
             copying.then(copying.nodes)
 
-    # -- durable values. The client first lets a node write all new values of a commit to its disk (`version_write`).
-    # After the commit, the node writes in one step which versions exist now (`version_save`). If the cluster ends in
-    # between, the next cluster finds either the state before the commit, or the state after it.
-
-    def ask_version_write(self, answer: Answer, objects: Objects) -> None:
-        rows: dict[int, list[tuple[bytes, dict[str, Any]]]] = {}
-        for oid, nodes in objects:
-            rows.setdefault(nodes[0], []).append((oid, {"commit": 0, "object": oid}))
-
-        def written(error: str) -> None:
-            if error:
-                self.release(objects)
-            answer(True, error)
-
-        self._save(objects[0][0], rows, written)
-
-    def ask_version_save(
-        self, answer: Answer, namespace: str, names: list[str], commit: int, snapshots: list[int]
-    ) -> None:
-        def saved(error: str) -> None:
-            self._commits.submit_own(versions.close_snapshots(snapshots))
-            answer(True, error)
-
-        self._save_names([(namespace, name) for name in names], commit, saved, b"%d" % commit)
-
     def ask_version_abandon(self, answer: Answer, objects: Objects) -> None:
         self.release(objects)
         answer(True, None)
-
-    def _save_objects(self, oids: set[bytes], then: Callable[[str], None] = lambda _error: None) -> None:
-        """Let nodes write the names that have durable versions with these objects to their disks."""
-        names = [
-            key
-            for key, record in self._state.versions.names.items()
-            if any(version.durable and version.object in oids for version in record.versions)
-        ]
-        self._save_names(names, self._state.versions.commit, then)
-
-    def _save_names(
-        self,
-        names: Iterable[tuple[str, str]],
-        commit: int,
-        then: Callable[[str], None] = lambda _error: None,
-        token: bytes = b"",
-    ) -> None:
-        """After a commit, let nodes write the list of durable versions of these names to their disks."""
-        index = self._state.versions
-        members = self._state.member_numbers()
-        rows: dict[int, list[tuple[bytes, dict[str, Any]]]] = {}
-        error = ""
-        for namespace, name in names:
-            record = index.names.get((namespace, name), Name())  # a deleted name has no versions
-            for version in record.versions:
-                nodes = [node for node in version.nodes if node in members]
-                if not version.durable or version.commit > commit:
-                    continue
-                if not nodes:
-                    error = (
-                        f"the node that had {name!r} has left the cluster"
-                        if version.commit == commit
-                        else error
-                    )
-                    continue
-                fields: dict[str, Any] = {"commit": commit}
-                if version.exists(commit):
-                    fields |= {
-                        "namespace": namespace,
-                        "name": name,
-                        "number": version.number,
-                        "keep": record.keep,
-                        "born": index.born,
-                        "aliases": index.aliases_of(namespace, name, version.number, commit),
-                        **{
-                            field: getattr(version, field)
-                            for field in ("time", "digest", "size", "replicas", "info")
-                        },
-                    }
-                node = next((node for node in nodes if node in self._nodes.by_number), nodes[0])
-                rows.setdefault(node, []).append((version.object, fields))
-        if error or not rows:
-            then(error)
-        else:
-            self._save(token or b"own%d" % next(self._own_tokens), rows, then)
-
-    def _save(
-        self,
-        token: bytes,
-        rows: dict[int, list[tuple[bytes, dict[str, Any]]]],
-        then: Callable[[str], None],
-    ) -> None:
-        """Send rows to nodes. A repeated request replaces `then`, and nodes ignore it while they are writing."""
-        self._saving[token] = _Saving(set(rows), then)
-        for node, objects in rows.items():
-            self._nodes.to_client(node_client(node), ("save", token, objects))
-
-    def on_saved(self, node: str, token: bytes, error: str) -> None:
-        if (saving := self._saving.get(token)) is not None:
-            self._end_saving(token, saving, self._nodes.by_name[node].number, error)
-
-    def _end_saving(self, token: bytes, saving: _Saving, node: int, error: str) -> None:
-        saving.missing.discard(node)
-        saving.error = saving.error or error
-        if not saving.missing:
-            del self._saving[token]
-            saving.then(saving.error)
-
-    def on_restored(self, node: str, rows: list[tuple[bytes, dict[str, Any]]]) -> None:
-        """A node has found durable values of an earlier cluster, or of its own earlier process."""
-
-        def restored(result: dict[str, Any]) -> None:
-            self._save_names(dict.fromkeys(result.get("unsaved", ())), self._state.versions.commit)
-            if result.get("unneeded"):
-                self._nodes.to_node(node, ("unkeep", result["unneeded"], True))
-
-        command = versions.restore_versions(self._nodes.by_name[node].number, rows, self._wall())
-        self._commits.submit(command, restored)
 
     def on_draining(self, node: str) -> None:
         """The node will leave. Other nodes copy its objects."""
@@ -421,10 +320,6 @@ class NamedObjects(Part):
     def tick(self, now: float) -> None:
         """Replace lost copies."""
         connected = set(self._nodes.by_number)
-        for token, saving in list(self._saving.items()):
-            for node in saving.missing - connected:
-                if node not in self._state.member_numbers():
-                    self._end_saving(token, saving, node, "the node has left the cluster")
         for oid, copying in list(self._copying.items()):
             if not copying.missing <= connected:
                 copying.missing &= connected
@@ -436,7 +331,6 @@ class NamedObjects(Part):
         self._next_check = now + CHECK_S
         self._draining &= connected
         usable = self._usable_nodes()
-        staying = self._state.member_numbers() - self._draining
         if not usable:
             for node in self._draining:  # no other node can copy its objects, so it does not wait
                 objects = self._state.versions.objects().items()
@@ -447,22 +341,18 @@ class NamedObjects(Part):
                 break
             nodes = [node for node in version.nodes if node in usable]
             is_missing = len(nodes) < min(version.replicas, len(usable))
-            is_missing |= version.durable and staying.isdisjoint(version.nodes[:1])  # this node has the file
             if is_missing and not connected.isdisjoint(version.nodes) and oid not in self._copying:
                 self._copy(oid, nodes, version.replicas, partial(self._place, oid, list(version.nodes)))
 
     def _place(self, oid: bytes, before: list[int], nodes: list[int]) -> None:
-        """Other nodes keep an object now. The earlier nodes delete its file after a new node has written one."""
+        """Other nodes keep an object now."""
 
         def placed(result: dict[str, Any]) -> None:
             if "error" not in result:
-                self._save_objects({oid}, saved)
-
-        def saved(error: str) -> None:
-            self.release([(oid, [node for node in before if node not in nodes])], is_removed=not error)
+                self.release([(oid, [node for node in before if node not in nodes])])
 
         if nodes and set(nodes) != set(before):
-            self._commits.submit_own(versions.place_object(oid, nodes), placed)
+            self._commits.submit_own(version_commands.place_object(oid, nodes), placed)
 
     def release(self, objects: Iterable[tuple[bytes, list[int]]], is_removed: bool = True) -> None:
         """Nodes can forget these objects: their versions were removed, or other nodes keep them now."""
@@ -478,13 +368,13 @@ class NamedObjects(Part):
 
     def on_kept(self, node: str, objects: list[bytes]) -> None:
         """A node asks which objects it must keep. All earlier changes from this node are committed."""
-        needed, number = self._state.versions.nodes_of_objects(), self._nodes.by_name[node].number
+        needed = self._state.durable.queued_objects() | self._state.versions.nodes_of_objects()
+        number = self._nodes.by_name[node].number
         settled = [oid for oid in objects if oid not in self._copying]
         removed = [oid for oid in settled if oid not in needed]
         elsewhere = [oid for oid in settled if oid in needed and number not in needed[oid]]
         self._nodes.to_node(node, ("unkeep", removed, True))
         self._nodes.to_node(node, ("unkeep", elsewhere, False))
-        self._save_objects(set(objects))  # the client or the head may have failed before a commit was on disk
 
     def on_backups(self, node: str, oids: list[bytes], exist: bool) -> None:
         backups = self._backups.setdefault(self._nodes.by_name[node].number, set())
@@ -516,8 +406,13 @@ class NamedObjects(Part):
 def _answer(answer: Answer, result: dict[str, Any], value: Callable[[], Any]) -> None:
     if "error" in result:
         answer(False, error_packing.pack_system_error(_error(result)))
+        return
+    try:
+        found = value()
+    except DurableStoreError as error:
+        answer(False, error_packing.pack_system_error(error))
     else:
-        answer(True, value())
+        answer(True, found)
 
 
 def _error(result: dict[str, Any]) -> RustRayError:
@@ -531,5 +426,11 @@ def _error(result: dict[str, Any]) -> RustRayError:
             )
         case "unknown_version":
             return ObjectNotFoundError(result["message"])
+        case "not_written":
+            return NotCommittedError(f"The change was not committed. {result['message']}")
+        case "outcome_unknown":
+            return OutcomeUnknownError(
+                f"The outcome of the change is unknown: {result['message']}. Read the values before you repeat it."
+            )
         case _:
             return refusal("The named values could not be read or changed", result)

@@ -11,21 +11,67 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from copy import deepcopy
 from dataclasses import asdict, dataclass, field
 from itertools import takewhile
-from typing import TYPE_CHECKING, Any
+from typing import Any, TypedDict
 
-from rustray.head.commands import Refused, Result, command
+from rustray.head.records import Refused, Result
+from rustray.model.durable import Record
 from rustray.model.ids import node_of
-
-if TYPE_CHECKING:
-    from rustray.head.state import ClusterState
 
 KEPT_VERSIONS = 10
 """Default number of versions that are kept of each name."""
 
 Selector = int | str | None
 """Selects a version of a name: by its number, by an alias, or the newest one with None."""
+
+
+class Change(TypedDict):
+    """A transaction, or one change without a transaction.
+
+    snapshot: the snapshot of the transaction, or 0.
+    reads: name, selector, and the number of the version that was found, or 0.
+    prefixes: the prefixes with which names were listed.
+    puts: name, how many versions to keep, and fields of `Version`.
+    deletes: name and version. 0: the whole name.
+    aliases: name, alias and version.
+    rewrites: names that stay as they are, but are written to a durable store again.
+    """
+
+    namespace: str
+    time: float
+    snapshot: int
+    reads: Sequence[tuple[str, Selector, int]]
+    prefixes: Sequence[str]
+    puts: Sequence[tuple[str, int, Mapping[str, Any]]]
+    deletes: Sequence[tuple[str, int]]
+    aliases: Sequence[tuple[str, str, int]]
+    rewrites: Sequence[str]
+
+
+def new_change(
+    namespace: str,
+    time: float,
+    snapshot: int = 0,
+    reads: Sequence[tuple[str, Selector, int]] = (),
+    prefixes: Sequence[str] = (),
+    puts: Sequence[tuple[str, int, Mapping[str, Any]]] = (),
+    deletes: Sequence[tuple[str, int]] = (),
+    aliases: Sequence[tuple[str, str, int]] = (),
+    rewrites: Sequence[str] = (),
+) -> Change:
+    return {
+        "namespace": namespace,
+        "time": time,
+        "snapshot": snapshot,
+        "reads": reads,
+        "prefixes": prefixes,
+        "puts": puts,
+        "deletes": deletes,
+        "aliases": aliases,
+        "rewrites": rewrites,
+    }
 
 
 @dataclass(slots=True)
@@ -37,12 +83,13 @@ class Version:
     commit: the commit that created the version.
     digest: a hash of the pickled value.
     value: the pickled value if it is small, or None.
-    object: the id of the object with the value if it is large, or b"".
+    object: the id of the object with the value if it is large, or b"". A durable version has none until it is loaded.
     nodes: the numbers of the nodes that keep the object.
     replicas: how many nodes should keep the object.
-    durable: whether a node has to write the object to disk.
+    key: identifies the value in durable stores, or b"" if the version is not durable.
     info: details that the writer has added, such as its Python version and its namespace ("origin").
     ended: the commit that removed the version, or 0.
+    store: the id of the durable store that has the value, or "".
     """
 
     number: int
@@ -54,9 +101,10 @@ class Version:
     object: bytes
     nodes: list[int]
     replicas: int
-    durable: bool
+    key: bytes
     info: dict[str, Any]
     ended: int = 0
+    store: str = ""
 
     @property
     def origins(self) -> list[str]:
@@ -113,7 +161,6 @@ class VersionIndex:
     Attributes
     ----------
     commit: the number of the last commit.
-    born: the time of the first commit. It identifies the index, because a later cluster may have another one.
     names: by (namespace, name). A deleted name remains while an open snapshot contains one of its versions.
     deleted: the last version number of each deleted name, because version numbers are never used again.
     snapshots: the commit and the client of each open snapshot.
@@ -125,7 +172,6 @@ class VersionIndex:
 
     def __init__(self) -> None:
         self.commit = 1  # 0 stands for the present
-        self.born = 0.0
         self.names: dict[tuple[str, str], Name] = {}
         self.deleted: dict[tuple[str, str], int] = {}
         self._sorted: list[tuple[str, str]] = []
@@ -162,7 +208,8 @@ class VersionIndex:
 
     @property
     def has_values(self) -> bool:
-        return any(name.versions for name in self.names.values())
+        """Whether there are values that end with the cluster."""
+        return any(not version.key for name in self.names.values() for version in name.versions)
 
     def objects(self) -> dict[bytes, Version]:
         """Return all versions whose value is an object, by its id."""
@@ -197,22 +244,13 @@ class VersionIndex:
 
     # -- changes ---------------------------------------------------------------------------------------
 
-    def check(
-        self,
-        namespace: str,
-        began: int,
-        reads: Iterable[tuple[str, Selector, int]],
-        prefixes: Iterable[str],
-    ) -> None:
-        """Raise Refused if a name or a list of names has changed since the transaction read it.
-
-        Parameters
-        ----------
-        began: the last commit that the transaction could see.
-        reads: name, selector, and the number of the version that was found, or 0.
-        prefixes: the prefixes with which names were listed.
-        """
-        for name, selector, number in reads:
+    def check(self, change: Change) -> None:
+        """Raise Refused if a change is not valid now, for example because a name that it has read has changed."""
+        namespace, snapshot = change["namespace"], change["snapshot"]
+        if snapshot and snapshot not in self.snapshots:
+            raise Refused("snapshot_closed", "the snapshot of the transaction is closed")
+        began = self.snapshots[snapshot][0] if snapshot else self.commit
+        for name, selector, number in change["reads"]:
             version = self.find(namespace, name, selector)
             current = version.number if version is not None else 0
             if current != number:
@@ -223,10 +261,44 @@ class VersionIndex:
                 else:
                     text = f"{name!r} is at version {current}, not {number}"
                 raise Refused("conflict", text, name=name, version=current)
-        for prefix in prefixes:
+        for prefix in change["prefixes"]:
             for (space, name), record in self.names.items():
                 if space == namespace and record.listed > began and name.startswith(prefix):
                     raise Refused("conflict", f"the name {name!r} was added or deleted", name=name, version=0)
+        for name, number in (*change["deletes"], *((name, number) for name, _, number in change["aliases"])):
+            if self.find(namespace, name, number or None) is None:
+                if self.find(namespace, name) is None:
+                    text = f"No value is named {name!r}. rustray.names() lists all names."
+                else:
+                    text = f"{name!r} has no version {number}. rustray.versions({name!r}) lists its versions."
+                raise Refused("unknown_version", text, name=name)
+
+    def apply(self, change: Change, members: set[int]) -> Result:
+        """Apply a valid change as the next commit. `members` are the nodes of the cluster."""
+        namespace = change["namespace"]
+        self.commit += 1
+        for name, number in change["deletes"]:
+            self.delete(namespace, name, number)
+        versions = {
+            name: self.put(namespace, name, keep, change["time"], fields, members)
+            for name, keep, fields in change["puts"]
+        }
+        for name, alias, number in change["aliases"]:
+            self.set_alias(namespace, name, alias, number)
+        for name in dict.fromkeys([*versions, *(row[0] for row in (*change["deletes"], *change["aliases"]))]):
+            self.prune(namespace, name)
+        return {"commit": self.commit, "versions": versions}
+
+    def copy_of(self, namespace: str, names: Iterable[str]) -> VersionIndex:
+        """Return an index with copies of these names as they are now, without snapshots."""
+        copy = VersionIndex()
+        copy.commit = self.commit
+        for name in names:
+            key = namespace, name
+            copy.names[key] = deepcopy(self.names.get(key)) or Name(self.last_number(*key))
+            insort(copy._sorted, key)
+            copy._forget(key)
+        return copy
 
     def _record(self, namespace: str, name: str) -> Name:
         """Return the record of a name. Create the record if the name is new or was deleted."""
@@ -259,16 +331,16 @@ class VersionIndex:
         return record.last
 
     def _keep_better(self, version: Version, fields: Mapping[str, Any], members: set[int]) -> None:
-        """Keep one of two equal values: the new one if the old one is lost, is not durable, or has fewer replicas."""
+        """Keep one of two equal values: the new one if it is durable, has more replicas, or the old one is lost.
 
-        def rank(oid: bytes, nodes: list[int], durable: bool, replicas: int) -> tuple[bool, bool, int]:
-            return not oid or not members.isdisjoint(nodes), durable, replicas
-
-        old = rank(version.object, version.nodes, version.durable, version.replicas)
-        if rank(fields["object"], fields["nodes"], fields["durable"], fields["replicas"]) > old:
+        A durable value is always written again, so storing a value repairs its damaged file.
+        """
+        is_lost = version.value is None and members.isdisjoint(version.nodes)
+        if fields["key"]:
+            version.key, version.store = fields["key"], ""
+        if fields["key"] or fields["replicas"] > version.replicas or is_lost and not version.key:
             self.replace_object(version, fields["object"], fields["nodes"])
-            version.value = fields["value"]
-            version.durable, version.replicas = fields["durable"], fields["replicas"]
+            version.value, version.replicas = fields["value"], max(version.replicas, fields["replicas"])
         elif fields["object"]:
             self.released.append((fields["object"], fields["nodes"]))
 
@@ -284,39 +356,62 @@ class VersionIndex:
         self.released += [(oid, nodes) for commit, oid, nodes in self.replaced if commit <= oldest]
         self.replaced = [each for each in self.replaced if each[0] > oldest]
 
-    def restore(self, row: Mapping[str, Any], oid: bytes, node: int) -> bool:
-        """Add a durable version that a node has found on its disk, as a new object. Return whether it is needed.
+    def merge(self, stored: Record, store: str) -> None:
+        """Make the durable versions of a name equal to a record of this store. Other versions stay.
 
-        A version of an earlier cluster gets another number if its number is in use.
+        A version gets a higher number than in the record if this cluster has already used its number.
         """
-        record = self._record(row["namespace"], row["name"])
-        record.keep = record.keep or row["keep"]
-        number = row["number"]
-        for version in record.versions:
-            if version.digest == row["digest"] and (version.number == number or row["born"] != self.born):
-                self.replace_object(version, oid, [node])
-                self._restore_aliases(row, record, version)
-                return not version.ended
-        if row["born"] == self.born and number <= record.last:
-            return False  # it was removed while the node was away
-        if any(version.number == number for version in record.versions):
-            number = record.last + 1
-        if record.find(None) is None:
+        namespace, name = stored["namespace"], stored["name"]
+        record = self._record(namespace, name)
+        existed = record.find(None) is not None
+        before = [version for version in record.versions if version.key and not version.ended]
+        unmatched, aliases, numbers = list(before), dict[str, int](), set[int]()
+        for entry in stored["entries"]:
+            same = [
+                position
+                for position, each in enumerate(unmatched)
+                if each.key == entry["key"]
+                or (each.number, each.digest) == (entry["number"], entry["digest"])
+            ]
+            if same:
+                version, unmatched = unmatched[same[0]], unmatched[same[0] + 1 :]
+            else:
+                unmatched = []  # all following entries must be newer than this one
+                record.last = max(record.last + 1, entry["number"])
+                version = Version(
+                    record.last,
+                    self.commit,
+                    entry["time"],
+                    entry["digest"],
+                    entry["size"],
+                    None,
+                    b"",
+                    [],
+                    1,
+                    b"",
+                    {},
+                )
+                position = len(record.versions)
+                while (
+                    position and not (last := record.versions[position - 1]).key and last.time > version.time
+                ):
+                    position -= 1  # a node has joined late, and brings a value that is older
+                record.versions.insert(position, version)
+            version.key, version.store = entry["key"], entry["store"] or store
+            version.replicas, version.info = entry["replicas"], entry["info"]
+            numbers.add(version.number)
+            aliases |= dict.fromkeys(entry["aliases"], version.number)
+        for version in before:
+            aliases = dict.fromkeys(self.aliases_of(namespace, name, version.number), 0) | aliases
+            if version.number not in numbers:
+                version.ended = self.commit
+        for alias, number in aliases.items():
+            if record.aliases.get(alias, [(0, 0)])[-1][1] != number:
+                self.set_alias(namespace, name, alias, number)
+        record.last, record.keep = max(record.last, stored["last"]), stored["keep"] or record.keep
+        if existed != (record.find(None) is not None):
             record.listed = self.commit
-        fields = {name: row[name] for name in ("digest", "size", "replicas", "info")}
-        version = Version(
-            number, self.commit, row["time"], value=None, object=oid, nodes=[node], durable=True, **fields
-        )
-        record.versions = sorted((*record.versions, version), key=lambda each: each.number)
-        record.last = max(record.last, number)
-        self._restore_aliases(row, record, version)
-        return True
-
-    def _restore_aliases(self, row: Mapping[str, Any], record: Name, version: Version) -> None:
-        """Add the aliases that an earlier cluster has stored with a version. Do not replace aliases of this cluster."""
-        for alias in row.get("aliases", ()):
-            if row["born"] != self.born and record.find(alias) is None:
-                self.set_alias(row["namespace"], row["name"], alias, version.number)
+        self._forget((namespace, name))
 
     def delete(self, namespace: str, name: str, number: int) -> None:
         """Remove a version. If `number` is 0, remove all versions and aliases."""
@@ -393,7 +488,6 @@ class VersionIndex:
         """Return a copy as plain values."""
         return {
             "commit": self.commit,
-            "born": self.born,
             "names": [
                 *((*key, asdict(record)) for key, record in self.names.items()),
                 *((*key, asdict(Name(last))) for key, last in self.deleted.items()),
@@ -407,7 +501,7 @@ class VersionIndex:
     def from_dict(cls, saved: Mapping[str, Any]) -> VersionIndex:
         """Return the index from the result of `to_dict`."""
         index = cls()
-        for name in ("commit", "born", "last_snapshot"):
+        for name in ("commit", "last_snapshot"):
             setattr(index, name, saved[name])
         index.replaced = [tuple(each) for each in saved["replaced"]]
         index.snapshots = {number: tuple(each) for number, each in saved["snapshots"].items()}
@@ -420,129 +514,3 @@ class VersionIndex:
             index._retained[namespace, name] = None
         index._sorted = sorted(index.names)
         return index
-
-
-# -- commands ------------------------------------------------------------------------------------------
-
-
-@command()
-def commit_versions(
-    state: ClusterState,
-    client: int,
-    namespace: str,
-    snapshot: int,
-    reads: Sequence[tuple[str, Selector, int]],
-    prefixes: Sequence[str],
-    puts: Sequence[tuple[str, int, Mapping[str, Any]]],
-    deletes: Sequence[tuple[str, int]],
-    aliases: Sequence[tuple[str, str, int]],
-    time: float,
-) -> Result:
-    """Commit a transaction, or one change without a transaction.
-
-    Parameters
-    ----------
-    snapshot: the snapshot of the transaction, or 0. This command always closes the snapshot.
-    reads, prefixes: see `VersionIndex.check`.
-    puts: name, how many versions to keep, and fields of `Version`.
-    deletes: name and version. 0: the whole name.
-    aliases: name, alias and version.
-
-    -> {"commit": its number, "versions": {name: number} of the values that were put, "snapshots": numbers}. Errors:
-    conflict, unknown_version, snapshot_closed.
-
-    If the names have durable versions, the client must write the change to disk. Until then, two snapshots keep the
-    versions from before and after the commit. So the disk always has a complete commit.
-    """
-    index = state.versions
-    began = index.snapshots.get(snapshot, (index.commit, 0))[0]
-    if snapshot and snapshot not in index.snapshots:
-        raise Refused("snapshot_closed", "the snapshot of the transaction is closed")
-    try:
-        index.check(namespace, began, reads, prefixes)  # needs the names that only this snapshot contains
-    finally:
-        index.close_snapshots([snapshot])
-    for name, number in (*deletes, *((name, number) for name, _alias, number in aliases)):
-        if index.find(namespace, name, number or None) is None:
-            if index.find(namespace, name) is None:
-                text = f"No value is named {name!r}. rustray.names() lists all names."
-            else:
-                text = f"{name!r} has no version {number}. rustray.versions({name!r}) lists its versions."
-            raise Refused("unknown_version", text, name=name)
-    index.commit += 1
-    index.born = index.born or time
-    changes: list[tuple[Any, ...]] = [*deletes, *puts, *aliases]
-    names = dict.fromkeys(change[0] for change in changes)
-    is_durable = any(fields["durable"] for _name, _keep, fields in puts) or any(
-        version.durable for name in names for version in index.names.get((namespace, name), Name()).versions
-    )
-    commits = (index.commit - 1, index.commit) if is_durable else ()
-    snapshots = [index.open_snapshot(client, commit) for commit in commits]  # before `put` replaces an object
-    for name, number in deletes:
-        index.delete(namespace, name, number)
-    members = state.member_numbers()
-    versions = {name: index.put(namespace, name, keep, time, fields, members) for name, keep, fields in puts}
-    for name, alias, number in aliases:
-        index.set_alias(namespace, name, alias, number)
-    for name in names:
-        index.prune(namespace, name)
-    return {"commit": index.commit, "versions": versions, "snapshots": snapshots}
-
-
-@command(upkeep=1 / 4)
-def place_object(state: ClusterState, object: bytes, nodes: Sequence[int]) -> Result:
-    """These nodes keep an object now. -> {}. Errors: unknown_object."""
-    version = state.versions.objects().get(object)
-    if version is None:
-        raise Refused("unknown_object", f"no version needs the object {object.hex()}")
-    version.nodes = list(nodes)
-    return {}
-
-
-@command()
-def restore_versions(
-    state: ClusterState, node: int, rows: Sequence[tuple[bytes, Mapping[str, Any]]], time: float
-) -> Result:
-    """Add the durable versions that a node has found on its disk.
-
-    A row with the key "object" was written to disk before its commit. Keep this object only if the commit has happened.
-
-    -> {"unneeded": the objects whose versions were removed while the node was away, "unsaved": the names of versions
-    that were written before their commit}.
-    """
-    index = state.versions
-    index.commit += 1
-    ordered = sorted(
-        (row for row in rows if "object" not in row[1]), key=lambda row: (row[1]["time"], row[1]["number"])
-    )
-    unneeded = [oid for oid, row in ordered if not index.restore(row, oid, node)]
-    index.born = index.born or time
-    for namespace, name in dict.fromkeys((row["namespace"], row["name"]) for _oid, row in ordered):
-        index.prune(namespace, name)
-    uncommitted = {row["object"]: oid for oid, row in rows if "object" in row}
-    unsaved = []
-    for (namespace, name), record in index.names.items() if uncommitted else ():
-        for version in record.versions:
-            if (oid := uncommitted.pop(version.object, None)) is not None:
-                index.replace_object(version, oid, [node])
-                unsaved.append((namespace, name))
-    return {"unneeded": [*unneeded, *uncommitted.values()], "unsaved": unsaved}
-
-
-@command(upkeep=1 / 4)
-def open_snapshot(state: ClusterState, client: int) -> Result:
-    """Open a snapshot for a client. -> {"snapshot": its number, "commit": the last commit that it contains}."""
-    return {"snapshot": state.versions.open_snapshot(client), "commit": state.versions.commit}
-
-
-@command(upkeep=1 / 4)
-def close_snapshots(state: ClusterState, snapshots: Sequence[int]) -> Result:
-    """Close snapshots. -> {}."""
-    state.versions.close_snapshots(snapshots)
-    return {}
-
-
-@command(reads=True)
-def read_versions(state: ClusterState) -> Result:
-    """Wait until this head has applied all earlier commits. -> {"commit": the last one}."""
-    return {"commit": state.versions.commit}

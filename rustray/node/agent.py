@@ -19,6 +19,7 @@ from rustray.model.ids import node_of, owner_of
 from rustray.node.actors import Actors
 from rustray.node.client_messages import ClientMessages, HeadOutage, Queries
 from rustray.node.clients import Client, Clients, WorkerProcess
+from rustray.node.durable_values import DurableValues
 from rustray.node.jobs import Jobs, TaskClasses
 from rustray.node.leases import GpuSlots, Leases, RemoteLeases
 from rustray.node.metrics import MetricsCollector
@@ -95,13 +96,14 @@ class NodeAgent:
         )
         store.ledger.describe_clients(clients.describe)
         self.named_objects = NamedObjects(loop, clients, store, not resources, neighbours, head)
+        self.durable = DurableValues(loop, store, self.named_objects, not resources, head)
         self.outage = HeadOutage(loop, clients)
         details = {"node": name, "folder": folder, "store_bytes": store.ledger.stats()["capacity"]}
         messages = self.messages = ClientMessages(loop, details, clients, store, self.outage, head)
         logs = WorkerLogs(os.path.join(folder, "logs"))
         pool = self.pool = WorkerPool(spawner, clients, messages.add_worker, logs, keep=max(2, cpus))
         self.task_metrics = MetricsCollector(pool)
-        self.queries = Queries(clients, pool, store, head)
+        self.queries = Queries(clients, pool, store, self.durable.refresh, head)
 
         classes = self.classes = TaskClasses(clients, head)
         prestart = min(cpus, MAX_PRESTART)
@@ -193,7 +195,8 @@ class NodeAgent:
             "forget_actor": self.actors.on_over,
             "unkeep": self.named_objects.on_unkeep,
             "copy": self.named_objects.on_copy,
-            "save": self.named_objects.on_save,
+            "durable_write": self.durable.on_write,
+            "durable_load": self.durable.on_load,
             "located": self.named_objects.on_located,
             "answer": to_client("answer"),
             "explain": self.queries.on_explain,
@@ -383,7 +386,7 @@ class NodeAgent:
             if client.peer is not None:
                 client.peer.close()
         self.relays.close()
-        self.named_objects.close()
+        self.durable.close()
         self.store.close()
 
 

@@ -19,7 +19,7 @@ from rustray.store.records import InvalidRequest
 from rustray.system.sockets import peer_is_me
 from rustray.wire.builds import version_mismatch
 from rustray.wire.frames import Connection, Message
-from rustray.wire.messages import CLIENT_TO_NODE, HELLOS
+from rustray.wire.messages import CLIENT_TO_NODE, HELLOS, READ_NAMES
 from rustray.wire.schema import ERROR, ErrorBoundary, FieldError, check_message
 
 log = logging.getLogger(__name__)
@@ -180,11 +180,20 @@ class HeadOutage:
 
 
 class Queries:
-    """Answers queries about this node, and forwards all other queries to the head."""
+    """Answers queries about this node, and forwards all other queries to the head.
+
+    `refresh(then)` reports the news of the durable store to the head, and then calls `then`.
+    """
 
     def __init__(
-        self, clients: Clients, pool: WorkerPool, store: StoreService, head: Callable[[Message], None]
+        self,
+        clients: Clients,
+        pool: WorkerPool,
+        store: StoreService,
+        refresh: Callable[[Callable[[], None]], None],
+        head: Callable[[Message], None],
     ) -> None:
+        self._refresh = refresh
         self._clients = clients
         self._pool = pool
         self._store = store
@@ -199,7 +208,14 @@ class Queries:
 
     def on_query(self, client: int, request: int, question: str, arguments: tuple[Any, ...]) -> None:
         answer = self._local.get(question)
-        if answer is None:
+        if question in READ_NAMES:
+
+            def forward() -> None:
+                if client in self._clients.connected:  # otherwise the head has released its objects
+                    self._head(("query", client, request, question, arguments))
+
+            self._refresh(forward)
+        elif answer is None:
             self._head(("query", client, request, question, arguments))
         else:
             self._clients.send(client, ("answer", request, True, answer(*arguments)))

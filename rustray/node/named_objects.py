@@ -1,54 +1,34 @@
-"""Keeps the objects of named values on this node: in its object store, and on disk if they are durable.
+"""Keeps the objects of named values in the object store of this node.
 
 The client first asks its node to keep an object, and then asks the head to name it. The head also asks nodes to copy
-objects of other nodes (`copy`), and to write them to disk (`save`). The node reports the result to the head.
+objects of other nodes (`copy`). The node reports the result to the head.
 
-The object store regards this part of the node as a client. So this part can hold and read objects, and
-write restored objects.
+The object store regards this part of the node as a client. So this part can hold and read objects.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import itertools
-import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, NamedTuple
 
 from rustray.client.records import BLOCK, ERROR
-from rustray.error_packing import pack_owner_died, pack_system_error
-from rustray.errors import ObjectLostError
-from rustray.model.ids import make_object_id, owner_node_of, owner_of
-from rustray.node import durable_store
+from rustray.error_packing import pack_owner_died
+from rustray.model.ids import owner_node_of, owner_of
 from rustray.node.clients import Clients
-from rustray.node.durable_store import DurableStore, FileRange, Record
 from rustray.node.neighbours import Neighbours
-from rustray.node.object_store import StoreService
+from rustray.node.object_store import FileRange, StoreService
 from rustray.wire.frames import Message
-
-log = logging.getLogger(__name__)
 
 UNKEEP_AFTER_S = 2.0
 """Seconds for which an object stays after its version was removed. A program may have found the version just before,
 and needs this time to hold the object."""
 CHECK_COPY_S = 30.0
 """Seconds after which a copy must belong to a named value. The client that needed it may have failed."""
-RESTORED_BATCH = 1000
 CHECK_REPLICAS_S = 1.0
 CHECK_BACKUPS_S = 1.0
 UNNEEDED_CHECKS = 5
 """An object without an owner node is removed after this number of checks in a row in which no node needed it."""
-
-
-class Saved(NamedTuple):
-    """A durable object on disk, and the record that describes its version. See `NamedObjects.on_save`."""
-
-    key: bytes
-    size: int
-    record: Record
 
 
 class NamedObjects:
@@ -96,19 +76,12 @@ class NamedObjects:
         """The nodes that have not answered yet which orphans they need."""
         self._locating: dict[bytes, list[int]] = {}
         """The clients that wait for an object whose owner node is lost."""
-        # durable values
-        self._disk = ThreadPoolExecutor(1, "rustray-durable")
-        self._durable: DurableStore | None = None
-        self._saved: dict[bytes, Saved] = {}
-        """After `restore`, only the thread for the disk changes `_durable` and `_saved`."""
-        self._saving: set[bytes] = set()
-        self._numbers = itertools.count(1)
 
     # -- objects ---------------------------------------------------------------------------------------
 
     def on_keep(self, client: int, request: int, oid: bytes) -> None:
         """A client is about to name an object."""
-        self._keep(oid, client)
+        self.keep(oid, client)
         nodes = [] if self._is_gateway else [self._clients.node]
 
         def answer() -> None:
@@ -119,16 +92,15 @@ class NamedObjects:
         else:
             answer()
 
-    def _keep(self, oid: bytes, client: int = 0) -> None:
+    def keep(self, oid: bytes, client: int = 0) -> None:
+        """Keep an object until the head sends `unkeep`."""
         if (timer := self._unkeeping.pop(oid, None)) is not None:
             timer.cancel()
         self._kept[oid] = client or self._kept.get(oid, 0)
         self._store.keep(oid)
 
     def on_unkeep(self, oids: Sequence[bytes], removed: bool) -> None:
-        """Forget these objects. If `removed`, no named value needs them, so also delete them from the disk."""
-        if self._saved or self._saving:
-            self._disk.submit(self._forget, oids, removed)
+        """Forget these objects. If `removed`, no named value needs them. Otherwise other nodes keep them."""
         for oid in oids:
             if oid in self._kept and oid not in self._unkeeping:
                 if removed and oid in self._backups and self._neighbours.is_down(owner_node_of(oid)):
@@ -164,7 +136,7 @@ class NamedObjects:
     def on_copy(self, oid: bytes, keep: bool) -> None:
         """Copy an object of another node. Without `keep`, the copy is removed after the last reference."""
         if keep:
-            self._keep(oid)
+            self.keep(oid)
             self._loop.call_later(CHECK_COPY_S, self._ask, [oid])
 
         def copied(ok: bool) -> None:
@@ -182,7 +154,7 @@ class NamedObjects:
                 self._store.do(self._store.ledger.federation.make_primary(oid))
             self._copy_contents(oid, lambda: then(place is not None))
             if place is not None:
-                self._end_reading(oid)
+                self.end_reading(oid)
 
         self._read(oid, copied)
 
@@ -218,26 +190,37 @@ class NamedObjects:
             self._loop.call_later(CHECK_REPLICAS_S, self._check_replicas)
 
     def _read(self, oid: bytes, then: Callable[[FileRange | None], None]) -> None:
-        """Call `then` with the place of an object. `then` must call `_end_reading`."""
+        """Call `then` with the place of an object. `then` must call `end_reading`."""
         waiting = self._reading.setdefault(oid, [])
         waiting.append(then)
         if len(waiting) == 1:
             self._store.do(self._store.ledger.want(self._number, oid))
 
-    def _end_reading(self, oid: bytes) -> None:
+    def read_all(self, oids: Sequence[bytes], then: Callable[[list[FileRange | None]], object]) -> None:
+        """Call `then` with the places of objects. Call `end_reading` for each object that has a place."""
+        places: dict[int, FileRange | None] = {}
+
+        def read(position: int, place: FileRange | None) -> None:
+            places[position] = place
+            if len(places) == len(oids):
+                then([places[each] for each in range(len(oids))])
+
+        for position, oid in enumerate(oids):
+            self._read(oid, partial(read, position))
+        if not oids:
+            then([])
+
+    def end_reading(self, oid: bytes) -> None:
         self._store.do(self._store.ledger.unread(self._number, oid))
 
     def _receive(self, message: Message) -> None:
         """Handle an answer of the object store."""
         op, *fields = message
-        if op == "object":
-            oid, status, payload = fields
-            then, *others = self._reading.pop(oid)
+        if op in ("object", "no_room"):
+            then, *others = self._reading.pop(fields[0])
             for other in others:
-                self._read(oid, other)  # each of them ends its own reading
-            then(self._store.place_of(*payload) if status == BLOCK else None)
-        elif op == "recover":
-            self._open(*fields)
+                self._read(fields[0], other)  # each of them ends its own reading
+            then(self._store.place_of(*fields[2]) if op == "object" and fields[1] == BLOCK else None)
 
     # -- objects whose owner node is lost --------------------------------------------------------------
 
@@ -319,138 +302,3 @@ class NamedObjects:
                 self._store.do(self._store.ledger.federation.want_from(client, oid, nodes))
             else:
                 self._clients.send(client, ("object", oid, ERROR, pack_owner_died(oid)))
-
-    # -- durable objects -------------------------------------------------------------------------------
-
-    def _in_thread(self, work: Callable[[], Any], then: Callable[[Any, str], None]) -> None:
-        """Run `work` in the thread for the disk. Then call ``then(result, "")`` or ``then(None, reason)``."""
-
-        def run() -> None:
-            result, reason = None, ""
-            try:
-                result = work()
-            except Exception as error:  # rocksdict raises `Exception` itself
-                log.warning("cannot read or write a durable value: %s", error)
-                reason = str(error) or type(error).__name__
-            with contextlib.suppress(RuntimeError):  # the loop is closed, because the node shuts down
-                self._loop.call_soon_threadsafe(then, result, reason)
-
-        self._disk.submit(run)
-
-    def on_save(self, token: bytes, rows: Sequence[tuple[bytes, Record]]) -> None:
-        """Write objects and their records to disk, all of them in one step. The answer contains the same token.
-
-        A record describes a version as of a commit. It is {"commit": ..., "object": ...} before the version has a name,
-        and {"commit": ...} after the version was removed.
-        """
-        if token in self._saving:
-            return  # this node is already writing them, and the head has repeated its request
-        self._saving.add(token)
-        new = [oid for oid, record in rows if oid not in self._saved and len(record) > 1]
-        places: dict[bytes, FileRange | None] = {}
-
-        def read(oid: bytes, place: FileRange | None) -> None:
-            places[oid] = place
-            if len(places) == len(new):
-                write()
-
-        def write() -> None:
-            self._in_thread(lambda: self._write(rows, places), written)
-
-        def written(_result: None, reason: str) -> None:
-            for oid, place in places.items():
-                if place is not None:
-                    self._end_reading(oid)
-            self._saving.discard(token)
-            self._head(("saved", token, reason))
-            if removed := [oid for oid in new if oid not in self._kept or oid in self._unkeeping]:
-                self.on_unkeep(removed, True)  # their versions were removed in the meantime
-
-        for oid in new:
-            self._read(oid, partial(read, oid))
-        if not new:
-            write()
-
-    def _write(self, rows: Sequence[tuple[bytes, Record]], places: Mapping[bytes, FileRange | None]) -> None:
-        if self._durable is None:
-            self._durable = durable_store.open_new(durable_store.data_folder())
-        new: dict[bytes, tuple[Record, FileRange]] = {}
-        changed: dict[bytes, Record] = {}
-        for oid, record in rows:
-            known = self._saved.get(oid)
-            if known is not None:
-                is_newer = record["commit"] >= known.record["commit"]
-                if is_newer and record != {**known.record, "commit": record["commit"]}:
-                    changed[oid] = record
-            elif oid in places:
-                place = places[oid]
-                if place is None:
-                    raise ObjectLostError("the object is lost", object_id=oid)
-                new[oid] = record, place
-        if new or changed:
-            keys = self._durable.write(
-                list(new.values()), {self._saved[oid].key: record for oid, record in changed.items()}
-            )
-            for key, (oid, (record, place)) in zip(keys, new.items(), strict=True):
-                self._saved[oid] = Saved(key, place[2], record)
-            for oid, record in changed.items():
-                self._saved[oid] = self._saved[oid]._replace(record=record)
-
-    def _forget(self, oids: Iterable[bytes], removed: bool) -> None:
-        keys = [self._saved.pop(oid).key for oid in oids if oid in self._saved]
-        if keys and removed and self._durable is not None:
-            try:
-                self._durable.delete(keys)
-            except Exception as error:  # rocksdict raises `Exception` itself
-                log.warning("cannot delete durable values: %s", error)
-
-    def restore(self) -> None:
-        """Report the durable values of earlier clusters on this machine to the head.
-
-        This blocks for some milliseconds, so that the first program of the new cluster already finds the values.
-        """
-        if self._is_gateway:
-            return
-        self._durable = durable_store.open_existing(durable_store.data_folder())
-        if self._durable is None:
-            return
-        restored, removed = [], []
-        for key, size, record in self._durable.records():
-            if len(record) == 1:
-                removed.append(key)
-                continue
-            oid = make_object_id(self._number, next(self._numbers), 0)
-            self._saved[oid] = Saved(key, size, {**record, "commit": 0})  # a new cluster counts from 1 again
-            self._keep(oid)
-            self._store.do(self._store.ledger.add_recoverable(oid))
-            restored.append((oid, record))
-        if removed:
-            self._disk.submit(self._durable.delete, removed)
-        for first in range(0, len(restored), RESTORED_BATCH):
-            self._head(("restored", restored[first : first + RESTORED_BATCH]))
-
-    def _open(self, oid: bytes) -> None:
-        """A client reads an object that is only on disk."""
-        saved, store = self._saved.get(oid), self._durable
-        if saved is None or store is None:
-            self._fail(oid, "its version was removed")
-            return
-
-        def opened(file: int | None, reason: str) -> None:
-            if file is None:
-                self._fail(oid, reason)
-            else:
-                self._store.add_file(oid, file, saved.size)
-
-        self._in_thread(lambda: store.open(saved.key), opened)
-
-    def _fail(self, oid: bytes, reason: str) -> None:
-        """Let all reads of an object fail."""
-        error = pack_system_error(ObjectLostError(f"A durable value is lost: {reason}.", object_id=oid))
-        self._store.do(self._store.ledger.publish(self._number, oid, ERROR, error, ()))
-
-    def close(self) -> None:
-        """Wait until the current file is written, then release the files on disk."""
-        self._disk.shutdown(wait=True, cancel_futures=True)
-        if self._durable is not None:
-            self._durable.close()

@@ -45,13 +45,14 @@ from rustray.system.memory import keep_big_buffers, memory_folder
 from rustray.wire.frames import Message
 
 if TYPE_CHECKING:
-    from rustray.node.durable_store import FileRange
     from rustray.node.neighbours import Neighbours
     from rustray.wire.channels import Channel
 
 log = logging.getLogger(__name__)
 
 Handler = Callable[..., None]
+FileRange = tuple[int, int, int]
+"""A file descriptor, and an offset and a size in bytes."""
 
 ROOM_S = 3.0
 """Seconds that a request waits if memory and disk are full. Clients need a moment to report that references

@@ -147,7 +147,7 @@ class NodeProcess(Daemon):
         agent = self._host.agent
         if agent is None:
             agent = self._make_agent(number, self._link, [other for other, _name, _address in nodes])
-            agent.named_objects.restore()
+            agent.durable.refresh()
         neighbours = agent.neighbours
         neighbours.follow(epoch)
         neighbours.keep_only(other for other, _name, _address in nodes)

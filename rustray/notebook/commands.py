@@ -104,14 +104,17 @@ def timeline(file: str = TIMELINE_FILE) -> None:
     print(f"Wrote {file}. Open it in ui.perfetto.dev or chrome://tracing.")
 
 
-def store(names: Sequence[str] = (), restore: bool = False, list: bool = False) -> Table | None:
-    """Store variables of the notebook as named values, restore them, or list all names.
+def store(
+    names: Sequence[str] = (), restore: bool = False, list: bool = False, no_durable: bool = False
+) -> Table | None:
+    """Store variables of the notebook as durable values, restore them, or list all names.
 
     Connects the notebook if necessary, so that one line is enough after a restart of the kernel.
 
     Parameters
     ----------
     names: variables. With `restore`, the default is everything that this notebook has stored.
+    no_durable: keep the values only in the cluster, and not on disk.
 
     Raises
     ------
@@ -136,14 +139,18 @@ def store(names: Sequence[str] = (), restore: bool = False, list: bool = False) 
     session = notebook_session()
     notebook = session.info["notebook"] = notebook_path()
     for name in names:
-        rustray.put(variables[name], name=name)
-    print(
-        f"Stored: {', '.join(names)}. Any notebook of this cluster can read them: rustray.get({names[0]!r})"
-    )
-    if notebook and notebook != session.info["namespace"] and has_own_cluster(session):
+        rustray.put(variables[name], name=name, durable=not no_durable)
+    if notebook.endswith(
+        ".ipynb"
+    ):  # other notebooks use the same names, and their versions must not push this one out
+        for row in list_names():
+            if row.name in names and notebook in row.origins:
+                rustray.alias(row.name, notebook, row.origins[notebook])
+    print(f"Stored: {', '.join(names)}. Other notebooks can read them: rustray.get({names[0]!r})")
+    if no_durable and notebook and notebook != session.info["namespace"] and has_own_cluster(session):
         print(
             "These values will not survive a restart of the kernel, because rustray.init() has started this cluster. "
-            "To keep them, run %rustray shutdown and %rustray init, and store them again.",
+            "To keep them, store them without --no-durable.",
             file=sys.stderr,
         )
     return None

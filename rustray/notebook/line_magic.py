@@ -100,8 +100,8 @@ RUSTRAY.add_command("objects", state.list_objects, "List the largest objects.", 
 store = RUSTRAY.add_command(
     "store",
     commands.store,
-    "Store variables in the cluster, or get them back. They outlive the kernel.",
-    python="rustray.put(X, name='x'), rustray.get('x')",
+    "Store variables on disk, or get them back. They outlive the kernel and the cluster.",
+    python="rustray.put(X, name='x', durable=True), rustray.get('x')",
     live_names={"names": VALUES},
 )
 store.add_argument(
@@ -110,6 +110,7 @@ store.add_argument(
 action = store.add_mutually_exclusive_group()
 action.add_argument("-r", "--restore", action="store_true", help="set the variables to their stored values")
 action.add_argument("-l", "--list", action="store_true", help="list the names in the cluster")
+action.add_argument("--no-durable", action="store_true", help="keep the values only until the cluster ends")
 
 jobs = RUSTRAY.add_command(
     "jobs",

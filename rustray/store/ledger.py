@@ -29,8 +29,8 @@ from rustray.store.object_table import ObjectTable
 from rustray.store.records import (
     BLOCK,
     INLINE,
-    LOCAL,
     LOST,
+    LOCAL,
     PENDING,
     PULLING,
     SPILLING,
@@ -221,11 +221,6 @@ class Ledger:
                     table.retire(entry)
                     table.end_reading(entry, client)
                 table.add_holds(entry, client, -1)
-        return self._lifecycle.finish()
-
-    def add_recoverable(self, oid: bytes) -> list[Action]:
-        """Add a lost object. Its owner can create it again when a client wants it."""
-        self._table.set_state(self._table.entry(oid), LOST)
         return self._lifecycle.finish()
 
     def has_declared(self, client: int) -> bool:

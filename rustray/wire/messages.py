@@ -314,9 +314,6 @@ _KEPT: dict[str, Fields] = {
         replicas=COUNT,
     ),
     "copied": Fields("The node has copied an object, or cannot get it.", object=OBJECT, ok=BOOL),
-    "saved": Fields(
-        "The node has written objects to disk, or has failed with this error.", token=BYTES, error=SYSTEM_TEXT
-    ),
     "backups": Fields(
         "The node has copies of these objects and keeps them if their owner node is lost. If `exist` is false, the "
         "copies are gone.",
@@ -324,8 +321,26 @@ _KEPT: dict[str, Fields] = {
         exist=BOOL,
     ),
     "locate": Fields("Which nodes have this object? Its owner node is lost.", object=OBJECT),
-    "restored": Fields(
-        "Durable values from earlier clusters, as new objects.", rows=ListOf(Row(OBJECT, DictOf(TEXT, ANY)))
+    "durable_records": Fields(
+        "The node's durable store has these new records, or cannot be read because of `problem`.",
+        store=TEXT,
+        records=ListOf(DictOf(TEXT, ANY)),
+        problem=SYSTEM_TEXT,
+    ),
+    "durable_written": Fields(
+        "The outcome of `durable_write`. `store` is empty unless the store contains the write.",
+        number=COUNT,
+        outcome=TEXT,
+        store=TEXT,
+        reason=SYSTEM_TEXT,
+    ),
+    "durable_loaded": Fields(
+        "The answer to `durable_load`: an object, or a packed error.",
+        namespace=TEXT,
+        name=TEXT,
+        key=BYTES,
+        object=BYTES,
+        error=BYTES,
     ),
     "kept": Fields(
         "Ask which of these objects named values still need. The answer is `unkeep`.", objects=OBJECTS
@@ -432,14 +447,13 @@ HEAD_TO_NODE: dict[str, Fields] = {
         object=OBJECT,
         keep=BOOL,
     ),
-    "save": Fields(
-        "Write objects to disk in one step, with descriptions of their versions. The answer is `saved`.",
-        token=BYTES,
-        rows=ListOf(Row(OBJECT, DictOf(TEXT, ANY))),
+    "durable_write": Fields(
+        "Write one commit to the durable store. The answer is `durable_written`.", write=DictOf(TEXT, ANY)
     ),
+    "durable_load": Fields("Load a durable value into an object.", namespace=TEXT, name=TEXT, key=BYTES),
     "located": Fields("These nodes have the object.", object=OBJECT, nodes=ListOf(NODE)),
     "unkeep": Fields(
-        "Stop keeping these objects for named values. If `removed`, also delete them from the disk.",
+        "Stop keeping these objects for named values. If `removed`, no other node keeps them either.",
         objects=OBJECTS,
         removed=BOOL,
     ),
@@ -523,7 +537,6 @@ QUESTIONS: dict[str, Fields] = {
     # named values
     "version_commit": Fields(
         "Change named values, unless a value that was read has changed. Returns the result of `commit_versions`.",
-        client=CLIENT,
         namespace=TEXT,
         snapshot=COUNT,
         reads=ListOf(Row(TEXT, SELECTOR, COUNT)),
@@ -540,17 +553,12 @@ QUESTIONS: dict[str, Fields] = {
         preferred=ListOf(NODE),
         keep=BOOL,
     ),
-    "version_write": Fields(
-        "Write the objects of a commit to disk, before the commit. Returns an error, or an empty text.",
-        objects=ListOf(Row(OBJECT, ListOf(NODE))),
-    ),
-    "version_save": Fields(
-        "After a commit, write the list of durable versions of these names to disk. Then close the given snapshots. "
-        "Returns an error, or an empty text.",
+    "version_load": Fields(
+        "Load a durable version that no node has in memory. Returns its object.",
+        client=CLIENT,
         namespace=TEXT,
-        names=ListOf(TEXT),
-        commit=COUNT,
-        snapshots=ListOf(COUNT),
+        name=TEXT,
+        version=COUNT,
     ),
     "version_abandon": Fields(
         "These objects were stored for versions that will not be created.",
@@ -626,6 +634,13 @@ QUESTIONS: dict[str, Fields] = {
 }
 """Questions of clients to the head, with their arguments. They travel in `query`."""
 
-ORDERED_BY_LOG = frozenset(name for name in QUESTIONS if name.startswith(("kv_", "version_", "snapshot_")))
-"""Queries that the head handles at once, even if earlier messages of the same node wait for a commit. The log keeps the
-order of changes and reads. No command changes what a snapshot contains."""
+READ_NAMES = frozenset(
+    ("snapshot_open", *(f"version_{word}" for word in ("commit", "find", "names", "copies", "list", "wait")))
+)
+"""Queries whose answer depends on what other clusters have written to a durable store."""
+
+ORDERED_BY_LOG = frozenset(
+    name for name in (*QUESTIONS, *_KEPT) if name.startswith(("kv_", "version_", "snapshot_", "durable_"))
+)
+"""Queries and messages that the head handles at once, even if earlier messages of the same node wait for a commit.
+The log keeps the order of changes and reads. No command changes what a snapshot contains."""

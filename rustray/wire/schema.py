@@ -373,7 +373,7 @@ VERSION = Record(
         "object": BYTES,
         "nodes": ListOf(NODE),
         "replicas": COUNT,
-        "durable": BOOL,
+        "key": BYTES,
         "info": DictOf(TEXT, ANY),
     }
 )

@@ -11,7 +11,7 @@ import pytest
 import rustray
 from rustray.api import connect
 from rustray.client import node_link
-from rustray.errors import GetTimeoutError, NotCommittedError, SessionError
+from rustray.errors import GetTimeoutError, OutcomeUnknownError, SessionError
 from rustray.testing import Cluster
 from tests.patient_head import PatientCluster
 from tests.support import Gate, eventually
@@ -181,7 +181,7 @@ def test_requests_that_need_a_head_fail_while_no_head_runs(monkeypatch, capsys):
         assert rustray.get(counter.inc.remote(), timeout=30) == 1
         cluster.kill_head(cluster.leader)
         monkeypatch.setattr(node_link, "GIVE_UP_AFTER_S", 6.0)
-        with pytest.raises(NotCommittedError):
+        with pytest.raises(OutcomeUnknownError):
             rustray.kv.put("a", b"b")
         with pytest.raises(GetTimeoutError, match="head"):
             rustray.get(other.remote(), timeout=0.5)

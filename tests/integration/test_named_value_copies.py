@@ -6,6 +6,9 @@ import inspect
 import os
 import random
 import signal
+import subprocess
+import sys
+import textwrap
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
@@ -15,7 +18,9 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray.errors import ObjectLostError
+from rustray.durable import store_folder
+from rustray.durable.store import DurableStore
+from rustray.errors import DurableStoreError, NotCommittedError, ObjectLostError
 from rustray.testing import Cluster, Node
 from rustray.util import state
 from tests.patient_head import PatientCluster
@@ -204,16 +209,12 @@ def data_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.mark.slow
-def test_a_draining_node_passes_its_values_on(data_folder: Path, cluster: Cluster) -> None:
+def test_a_draining_node_passes_its_values_on(cluster: Cluster) -> None:
     node = add_node(cluster, "a")
     rustray.get(store.options(resources={"a": 1}).remote("moved", 2))
-    rustray.get(store.options(resources={"a": 1}).remote("durable", 2, durable=True))
-    (old_file,) = data_folder.glob("*/files/*")
     cluster.remove_node(node)
     assert copies("moved") == 1
     assert rustray.get("moved").sum() == 600_000
-    # The old file would bring the value back after it was deleted.
-    assert not old_file.exists() and len(list(data_folder.glob("*/files/*"))) == 1
 
 
 @pytest.mark.parametrize("stop", [signal.SIGTERM, signal.SIGKILL])
@@ -264,21 +265,81 @@ def test_durable_values_survive_the_cluster(
 
 
 @pytest.mark.slow
-def test_a_restarted_node_brings_its_durable_values_back(data_folder: Path, cluster: Cluster) -> None:
-    node = add_node(cluster, "a")
-    rustray.get(store.options(resources={"a": 1}).remote("back", 3, durable=True))
-    rustray.get(store.options(resources={"a": 1}).remote("removed", 3, durable=True))
-    rustray.get(store.options(resources={"a": 1}).remote("pair", 3, durable=True, replicas=2))
-    cluster.kill_node(node)
-    eventually(lambda: copies("back") == 0)
-    eventually(lambda: len(list(data_folder.glob("*/files/*"))) == 4, timeout=10)  # the other copy of "pair"
-    rustray.delete("pair")
-    rustray.delete("removed")
-    add_node(cluster, "a")
-    eventually(lambda: copies("back") == 1)
-    assert rustray.get("back").sum() == 900_000
-    assert rustray.names() == ["back"]
-    eventually(lambda: len(list(data_folder.glob("*/files/*"))) == 1)
+def test_a_durable_value_moves_to_another_store_when_its_node_is_lost(
+    data_folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each node has its own folder, as on two machines."""
+    with Cluster(heads=1, nodes=1, num_cpus=1) as cluster:
+        monkeypatch.setenv("RUSTRAY_DATA_DIR", str(data_folder / "second"))
+        first, _second = cluster.nodes[0], add_node(cluster, "b")
+        program = """
+            import sys, numpy, rustray
+            rustray.init(sys.argv[1])
+            rustray.put(numpy.full(300_000, 3), name="pair", durable=True, replicas=2)
+        """
+        run_program(program, cluster.address)
+        assert not (data_folder / "second").exists()
+        cluster.kill_node(first)
+        store = DurableStore(store_folder())
+        eventually(lambda: [record["name"] for record in store.changes()] == ["pair"])
+    assert (
+        run_program("import rustray; rustray.init(num_cpus=1); print(rustray.get('pair')[0])").strip() == "3"
+    )
+
+
+def test_two_clusters_share_their_durable_values(data_folder: Path, cluster: Cluster) -> None:
+    program = """
+        import numpy, rustray
+        rustray.init(num_cpus=1)
+        print(rustray.get("state"), [row.version for row in rustray.versions("state")])
+        rustray.put(numpy.arange(100_000), name="array", durable=True, keep=1)
+        rustray.put("kept", name="kept", durable=True)
+        rustray.delete("state")
+    """
+    for value in ("idle", "running", "idle"):
+        rustray.put(value, name="state", durable=True)
+    assert run_program(program).strip() == "idle [1, 2, 3]"
+    assert rustray.names() == ["array", "kept"]
+    with rustray.snapshot() as values:  # it keeps a value that no node has loaded yet
+        rustray.put(0, name="array")
+        assert not list(data_folder.glob("*/files/*"))
+        assert values["array"][-1] == 99_999
+    rustray.put(1, name="memory")
+    index = data_folder / "durable-values/index.sqlite"
+    index.rename(data_folder / "backup")
+    for call in (rustray.names, rustray.snapshot, lambda: rustray.get("kept"), lambda: rustray.get("other")):
+        with pytest.raises(DurableStoreError, match="is damaged"):
+            call()
+    with pytest.raises(NotCommittedError, match="is damaged"):
+        rustray.delete("kept")
+    assert rustray.get("memory") == 1
+    (data_folder / "backup").rename(index)
+    assert rustray.get("kept") == "kept"
+
+
+@pytest.mark.slow
+def test_transactions_of_two_clusters_lose_no_update(data_folder: Path) -> None:
+    program = """
+        import rustray
+        rustray.init(num_cpus=1)
+        try:
+            rustray.put(0, name="count", durable=True, keep=1, expect=0)
+        except rustray.exceptions.ConflictError:
+            pass
+        print(flush=True)
+        input()
+        for _ in range(50):
+            rustray.transact(lambda values: values.update(count=values["count"] + 1), retries=1000)
+        print(rustray.get("count"))
+    """
+    command = [sys.executable, "-c", textwrap.dedent(program)]
+    programs = [subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) for _ in range(2)]
+    for each in programs:
+        assert each.stdout is not None and each.stdout.readline()
+    for each in programs:
+        assert each.stdin is not None
+        os.write(each.stdin.fileno(), b"\n")
+    assert max(int(each.communicate()[0]) for each in programs) == 100
 
 
 COUNT = """

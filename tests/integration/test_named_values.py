@@ -16,7 +16,6 @@ import rustray
 from rustray.client.node_link import Requests
 from rustray.errors import (
     ConflictError,
-    NotCommittedError,
     ObjectNotFoundError,
     OptionError,
     SessionError,
@@ -102,10 +101,9 @@ def test_removed_and_unnamed_objects_are_freed(cluster: Cluster) -> None:
     eventually(lambda: stored_objects() == before)
 
 
-def test_a_failed_put_holds_no_object(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Requests, "query_until_answered", lambda *_: "No space left on device")
-    with pytest.raises(NotCommittedError, match="No space left"):
-        rustray.put(np.zeros(700_001), name="failed", durable=True)
+def test_a_failed_put_holds_no_object(cluster: Cluster) -> None:
+    with pytest.raises(ConflictError):
+        rustray.put(np.zeros(700_001), name="failed", durable=True, expect=7)
     eventually(
         lambda: not [row for row in state.list_objects() if 5_600_000 < row["object_size"] < 5_700_000]
     )
@@ -455,6 +453,8 @@ def test_a_restarted_kernel_has_its_values_and_classes_back(running: Cluster) ->
         assert not notebook.run(connect + "%rustray store count").text["stderr"]
         assert "Restored: count." in notebook.run(connect + "%rustray store -r").text["stdout"]
         stored = notebook.run("rustray.shutdown()\nrustray.init(num_cpus=1)\n%rustray store count")
+        assert not stored.text["stderr"]
+        stored = notebook.run("%rustray store --no-durable count")
         assert "will not survive a restart" in stored.text["stderr"]
     finally:
         notebook.close()

@@ -33,10 +33,11 @@ LAYERS: tuple[tuple[str, ...], ...] = (
     ("rustray.error_packing",),
     ("rustray.cloudpickle",),
     ("rustray.wire",),
-    ("rustray.store", "rustray.scheduler", "rustray.consensus"),
+    ("rustray.store", "rustray.scheduler", "rustray.consensus", "rustray.durable"),
     ("rustray.head.records",),
     ("rustray.head.commands",),
     ("rustray.head.versions",),
+    ("rustray.head.version_commands",),
     ("rustray.head.state",),
     ("rustray.clusters.registry",),
     ("rustray.clusters.processes",),
@@ -66,7 +67,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
 UPWARD = {
     ("rustray.task_error", "rustray.error_packing"): "pickle asks the error how to pack it",
     ("rustray.head.commands", "rustray.head.state"): "the type of the state that commands change",
-    ("rustray.head.versions", "rustray.head.state"): "the type of the state that commands change",
+    ("rustray.head.version_commands", "rustray.head.state"): "the type of the state that commands change",
 }
 
 # State machines without sockets or files. They import only values and errors.
@@ -78,6 +79,7 @@ PURE = (
     "rustray.head.records",
     "rustray.head.commands",
     "rustray.head.versions",
+    "rustray.head.version_commands",
     "rustray.head.state",
 )
 PURE_MAY_IMPORT = (
@@ -88,6 +90,7 @@ PURE_MAY_IMPORT = (
     "rustray.head.records",
     "rustray.head.commands",
     "rustray.head.versions",
+    "rustray.head.version_commands",
     "rustray.head.state",
 )
 
@@ -111,7 +114,7 @@ LATE = ("rustray.worker.coroutines", "rustray.worker.plots", "rustray.worker.tas
 # and memory in every process.
 HEAVY = (
     *("grpc", "google.protobuf", "numpy", "psutil", "IPython", "bokeh", "asyncio", "jupyter_core"),
-    *("rocksdict", "traitlets"),
+    *("sqlite3", "traitlets"),
     *("rustray.clusters.cluster", "rustray.clusters.launcher_process"),
 )
 

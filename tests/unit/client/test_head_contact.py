@@ -9,7 +9,7 @@ import pytest
 
 from rustray.client import node_link
 from rustray.client.node_link import GIVE_UP_AFTER_S, HeadContact
-from rustray.errors import NotCommittedError, SessionError
+from rustray.errors import OutcomeUnknownError, SessionError
 from rustray.node.agent import NodeAgent
 from tests.unit.client.test_leases import Bench
 from tests.unit.client.test_leases import bench as bench  # the fixture
@@ -66,7 +66,7 @@ def test_waiting_requests_are_reported_while_the_head_is_lost(contact: Contact) 
     assert contact.waits[0] == 1010.5
 
 
-@pytest.mark.parametrize(("changes", "error"), [(True, NotCommittedError), (False, SessionError)])
+@pytest.mark.parametrize(("changes", "error"), [(True, OutcomeUnknownError), (False, SessionError)])
 def test_a_request_fails_after_a_minute_without_a_head(
     contact: Contact, changes: bool, error: type[Exception]
 ) -> None:

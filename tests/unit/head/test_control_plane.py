@@ -145,9 +145,46 @@ SMALL = {
     "object": b"",
     "nodes": [],
     "replicas": 1,
-    "durable": False,
+    "key": b"",
     "info": {},
 }
+
+
+def test_a_command_that_may_be_applied_is_never_reported_as_not_committed() -> None:
+    log, answers = RefusingLog(), list[bool]()
+    head = Head(lambda: 1.0, lambda: 1.0, log, may_grow=True)
+    log.error = "unknown_outcome"
+    head.queries.ask("kv_put", ("ns", b"key", b"value", True), lambda ok, _value: answers.append(ok))
+    for error in ("read_only", ""):
+        log.error = error
+        head.tick()
+    assert answers == [True]
+
+
+@pytest.mark.parametrize("is_written", [False, True])
+def test_a_new_leader_finishes_a_durable_commit(is_written: bool) -> None:
+    log, received, acknowledged = RefusingLog(), list[tuple[Any, ...]](), list[int]()
+    puts = [("a", 0, {**SMALL, "value": None, "object": b"o" * 16, "nodes": [1], "key": b"k" * 16})]
+    query = "query", DRIVER, 1, "version_commit", ("", 0, [], [], puts, [], [])
+
+    def lead(epoch: int) -> Head:
+        head = Head(lambda: 1.0, lambda: 1.0, log, epoch, may_grow=True)
+        head.members.on_node_up("n1", {"CPU": 2.0}, {}, {"number": epoch - 1}, received.append, report={})
+        log.error = "read_only" if epoch == 2 else ""
+        head.receive("n1", query, "node1.1", lambda: acknowledged.append(epoch))
+        log.error = ""
+        return head
+
+    first = lead(1)
+    ((_op, write),) = received
+    assert not acknowledged and log.state.versions.find("", "a") is None
+    written = "durable_written", write["number"], "written", "store", ""
+    if is_written:
+        first.receive("n1", written, "node1.2")  # the node misses the answer
+    received.clear()
+    lead(2).receive("n1", written, "node1.2")
+    assert [message[0] for message in received] == ["durable_write", "answer"][is_written:]
+    assert received[-1][3:] == (True, {"commit": 2, "versions": {"a": 1}}) and acknowledged[-1:] == [2]
 
 
 def test_snapshots_are_read_while_a_commit_is_pending(bench: Bench) -> None:
@@ -155,7 +192,7 @@ def test_snapshots_are_read_while_a_commit_is_pending(bench: Bench) -> None:
     ((*_, (_number, commit, names)),) = bench.received()
     assert names == []
     bench.log.held = True
-    bench.send("query", OTHER, 2, "version_commit", (OTHER, "", 0, [], [], [("a", 0, SMALL)], [], []))
+    bench.send("query", OTHER, 2, "version_commit", ("", 0, [], [], [("a", 0, SMALL)], [], []))
     bench.send("query", OTHER, 3, "version_find", ("", "a", None))  # it must contain the new version
     bench.send("query", DRIVER, 4, "snapshot_find", ("", "a", None, commit))
     assert bench.received() == [("answer", DRIVER, 4, True, [])]
@@ -168,7 +205,7 @@ def test_snapshots_are_read_while_a_commit_is_pending(bench: Bench) -> None:
 
 def commit_names(bench: Bench, namespace: str, puts: Sequence[str] = (), deletes: Sequence[str] = ()) -> None:
     changes = [(name, 0, SMALL) for name in puts], [(name, 0) for name in deletes], []
-    bench.send("query", OTHER, 1, "version_commit", (OTHER, namespace, 0, [], [], *changes))
+    bench.send("query", OTHER, 1, "version_commit", (namespace, 0, [], [], *changes))
     assert bench.received()[0][3]
 
 

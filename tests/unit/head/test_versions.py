@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from copy import deepcopy
 from types import MappingProxyType
 from typing import Any
@@ -12,7 +12,8 @@ import pytest
 
 from rustray.head.commands import Command
 from rustray.head.state import ClusterState
-from rustray.head.versions import VersionIndex, commit_versions
+from rustray.head.version_commands import commit_versions
+from rustray.head.versions import VersionIndex, new_change
 from tests.support import seeds
 
 
@@ -32,22 +33,12 @@ class Cluster:
     ) -> dict[str, Any]:
         result = self.state.apply(op, {**payload, **fields})
         self.released += [oid for oid, _nodes in result.pop("released", ())]
-        if snapshots := result.get("snapshots"):  # the nodes have written the durable versions to their disks
-            self.apply("close_snapshots", snapshots=snapshots)
         return result
 
     def commit(self, puts: Mapping[str, Any] | None = None, keep: int = 0, **change: Any) -> dict[str, Any]:
         rows = [(name, keep, version(value)) for name, value in (puts or {}).items()]
-        default = {
-            "client": 1,
-            "namespace": "",
-            "snapshot": 0,
-            "reads": [],
-            "prefixes": [],
-            "deletes": [],
-            "aliases": [],
-        }
-        return self.apply("commit_versions", **{**default, "puts": rows, "time": 0.0, **change})
+        operation = change.pop("operation", "")
+        return self.apply(*commit_versions(new_change("", 0.0, puts=rows, **change)).once(operation))
 
     def snapshot(self, client: int = 1) -> tuple[int, int]:
         result = self.apply("open_snapshot", client=client)
@@ -61,7 +52,7 @@ class Cluster:
         return found.value if found is not None else None
 
 
-def version(value: Any, replicas: int = 1, durable: bool = False) -> dict[str, Any]:
+def version(value: Any, replicas: int = 1) -> dict[str, Any]:
     """The fields of a version. Its value is also its object, so a test sees when the object is released."""
     digest = repr(value).encode()
     return {
@@ -71,7 +62,7 @@ def version(value: Any, replicas: int = 1, durable: bool = False) -> dict[str, A
         "object": digest,
         "nodes": [1],
         "replicas": replicas,
-        "durable": durable,
+        "key": b"",
         "info": {},
     }
 
@@ -111,7 +102,7 @@ def test_a_snapshot_keeps_an_object_that_was_replaced_by_an_equal_one() -> None:
     cluster = Cluster()
     cluster.commit({"a": 1})
     before, _commit = cluster.snapshot()
-    cluster.apply(*put_object("a", 1, b"better", durable=True))
+    cluster.apply(*put_object("a", 1, b"better", replicas=2))
     after, _commit = cluster.snapshot()
     cluster.state = ClusterState.from_dict(cluster.state.to_dict())
     assert cluster.released == [] and cluster.index.nodes_of_objects() == {b"1": [1], b"better": [1]}
@@ -121,81 +112,9 @@ def test_a_snapshot_keeps_an_object_that_was_replaced_by_an_equal_one() -> None:
     assert cluster.released == [b"1"]
 
 
-def test_a_durable_object_is_kept_until_the_equal_one_that_replaces_it_is_on_disk() -> None:
-    cluster = Cluster()
-    cluster.apply(*put_object("a", 1, b"old", durable=True))
-    result = cluster.state.apply(*put_object("a", 1, b"new", durable=True, replicas=2))
-    assert "released" not in result
-    cluster.apply("close_snapshots", snapshots=result["snapshots"])
-    assert cluster.released == [b"old"]
-
-
 def put_object(name: str, value: Any, oid: bytes, **fields: Any) -> Command:
     puts = [(name, 0, {**version(value, **fields), "object": oid})]
-    return commit_versions(1, "", 0, [], [], puts, [], [], 1.0)
-
-
-def stored_version(number: int, value: Any, born: float = 1.0, aliases: Sequence[str] = ()) -> dict[str, Any]:
-    """The description of a durable version of the name "a", as a node has stored it."""
-    return {
-        "namespace": "",
-        "name": "a",
-        "number": number,
-        "keep": 10,
-        "born": born,
-        "aliases": aliases,
-        "time": float(number),
-        **{
-            name: field
-            for name, field in version(value).items()
-            if name in ("digest", "size", "replicas", "info")
-        },
-    }
-
-
-def restore(cluster: Cluster, **rows: dict[str, Any]) -> list[bytes]:
-    result = cluster.apply(
-        "restore_versions", node=7, time=9.0, rows=[(k.encode(), v) for k, v in rows.items()]
-    )
-    unneeded: list[bytes] = result["unneeded"]
-    return unneeded
-
-
-def test_a_new_cluster_gets_the_durable_versions_of_an_earlier_one() -> None:
-    cluster = Cluster()
-    assert restore(cluster, x=stored_version(5, "b"), y=stored_version(2, "a")) == []
-    versions = cluster.index.names["", "a"].versions
-    assert [(each.number, each.object, each.nodes) for each in versions] == [(2, b"y", [7]), (5, b"x", [7])]
-    assert restore(cluster, z=stored_version(5, "c")) == []  # another earlier cluster also had a version 5
-    assert cluster.commit({"a": 1})["versions"] == {"a": 7}
-
-
-def test_a_new_cluster_gets_the_aliases_of_durable_versions() -> None:
-    cluster = Cluster()
-    assert restore(cluster, x=stored_version(1, "a", aliases=["best"]), y=stored_version(2, "b")) == []
-    assert cluster.index.aliases_of("", "a", 1) == ["best"]
-    cluster.commit(aliases=[("a", "best", 2)])
-    assert restore(cluster, z=stored_version(1, "a", aliases=["best"])) == []
-    assert cluster.index.aliases_of("", "a", 2) == ["best"]
-
-
-def test_a_node_returns_with_its_durable_versions() -> None:
-    cluster = Cluster()
-    cluster.apply(*put_object("a", 1, b"old", durable=True))
-    cluster.apply(*put_object("a", 2, b"removed", durable=True))
-    cluster.commit(deletes=[("a", 2)])
-    assert restore(cluster, one=stored_version(1, 1), two=stored_version(2, 2)) == [b"two"]
-    (found,) = cluster.index.names["", "a"].versions
-    assert (found.number, found.object, found.nodes) == (1, b"one", [7])
-    assert cluster.released == [b"removed", b"old"]
-
-
-def test_a_node_does_not_bring_a_deleted_name_back() -> None:
-    cluster = Cluster()
-    cluster.apply(*put_object("a", 1, b"old", durable=True))
-    cluster.commit(deletes=[("a", 0)])
-    assert restore(cluster, one=stored_version(1, 1)) == [b"one"]
-    assert not cluster.index.names
+    return commit_versions(new_change("", 1.0, puts=puts))
 
 
 def test_a_number_is_never_used_again() -> None:

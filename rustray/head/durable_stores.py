@@ -1,0 +1,128 @@
+"""Sends writes and loads of durable values to the nodes, on the leading head. `version_commands` has the rules."""
+
+from __future__ import annotations
+
+from rustray import error_packing
+from rustray.errors import ObjectLostError, RustRayError, VersionGoneError
+from rustray.head import version_commands
+from rustray.head.commits import NodeLink, Part, Shared, Then
+from rustray.head.queries import Answer
+from rustray.head.records import Result
+from rustray.head.versions import Change, Name, new_change
+from rustray.model.durable import Record
+from rustray.model.ids import node_of
+
+CHECK_S = 1.0
+"""Seconds between two searches for values whose store has left the cluster."""
+
+
+class DurableStores(Part):
+    """The durable stores of the nodes.
+
+    Attributes
+    ----------
+    open_reports: the number of reports that are not committed yet.
+    """
+
+    def __init__(self, shared: Shared) -> None:
+        super().__init__(shared)
+        self.open_reports = 0
+        self._waiting: dict[int, list[Then]] = {}
+        """The functions that wait for the result of each ticket."""
+        self._sent: tuple[int, NodeLink] | None = None
+        """The number of the last write that was sent, and the connection that it took."""
+        self._loading: dict[bytes, list[Answer]] = {}
+        self._rewritten: set[tuple[bytes, str]] = set()
+        self._next_check = 0.0
+
+    # -- commits
+
+    def commit(self, change: Change, then: Then) -> None:
+        """Commit a change, and call `then` with its final result."""
+
+        def submitted(result: Result) -> None:
+            if "ticket" not in result:
+                then(result)
+                return
+            self._waiting.setdefault(result["ticket"], []).append(self._commits.hold(then))
+            self.advance()
+
+        self._commits.submit(version_commands.commit_versions(change), submitted, retry_on=())
+
+    def advance(self) -> None:
+        """Deliver the results of finished commits, and send the next write. Call this after each command."""
+        state = self._state.durable
+        for ticket in [ticket for ticket in self._waiting if ticket not in state.queue]:
+            forgotten = {"error": "outcome_unknown", "message": "the heads no longer have its result"}
+            for then in self._waiting.pop(ticket, ()):
+                then(state.results.get(ticket, forgotten))
+        link = self._nodes.by_number.get(state.writer)
+        if state.write is not None and link is not None and self._sent != (state.write["number"], link):
+            self._sent = state.write["number"], link
+            link.send(("durable_write", state.write))
+
+    def on_written(self, _node: str, number: int, outcome: str, store: str, reason: str) -> None:
+        self._commits.submit(version_commands.end_write(number, outcome, store, reason))
+
+    def on_records(self, node: str, store: str, records: list[Record], problem: str) -> None:
+        def committed(_result: Result) -> None:
+            self.open_reports -= 1
+
+        self.open_reports += 1
+        new = [record for record in records if self._state.durable.is_new(record)]
+        number = self._nodes.by_name[node].number
+        self._commits.submit(version_commands.report_store(number, store, new, problem), committed)
+
+    def tick(self, now: float) -> None:
+        """If the store of a value has left the cluster, try once to write a copy in memory to another store."""
+        self.advance()
+        state = self._state.durable
+        if now < self._next_check or not state.times:
+            return
+        self._next_check, members = now + CHECK_S, self._state.member_numbers()
+        for (namespace, name), record in list(self._state.versions.names.items()):
+            versions = [
+                each for each in record.versions if not each.ended and state.is_stranded(each, members)
+            ]
+            if not (stranded := {(each.key, each.store) for each in versions}) <= self._rewritten:
+                self._rewritten |= stranded
+                change = new_change(namespace, self._wall(), rewrites=[name])
+                self._commits.submit_own(version_commands.commit_versions(change))
+
+    # -- loads
+
+    def ask_version_load(self, answer: Answer, client: int, namespace: str, name: str, number: int) -> None:
+        """The client repeats this query until it has an answer. So the loss of the chosen node needs no handling."""
+        versions = self._state.versions.names.get((namespace, name), Name()).versions
+        version = next((each for each in versions if each.number == number), None)
+        if version is None:
+            _refuse(answer, VersionGoneError(f"Version {number} of {name!r} was removed."))
+        elif not self._state.member_numbers().isdisjoint(version.nodes):
+            answer(True, version.object)
+        elif nodes := [node for node, store in self._state.durable.stores.items() if store == version.store]:
+            self._loading.setdefault(version.key, []).append(answer)
+            connected = [link for node in nodes if (link := self._nodes.by_number.get(node)) is not None]
+            if connected:
+                link = min(connected, key=lambda link: link.number != node_of(client))
+                link.send(("durable_load", namespace, name, version.key))
+        else:
+            text = (
+                f"Version {number} of {name!r} is in a durable store that no node of this cluster has. Start a node "
+                "on the machine that has stored it, or store the value again."
+            )
+            _refuse(answer, ObjectLostError(text))
+
+    def on_loaded(self, node: str, namespace: str, name: str, key: bytes, oid: bytes, error: bytes) -> None:
+        def reply(_result: Result) -> None:
+            for answer in self._loading.pop(key, ()):
+                answer(not error, error or oid)
+
+        if error:
+            reply({})
+        else:
+            number = self._nodes.by_name[node].number
+            self._commits.submit(version_commands.add_loaded(namespace, name, key, oid, number), reply)
+
+
+def _refuse(answer: Answer, error: RustRayError) -> None:
+    answer(False, error_packing.pack_system_error(error))

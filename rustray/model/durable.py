@@ -1,0 +1,65 @@
+"""Describes durable values, in plain values for messages, the replicated log and the disk."""
+
+from __future__ import annotations
+
+from typing import Any, TypedDict
+
+
+class Entry(TypedDict):
+    """One durable version of a name.
+
+    key: identifies the bytes of the value in all stores.
+    store: the id of the durable store that has the bytes. "" stands for the store that has the record.
+    """
+
+    key: bytes
+    store: str
+    number: int
+    time: float
+    digest: bytes
+    size: int
+    replicas: int
+    info: dict[str, Any]
+    aliases: list[str]
+
+
+class Record(TypedDict):
+    """All durable versions of a name, the oldest first. A deleted name has a record without versions.
+
+    time: when the record was written. Each record of a name has a later time than the record that it replaces, even if
+        the clock was set back.
+    last: the highest version number so far.
+    """
+
+    namespace: str
+    name: str
+    time: float
+    last: int
+    keep: int
+    entries: list[Entry]
+
+
+class Write(TypedDict):
+    """One commit, as a node writes it to its durable store.
+
+    number: counts the writes of a cluster.
+    store: the id of the store, or "" if it does not exist yet.
+    objects: the key and the object of each value that the store does not have yet.
+    known: for each name that the commit depends on, the time of the record that the cluster knows, or 0.
+    prefixes: the commit depends on all names with these prefixes.
+    load: the name and the key of values that the commit removes, but that an open snapshot may still read.
+    """
+
+    number: int
+    store: str
+    namespace: str
+    records: list[Record]
+    objects: list[tuple[bytes, bytes]]
+    known: dict[str, float]
+    prefixes: list[str]
+    load: list[tuple[str, bytes]]
+
+
+WRITTEN, STALE, FAILED, UNKNOWN = "written", "stale", "failed", "unknown"
+"""The outcomes of a write. STALE means that another cluster has changed a name first. After STALE and FAILED, the store
+is unchanged."""

@@ -1,0 +1,229 @@
+"""Connects a node with the durable store of its machine. `head.version_commands` explains the rules.
+
+One thread uses the index, so the head receives reports and outcomes in the order of the store's commits. Another thread
+copies and checks values, so queries about names do not wait for large values.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import itertools
+import logging
+import mmap
+import os
+import socket
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING
+
+from rustray.durable import store_folder
+from rustray.error_packing import pack_system_error
+from rustray.errors import DurableStoreError, OutcomeUnknownError, RustRayError, VersionGoneError
+from rustray.model.durable import FAILED, STALE, UNKNOWN, WRITTEN, Write
+from rustray.model.ids import make_object_id
+from rustray.node.named_objects import NamedObjects
+from rustray.node.object_store import FileRange, StoreService
+from rustray.store.shared_memory import create_segment
+from rustray.wire.frames import Message
+
+if TYPE_CHECKING:
+    from rustray.durable.store import DurableStore, StagedValue
+
+log = logging.getLogger(__name__)
+
+RECORDS_PER_MESSAGE = 500
+RETRY_S = 2.0
+"""Seconds between two attempts to read a store that has a problem."""
+
+
+class Reporter:
+    """Uses the store, and returns the messages for the head. Its methods block, and report all errors as text."""
+
+    def __init__(self, folder: str) -> None:
+        self._folder = folder
+        self._id = ""
+        self.problem = ""
+
+    @functools.cached_property
+    def store(self) -> DurableStore:
+        from rustray.durable.store import DurableStore  # a Python without sqlite3 can do everything else
+
+        return DurableStore(self._folder)
+
+    @property
+    def has_no_store(self) -> bool:
+        """Whether the store does not exist, and the head knows that."""
+        return not self._id and not self.problem and not os.path.lexists(self._folder)
+
+    def report(self) -> list[Message]:
+        """Return the messages with the news of the store."""
+        before = self._id, self.problem
+        try:
+            records = self.store.changes()
+            self._id, self.problem = self.store.id, ""
+        except Exception as error:
+            records, self.problem = [], _reason(error)
+            if self.problem != before[1]:
+                log.warning("%s", self.problem)
+        if not records and before == (self._id, self.problem):
+            return []
+        return [
+            ("durable_records", self._id, records[first : first + RECORDS_PER_MESSAGE], self.problem)
+            for first in range(0, len(records) or 1, RECORDS_PER_MESSAGE)
+        ]
+
+    def stage(self, write: Write, places: Sequence[FileRange | None]) -> list[StagedValue] | str:
+        """Prepare the new values of a write. Return them, or the reason for the failure."""
+        values: list[StagedValue] = []
+        try:
+            for (key, _oid), place in zip(write["objects"], places, strict=True):
+                if place is None:
+                    raise RustRayError("The node could not get a value from another node. Store it again.")
+                values.append(self.store.stage(key, *place))
+        except Exception as error:
+            if values:
+                self.store.discard(values)
+            return _reason(error)
+        return values
+
+    def commit(self, write: Write, staged: list[StagedValue] | str) -> list[Message]:
+        """Commit a write with the result of `stage`. Return the messages with its outcome."""
+        answer = "durable_written", write["number"]
+        if isinstance(staged, str):
+            return [(*answer, FAILED, "", staged)]
+        try:
+            if self.store.commit(write, staged):
+                return [(*answer, WRITTEN, self.store.id, "")]
+            return [*self.report(), (*answer, STALE, "", "")]
+        except OutcomeUnknownError as error:
+            # If readers of the store see the commit, the cluster applies all of it, also what is not durable.
+            reports = self.report()
+            store = self._id if not self.problem and self.store.has(write["records"]) else ""
+            return [(*answer, UNKNOWN, store, f"{error} (on {socket.gethostname()})"), *reports]
+        except Exception as error:
+            return [(*answer, FAILED, "", _reason(error))]
+        finally:
+            if staged:
+                self.store.discard(staged)
+
+
+class DurableValues:
+    """Writes and loads durable values for the head, and reports what other clusters have written.
+
+    A gateway has no store. Its machine does not belong to the cluster.
+    """
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        objects: StoreService,
+        named: NamedObjects,
+        is_gateway: bool,
+        head: Callable[[Message], None],
+    ) -> None:
+        self._loop = loop
+        self._objects = objects
+        self._named = named
+        self._is_gateway = is_gateway
+        self._head = head
+        self._reporter = Reporter(store_folder())
+        self._index_thread = ThreadPoolExecutor(1, "rustray-durable-index")
+        self._value_thread = ThreadPoolExecutor(1, "rustray-durable-values")
+        self._last_write = 0
+        self._loading: set[bytes] = set()
+        self._numbers = itertools.count(1)
+        self._retry: asyncio.TimerHandle | None = None
+
+    def _in_loop(self, function: Callable[..., object], *arguments: object) -> None:
+        with contextlib.suppress(RuntimeError):  # the loop is closed, because the node shuts down
+            self._loop.call_soon_threadsafe(function, *arguments)
+
+    # -- reports
+
+    def refresh(self, then: Callable[[], None] = lambda: None) -> None:
+        """Report the new records of the store to the head. Then call `then`."""
+
+        def run() -> None:
+            self._send(self._reporter.report())
+            self._in_loop(then)
+
+        if self._is_gateway or self._reporter.has_no_store:
+            then()
+        else:
+            self._index_thread.submit(run)
+
+    def _send(self, messages: Sequence[Message]) -> None:
+        for message in messages:
+            self._in_loop(self._head, message)
+        if self._reporter.problem:
+            self._in_loop(self._retry_later)
+
+    def _retry_later(self) -> None:
+        if self._retry is not None:
+            self._retry.cancel()
+        self._retry = self._loop.call_later(RETRY_S, self.refresh)
+
+    # -- writes
+
+    def on_write(self, write: Write) -> None:
+        if write["number"] <= self._last_write:
+            return  # a new leader has repeated it, and receives the answer to the first message
+        self._last_write = write["number"]
+        oids = [oid for _key, oid in write["objects"]]
+        self._named.read_all(oids, lambda places: self._value_thread.submit(self._stage, write, places))
+
+    def _stage(self, write: Write, places: Sequence[FileRange | None]) -> None:
+        for name, key in write["load"]:
+            self._load(write["namespace"], name, key)
+        staged = self._reporter.stage(write, places)
+        self._index_thread.submit(lambda: self._send(self._reporter.commit(write, staged)))
+        for (_key, oid), place in zip(write["objects"], places, strict=True):
+            if place is not None:
+                self._in_loop(self._named.end_reading, oid)
+
+    # -- loads
+
+    def on_load(self, namespace: str, name: str, key: bytes) -> None:
+        if key not in self._loading:
+            self._loading.add(key)
+            self._value_thread.submit(self._load, namespace, name, key)
+
+    def _load(self, namespace: str, name: str, key: bytes) -> None:
+        result: int | RustRayError
+        try:
+            value = self._reporter.store.read(namespace, name, key)
+            if value is None:
+                result = VersionGoneError(f"This version of {name!r} was removed before it was read.")
+            elif isinstance(value, int):
+                result = value
+            else:
+                result = create_segment(None, len(value))
+                with mmap.mmap(result, len(value)) as memory:
+                    memory[:] = value
+        except Exception as error:  # the head passes it on to the program
+            result = DurableStoreError(f"Cannot read {name!r}. {_reason(error)}")
+        self._in_loop(self._loaded, namespace, name, key, result)
+
+    def _loaded(self, namespace: str, name: str, key: bytes, result: int | RustRayError) -> None:
+        self._loading.discard(key)
+        if isinstance(result, int):
+            oid = make_object_id(self._objects.keeper, next(self._numbers), 0)
+            self._named.keep(oid)
+            self._objects.add_file(oid, result, os.fstat(result).st_size)
+            self._head(("durable_loaded", namespace, name, key, oid, b""))
+        else:
+            self._head(("durable_loaded", namespace, name, key, b"", pack_system_error(result)))
+
+    def close(self) -> None:
+        """Wait until the current write has ended."""
+        if self._retry is not None:
+            self._retry.cancel()
+        self._value_thread.shutdown(wait=True, cancel_futures=True)
+        self._index_thread.shutdown(wait=True)
+
+
+def _reason(error: Exception) -> str:
+    text = str(error) if isinstance(error, RustRayError) else f"{type(error).__name__}: {error}."
+    return f"On {socket.gethostname()}: {text}"
