@@ -111,5 +111,7 @@ def commit(
 ) -> dict[str, Any]:
     """Commit changes. Wait until changes of durable values are on disk. Return the commit's result."""
     changes = (list(reads), list(prefixes), list(puts), list(deletes), list(aliases))
-    result: dict[str, Any] = session.requests.query("version_commit", namespace, snapshot, *changes)
+    result: dict[str, Any] = session.requests.query(
+        "version_commit", session.client, namespace, snapshot, *changes
+    )
     return result

@@ -75,10 +75,15 @@ def get(
     name: str, version: int | str | None = None, timeout: float | None = None, namespace: str | None = None
 ) -> Any:
     """Return a version of a named value. For the parameters see `rustray.get`."""
-    session = current()
-    return _value(
-        session, _find_loaded(session, _checked_namespace(namespace), _name(name), version), timeout
-    )
+    session, namespace, name = current(), _checked_namespace(namespace), _name(name)
+    found = _find_loaded(session, namespace, name, version)
+    try:
+        return _value(session, found, timeout)
+    except ObjectLostError:
+        if not found["durable"]:
+            raise
+    # The node with the value in memory was lost just now. Another node may have its store.
+    return _value(session, _find_loaded(session, namespace, name, version), timeout)
 
 
 def ref(name: str, *, version: int | str | None = None, namespace: str | None = None) -> ObjectRef:

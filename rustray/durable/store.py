@@ -30,7 +30,7 @@ import tempfile
 import time
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from rustray.durable import FOLDER_VARIABLE
@@ -242,7 +242,7 @@ class DurableStore:
             revision, rows, removed = self._index.revision + 1, [], set[bytes]()
             for record in write["records"]:
                 removed |= self._keys(database, record["namespace"], record["name"]) - _own_keys(record)
-                data = marshal.dumps(record, 4)
+                data = marshal.dumps(dict[str, Any](record), 4)
                 row = _row_name(record["namespace"], record["name"]), revision, zlib.crc32(data), data
                 database.execute("REPLACE INTO records VALUES (?, ?, ?, ?)", row)
                 rows.append((record, zlib.crc32(data)))

@@ -97,7 +97,7 @@ class DurableStores(Part):
         version = next((each for each in versions if each.number == number), None)
         if version is None:
             _refuse(answer, VersionGoneError(f"Version {number} of {name!r} was removed."))
-        elif not self._state.member_numbers().isdisjoint(version.nodes):
+        elif not self._nodes.by_number.keys().isdisjoint(version.nodes):
             answer(True, version.object)
         elif nodes := [node for node, store in self._state.durable.stores.items() if store == version.store]:
             self._loading.setdefault(version.key, []).append(answer)

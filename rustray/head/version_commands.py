@@ -196,7 +196,10 @@ def _finish(state: ClusterState, ticket: int, result: Result) -> None:
 
 
 def _choose_writer(state: ClusterState, change: Change) -> int:
-    """Return the oldest node that has the store of a changed name, or else the oldest node."""
+    """Return a node with the store of a changed name, or else with the store of the oldest node that has a store.
+
+    Among these nodes, prefer the node of the client. It has the values, and it was running a moment ago.
+    """
     durable = state.durable
     homes = {durable.homes.get((change["namespace"], name), "") for name in _names(change)} - {""}
     nodes = [node.number for node in state.nodes.values() if node.removed is None and node.total]
@@ -204,7 +207,10 @@ def _choose_writer(state: ClusterState, change: Change) -> int:
         raise Refused("not_written", "The cluster has no node for durable values. Add one: rustray scale 1.")
     if durable.problems:  # the unreadable store may have these names
         raise Refused("not_written", next(iter(durable.problems.values())))
-    return min(nodes, key=lambda node: (durable.stores.get(node) not in homes, node))
+    stores = [durable.stores[node] for node in sorted(nodes) if durable.stores.get(node)]
+    store = next((each for each in stores if each in homes), stores[0] if stores else "")
+    nodes = [node for node in nodes if durable.stores.get(node, "") == store]
+    return change["node"] if change["node"] in nodes else min(nodes)
 
 
 def _plan(state: ClusterState, change: Change, store: str) -> Write:
@@ -293,7 +299,7 @@ def add_loaded(
     """A node has loaded a durable value into an object. -> {}."""
     index = state.versions
     for version in index.names.get((namespace, name), Name()).versions:
-        if version.key == key and state.member_numbers().isdisjoint(version.nodes):
+        if version.key == key:
             index.replace_object(version, object, [node])
             return {}
     index.released.append((object, [node]))

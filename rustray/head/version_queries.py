@@ -24,7 +24,7 @@ from rustray.head.commits import Part, Shared, refusal
 from rustray.head.durable_stores import DurableStores
 from rustray.head.queries import Answer
 from rustray.head.versions import Name, Selector, Version, new_change
-from rustray.model.ids import node_client, owner_node_of
+from rustray.model.ids import node_client, node_of, owner_node_of
 
 WAIT_S = 2.0
 """Maximum time that a query waits for a new version. The client then repeats the query, perhaps to another head."""
@@ -49,9 +49,10 @@ class VersionQueries(Part):
 
     # -- changes ---------------------------------------------------------------------------------------
 
-    def ask_version_commit(self, answer: Answer, namespace: str, *fields: Any) -> None:
+    def ask_version_commit(self, answer: Answer, client: int, namespace: str, *fields: Any) -> None:
         """Commit a change. For the arguments see `versions.Change`."""
         change = new_change(namespace, self._wall(), *fields)
+        change["node"] = node_of(client)
 
         def done(result: dict[str, Any]) -> None:
             if "error" in result:
@@ -198,7 +199,10 @@ class VersionQueries(Part):
         members = self._state.member_numbers()
         rows = []
         for name, version in named:
-            nodes = [node for node in version.nodes if node in members]
+            # A durable value is loaded again, instead of waiting for a node that may be lost.
+            nodes = [
+                node for node in version.nodes if node in (self._nodes.by_number if version.key else members)
+            ]
             if version.value is not None:
                 values_bytes -= version.size
             rows.append(

@@ -37,6 +37,7 @@ class Change(TypedDict):
     deletes: name and version. 0: the whole name.
     aliases: name, alias and version.
     rewrites: names that stay as they are, but are written to a durable store again.
+    node: the node of the client, or 0.
     """
 
     namespace: str
@@ -48,6 +49,7 @@ class Change(TypedDict):
     deletes: Sequence[tuple[str, int]]
     aliases: Sequence[tuple[str, str, int]]
     rewrites: Sequence[str]
+    node: int
 
 
 def new_change(
@@ -71,6 +73,7 @@ def new_change(
         "deletes": deletes,
         "aliases": aliases,
         "rewrites": rewrites,
+        "node": 0,
     }
 
 
@@ -285,7 +288,8 @@ class VersionIndex:
         }
         for name, alias, number in change["aliases"]:
             self.set_alias(namespace, name, alias, number)
-        for name in dict.fromkeys([*versions, *(row[0] for row in (*change["deletes"], *change["aliases"]))]):
+        changed = [name for name, _number in change["deletes"]] + [row[0] for row in change["aliases"]]
+        for name in dict.fromkeys([*versions, *changed]):
             self.prune(namespace, name)
         return {"commit": self.commit, "versions": versions}
 

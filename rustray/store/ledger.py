@@ -29,8 +29,8 @@ from rustray.store.object_table import ObjectTable
 from rustray.store.records import (
     BLOCK,
     INLINE,
-    LOST,
     LOCAL,
+    LOST,
     PENDING,
     PULLING,
     SPILLING,

@@ -537,6 +537,7 @@ QUESTIONS: dict[str, Fields] = {
     # named values
     "version_commit": Fields(
         "Change named values, unless a value that was read has changed. Returns the result of `commit_versions`.",
+        client=CLIENT,
         namespace=TEXT,
         snapshot=COUNT,
         reads=ListOf(Row(TEXT, SELECTOR, COUNT)),

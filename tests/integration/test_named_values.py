@@ -451,7 +451,7 @@ def test_a_restarted_kernel_has_its_values_and_classes_back(running: Cluster) ->
         # Each call of `init` has another namespace.
         connect = f"rustray.shutdown()\nrustray.init({running.address!r})\n"
         assert not notebook.run(connect + "%rustray store count").text["stderr"]
-        assert "Restored: count." in notebook.run(connect + "%rustray store -r").text["stdout"]
+        assert "Restored: count, data, model." in notebook.run(connect + "%rustray store -r").text["stdout"]
         stored = notebook.run("rustray.shutdown()\nrustray.init(num_cpus=1)\n%rustray store count")
         assert not stored.text["stderr"]
         stored = notebook.run("%rustray store --no-durable count")

@@ -165,7 +165,7 @@ def test_a_command_that_may_be_applied_is_never_reported_as_not_committed() -> N
 def test_a_new_leader_finishes_a_durable_commit(is_written: bool) -> None:
     log, received, acknowledged = RefusingLog(), list[tuple[Any, ...]](), list[int]()
     puts = [("a", 0, {**SMALL, "value": None, "object": b"o" * 16, "nodes": [1], "key": b"k" * 16})]
-    query = "query", DRIVER, 1, "version_commit", ("", 0, [], [], puts, [], [])
+    query = "query", DRIVER, 1, "version_commit", (DRIVER, "", 0, [], [], puts, [], [])
 
     def lead(epoch: int) -> Head:
         head = Head(lambda: 1.0, lambda: 1.0, log, epoch, may_grow=True)
@@ -192,7 +192,7 @@ def test_snapshots_are_read_while_a_commit_is_pending(bench: Bench) -> None:
     ((*_, (_number, commit, names)),) = bench.received()
     assert names == []
     bench.log.held = True
-    bench.send("query", OTHER, 2, "version_commit", ("", 0, [], [], [("a", 0, SMALL)], [], []))
+    bench.send("query", OTHER, 2, "version_commit", (OTHER, "", 0, [], [], [("a", 0, SMALL)], [], []))
     bench.send("query", OTHER, 3, "version_find", ("", "a", None))  # it must contain the new version
     bench.send("query", DRIVER, 4, "snapshot_find", ("", "a", None, commit))
     assert bench.received() == [("answer", DRIVER, 4, True, [])]
@@ -205,7 +205,7 @@ def test_snapshots_are_read_while_a_commit_is_pending(bench: Bench) -> None:
 
 def commit_names(bench: Bench, namespace: str, puts: Sequence[str] = (), deletes: Sequence[str] = ()) -> None:
     changes = [(name, 0, SMALL) for name in puts], [(name, 0) for name in deletes], []
-    bench.send("query", OTHER, 1, "version_commit", (namespace, 0, [], [], *changes))
+    bench.send("query", OTHER, 1, "version_commit", (OTHER, namespace, 0, [], [], *changes))
     assert bench.received()[0][3]
 
 
