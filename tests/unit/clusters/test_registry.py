@@ -45,6 +45,7 @@ class TestProcesses:
         registry.sweep()
         assert not os.path.exists(process.folder)
 
+    @pytest.mark.linux
     def test_processes_of_other_containers_are_kept(self) -> None:
         boot = this_place().system.partition(" ")[0]
         # One container has the machine's name, as with Docker's --network host. The other one has its own name.
@@ -56,6 +57,7 @@ class TestProcesses:
         registry.sweep()
         assert all(os.path.exists(one.folder) for one in others)
 
+    @pytest.mark.linux
     def test_processes_from_before_a_reboot_are_removed(self) -> None:
         before = register(system="an-earlier-boot pid:[1]")
         elsewhere = register(system="an-earlier-boot pid:[1]", hostname="other")
