@@ -11,6 +11,7 @@ import threading
 import time
 from dataclasses import dataclass, field
 from html import escape
+from typing import Any
 
 from rustray.console import bars, cells
 from rustray.console.bars import colour_bar, laid_out, task_counts
@@ -119,6 +120,9 @@ class CellCard:
         # This id belongs to the cell. So a card of an earlier kernel in the same front end is updated too.
         self._display_id = f"rustray-{state.cell}"
         self.is_shown = False
+        self._from_before = from_before
+        self._parent: dict[str, Any] | None = None
+        """For a cell of an earlier kernel, the request of the notebook cell that has attached it."""
         self._lock = threading.Lock()
 
     def __repr__(self) -> str:
@@ -142,6 +146,8 @@ class CellCard:
         from IPython.display import display
 
         self.is_shown = True
+        if self._from_before and (shell := cells.kernel_shell()) is not None:
+            self._parent = shell.get_parent()
         display(self, display_id=self._display_id)  # type: ignore[no-untyped-call]
 
     def update(self, state: CellState) -> None:
@@ -163,4 +169,7 @@ class CellCard:
                 "transient": {"display_id": self._display_id},
             }
             # Front ends find the card by its id. Clients without a front end only listen to the running cell.
-            cells.publish(shell, shell.get_parent(), "update_display_data", json.dumps(content))
+            # Such clients do not restart kernels, so the updates of an attached cell stay out of later cells.
+            cells.publish(
+                shell, self._parent or shell.get_parent(), "update_display_data", json.dumps(content)
+            )

@@ -375,6 +375,7 @@ def _run(
     except BaseException:  # a value that cannot be pickled, or the stop button
         card.update(replace(card.state, status=FAILED, ended=time.time()))
         raise
+    del variables, mentioned  # the traceback of a failed cell keeps this frame
     # If this run fails, the value of an earlier run must not remain under this name.
     named_cells(shell.user_ns).pop(name, None)
     card.update(CellState(request.cell, name, total=request.total, mapped=loop is not None))
@@ -390,6 +391,7 @@ def _run(
         if run.partial is not None:
             named_cells(shell.user_ns)[name] = run.partial
         shell.user_ns.update(run.variables)
+        request = request.without_values()
     for index, variable_name in enumerate(wanted, 1):
         shell.user_ns[variable_name] = [row[index] for row in rows] if loop is not None else rows[0][index]
     values = [row[0] for row in rows]

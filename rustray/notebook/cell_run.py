@@ -91,6 +91,7 @@ class CellRun:
                 self._finish_card(dataclasses.replace(self._card.state, status=status, ended=time.time()))
         if self._end is not None and not self._continues and self._client.session.ended is None:
             self._client.server.delivered.remote(self._request.cell)
+        self._request = self._request.without_values()  # a traceback keeps this object
 
     def _describe_kept(self) -> str | None:
         """Return a sentence about the values that a failed or stopped cell still has."""
@@ -117,9 +118,9 @@ class CellRun:
 
     def results(self) -> list[list[Any]]:
         """Run a cell and wait for it. Return rows of values, after all output has arrived."""
-        request = self._request
+        request = self._request.without_values()
         self._sent = True  # an interrupt in the next line may come after the message was sent
-        self._end = self._client.run(request, self._last_output.note)
+        self._end = self._client.run(self._request, self._last_output.note)
         if self._card is not None:
             self._client.cards.show(self._card)
         else:

@@ -68,6 +68,10 @@ class CellRequest:
     def total(self) -> int:
         return 1 if self.elements is None else len(self.elements)
 
+    def without_values(self) -> CellRequest:
+        """Return a copy that does not keep the variables and elements in memory."""
+        return replace(self, names=NOTHING, elements=None if self.elements is None else ())
+
 
 class Phase(Enum):
     """How far the submission of a cell is. If a cell is stopped, it may go directly from NEW to SUBMITTED."""
@@ -164,8 +168,7 @@ class CellTasks:
     def _finish_submission(self) -> None:
         with self._session.objects.lock:
             self._phase = Phase.SUBMITTED
-            elements = None if self.request.elements is None else ()
-            self.request = replace(self.request, names=NOTHING, elements=elements)
+            self.request = self.request.without_values()
             self.left_out = self.total - len(self.rows)
             self._check_end()
 

@@ -29,6 +29,7 @@ from rustray.console.output import Output
 from rustray.errors import RuntimeEnvSetupError, TaskCancelledError
 from rustray.model.ids import is_internal_code
 from rustray.runtime_env import set_warning_filters
+from rustray.system.processes import peak_memory
 from rustray.wire.frames import Connection, Message
 from rustray.wire.page import LeasePage
 from rustray.worker import main_module
@@ -44,6 +45,8 @@ NO_THREAD = 75
 """Exit status of a worker that could not start its thread and has read nothing from its sockets (EX_TEMPFAIL)."""
 LAST_SEND_S = 2.0
 """Seconds within which the sockets must take the last messages of a worker that ends."""
+COLLECT_BYTES = 16 << 20
+"""The garbage collector runs at the end of a lease if the peak memory has grown by this much since its last run."""
 SHORT_QUEUE = 16
 """If fewer calls than this wait for an actor, each result is sent immediately. Otherwise, results are sent together."""
 
@@ -57,6 +60,8 @@ class Worker:
         self._functions = FunctionCache()
         self._durations: dict[Any, float] = {}
         """How long each function ran the last time, in seconds."""
+        self._lease_has_ended = False
+        self._collected_at = peak_memory()
         self._invoke: Invoke = self._call_function
         self._surroundings: Changes | None = None
         """The surroundings of the lease whose task ran last."""
@@ -305,6 +310,7 @@ class Worker:
         self._hooks.cancelled_calls = {call for call in calls if call[0] != channel.client}
         self._inbox.drop(channel)
         self._functions.end_lease(channel.lease)
+        self._lease_has_ended = self._actor is None
 
     def _cancel(self, channel: Channel, number: int, recursive: bool) -> None:
         if recursive:
@@ -327,8 +333,7 @@ class Worker:
     def _tick(self) -> None:
         now = time.monotonic()
         self._interruption.tick()
-        if self._functions.remove_unused():
-            gc.collect()  # classes and recursive functions are parts of reference cycles
+        self._collect_garbage()
         if self._executor.retiring and not self._is_needed():
             self._on_exit_when_idle()
         self._lending.tick(next(iter(self._running_tasks()), None), time.monotonic(), time.process_time())
@@ -336,6 +341,17 @@ class Worker:
         if self._interruption.current is not None or self._actor is not None:
             self._output.tick(now)
             self._flush()
+
+    def _collect_garbage(self) -> None:
+        """Free old definitions. Classes, and functions with their global variables, are parts of reference cycles.
+
+        Python counts objects and not bytes, so it would collect a few large ones very late.
+        """
+        has_grown = self._lease_has_ended and peak_memory() > self._collected_at + COLLECT_BYTES
+        self._lease_has_ended = False
+        if self._functions.remove_unused() or has_grown:
+            self._collected_at = peak_memory()
+            gc.collect()
 
     def _running_tasks(self) -> list[Running]:
         current = self._interruption.current
