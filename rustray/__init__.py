@@ -120,7 +120,9 @@ if TYPE_CHECKING:  # with `__getattr__`, type checkers would accept every misspe
     from rustray import actor as actor
     from rustray import cloudpickle as cloudpickle
     from rustray import clusters as clusters
+    from rustray import errors as errors
     from rustray import experimental as experimental
+    from rustray import runtime_context as runtime_context
     from rustray import runtime_env as runtime_env
     from rustray import testing as testing
     from rustray import util as util

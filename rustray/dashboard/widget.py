@@ -84,6 +84,7 @@ class Dashboard:
     def __init__(self, panels: list[str], tables: dict[str, Any], updater: _Updater, cluster: str) -> None:
         self.panels = panels
         self.seen = time.monotonic()
+        self.in_marimo = False
         self._key = uuid.uuid4().hex
         self.widget = PanelsWidget(
             bokehjs_gz=_bokehjs(), items=items(panels), tables=tables, cluster=cluster, key=self._key
@@ -113,6 +114,7 @@ class Dashboard:
 
     def _display_(self) -> PanelsWidget:
         """Return the object that marimo shows."""
+        self.in_marimo = True
         return self.widget
 
     def _show_picture(self, html: str, update: bool) -> None:
@@ -198,6 +200,8 @@ class _Updater:
     def _update(self) -> bool:
         """Update the visible dashboards. Return whether there are any."""
         now, dashboards = self._cell_began or time.monotonic(), list(self._dashboards)
+        # marimo has no events for cells. So assume that a cell has been running since the last message of a page.
+        now = max((dashboard.seen for dashboard in dashboards if dashboard.in_marimo), default=now)
         visible = [dashboard for dashboard in dashboards if now - dashboard.seen < VISIBLE_S]
         # The others are added again when their page reports that they are visible.
         self._dashboards.difference_update(set(dashboards).difference(visible))

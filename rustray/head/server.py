@@ -8,18 +8,22 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import shutil
 import time
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from rustray.clusters import registry
 from rustray.clusters.daemon import Daemon, read_settings
 from rustray.consensus.replica import grpc_address, raft_address
-from rustray.errors import ClusterStartError, OptionError
+from rustray.errors import ClusterStartError, OptionError, VersionMismatchError
 from rustray.head import commands
 from rustray.head.connections import NodeConnections, accepts_connections
 from rustray.head.metrics import SEND_EVERY_S, History
 from rustray.head.state import ClusterState
+from rustray.system.files import write_private
+from rustray.wire.builds import build_of
 from rustray.wire.frames import Message
 from rustray.wire.security import (
     Security,
@@ -40,6 +44,20 @@ CHECK_VOTE_S = 0.5
 """How often a head without a vote checks whether it can vote now."""
 RETRY_S = 0.5
 """If an elected head cannot commit its election, it tries again after this time. Its disk may have space then."""
+STATE_BUILD = build_of("head/commands", "head/records", "head/state", "head/versions")
+"""Identifies the code that gives the journal its meaning. Other code may skip or misread its entries."""
+STATE_BUILD_FILE = "state-build"
+
+
+def check_state_build(storage: str) -> None:
+    """Raise VersionMismatchError if other code has written the journal in the folder `storage`."""
+    path = Path(storage, STATE_BUILD_FILE)
+    if os.path.exists(path) and path.read_text() not in ("", STATE_BUILD):  # empty after a power failure
+        raise VersionMismatchError(
+            f"Another build of RustRay has written the journal in {storage}, and this build may misread it. Restart "
+            "the head with that build, or move the folder away to start an empty cluster. To use the journal anyway, "
+            f"back up the folder and delete {path}."
+        )
 
 
 def main() -> None:
@@ -76,6 +94,7 @@ class HeadProcess(Daemon):
         self._heads = settings["heads"] or [reachable_address(bound)]
         self._address = _own_address(bound, self._heads)
         self._storage = settings["storage"] or registry.head_storage(self._address)
+        check_state_build(self._storage)
         others = [raft_address(head) for head in self._heads if head != self._address]
         host, _port = split_address(bound)
         _host, port = split_address(raft_address(self._address))
@@ -94,6 +113,8 @@ class HeadProcess(Daemon):
         )
         try:
             registry.store_token(self._storage, security.token)
+            if not os.path.exists(path := os.path.join(self._storage, STATE_BUILD_FILE)):
+                write_private(path, STATE_BUILD)
             registry.update(
                 self.folder,
                 name=f"head-{self._heads.index(self._address) + 1}",

@@ -45,9 +45,16 @@ def _checksums() -> dict[str, int | None]:
 
 
 _AT_IMPORT = _checksums()
-BUILD = (
-    f"{zlib.crc32(repr([(path.removeprefix(FOLDER), crc) for path, crc in _AT_IMPORT.items()]).encode()):08x}"
-)
+
+
+def build_of(*prefixes: str) -> str:
+    """Return the checksum of the modules whose path in the package begins with one of `prefixes`."""
+    modules = [(path[len(FOLDER) + 1 :], checksum) for path, checksum in _AT_IMPORT.items()]
+    chosen = [module for module in modules if module[0].startswith(prefixes)]
+    return f"{zlib.crc32(repr(chosen).encode()):08x}"
+
+
+BUILD = build_of("")
 PYTHON = f"{sys.version_info[0]}.{sys.version_info[1]}"
 """Pickled functions contain bytecode, which works only with the same minor version of Python."""
 VERSIONS = (BUILD, PYTHON)

@@ -190,6 +190,7 @@ def actors(ref: ObjectRef[int]) -> None:
 def modules() -> None:
     rustray.dashboard("nodes")
     rustray.clusters.list()
+    print(rustray.errors.TaskError, rustray.runtime_context.RuntimeContext)
     print(rustray.actor.exit_actor, rustray.exceptions.RayTaskError, rustray.exceptions.GetTimeoutError)
     rustray.runtime_env.RuntimeEnv()
     rustray.testing.Cluster()

@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from rustray.clusters import processes
+from rustray.errors import VersionMismatchError
 from rustray.wire.builds import BUILD, FOLDER
 
 PRELUDE = """
@@ -83,3 +85,20 @@ for address in ("local", "dask://127.0.0.1:1"):
         rustray.init(address)
 """
     run(copy, program)
+
+
+@pytest.mark.slow
+def test_head_refuses_the_journal_of_other_commands(copy: Path) -> None:
+    storage = copy / "storage"
+    start = f"""
+from rustray.clusters import processes
+processes.start(processes.HeadSettings(storage={str(storage)!r}, lifeline=True)).stop()
+"""
+    run(copy, "edit('kv.py')")
+    run(copy, start)
+    processes.start(processes.HeadSettings(storage=str(storage), lifeline=True)).stop()
+    (storage / "state-build").unlink()
+    run(copy, "edit('head/commands.py')")
+    run(copy, start)
+    with pytest.raises(VersionMismatchError, match="journal.*Restart the head with that build"):
+        processes.start(processes.HeadSettings(storage=str(storage), lifeline=True))

@@ -112,6 +112,14 @@ def test_widgets_are_updated_during_a_long_cell(session: Session) -> None:
     assert visible.seen > 100.0 and updater._update()
 
 
+def test_widgets_are_updated_during_a_long_cell_of_marimo(session: Session) -> None:
+    updater = new_updater(session)
+    visible, replaced = updater.add(["queues"]), updater.add(["queues"])
+    assert visible._display_() is visible.widget and replaced._display_() is replaced.widget
+    replaced.seen, visible.seen = -200.0, -100.0
+    assert updater._update() and updater._dashboards == {visible}
+
+
 def test_visible_and_reappearing_widgets_show_that_the_session_ended(session: Session) -> None:
     updater = new_updater(session)
     visible, hidden = updater.add(["queues"]), updater.add(["queues"])
