@@ -397,7 +397,8 @@ class Watch(Iterator[ObjectRef]):
             self._accept(*self._fetch())
         return self._ready.popleft()
 
-    __aiter__ = Iterator.__iter__
+    def __aiter__(self) -> Watch:
+        return self
 
     async def __anext__(self) -> ObjectRef:
         import asyncio

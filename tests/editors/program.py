@@ -64,6 +64,11 @@ def anything(x: Any) -> Any:
     return x
 
 
+@rustray.remote
+def factorial(n: int) -> int:
+    return n * rustray.get(factorial.remote(n - 1)) if n else 1
+
+
 def results() -> None:
     ref = square.remote(2)
     assert_type(ref, ObjectRef[int])
@@ -91,6 +96,8 @@ async def awaited() -> None:
     assert_type(await asyncio.gather(square.remote(2), label.remote(1)), tuple[int, str])
     async for ref in count.remote(3):
         assert_type(await ref, int)
+    async for version in rustray.watch("model"):
+        await version
 
 
 def arguments(ref: ObjectRef[int], unit: ObjectRef[str], bare: ObjectRef) -> None:

@@ -27,3 +27,13 @@ def test_another_minor_version_of_python_is_refused() -> None:
 
 def test_missing_packages_are_left_out() -> None:
     assert installed(["pytest", "no-such-package"]).keys() == {PYTHON, "pytest"}
+
+
+@pytest.mark.slow
+def test_dask_refuses_a_task_of_another_build(monkeypatch: pytest.MonkeyPatch) -> None:
+    pytest.importorskip("distributed")
+    from rustray.engines import dask_engine
+
+    monkeypatch.setattr(dask_engine, "BUILD", "0badc0de")  # as after the plugin of another program
+    with pytest.raises(VersionMismatchError, match="another build"):
+        dask_engine._RUN(b"")
