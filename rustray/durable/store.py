@@ -387,7 +387,7 @@ class DurableStore:
 
 def _connect(path: str) -> sqlite3.Connection:
     address = f"file://{quote(os.fsencode(path))}?mode=rw"  # never create a missing index
-    database = sqlite3.connect(address, LOCK_TIMEOUT_S, isolation_level=None, uri=True)
+    database = sqlite3.connect(address, timeout=LOCK_TIMEOUT_S, isolation_level=None, uri=True)
     try:
         # A journal that persists keeps its space, and needs no sync of the folder. `secure_delete` needs more space.
         database.executescript(

@@ -14,7 +14,6 @@ Several clusters share a durable store, so the store decides, and each cluster h
 from __future__ import annotations
 
 from collections.abc import Sequence
-from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -218,7 +217,7 @@ def _plan(state: ClusterState, change: Change, store: str) -> Write:
     durable, index, members = state.durable, state.versions, state.member_numbers()
     namespace, names, prefixes = change["namespace"], _names(change), list(change["prefixes"])
     after = index.copy_of(namespace, names)
-    after.apply(deepcopy(change), members)
+    after.apply(change, members)
     read = [name for name, _selector, _number in change["reads"]]
     for prefix in prefixes:
         read += [name for space, name in durable.times if space == namespace and name.startswith(prefix)]

@@ -11,8 +11,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from copy import deepcopy
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from itertools import takewhile
 from typing import Any, TypedDict
 
@@ -299,7 +298,9 @@ class VersionIndex:
         copy.commit = self.commit
         for name in names:
             key = namespace, name
-            copy.names[key] = deepcopy(self.names.get(key)) or Name(self.last_number(*key))
+            record = self.names.get(key) or Name(self.last_number(*key))
+            aliases = {alias: list(history) for alias, history in record.aliases.items()}
+            copy.names[key] = replace(record, versions=list(map(replace, record.versions)), aliases=aliases)
             insort(copy._sorted, key)
             copy._forget(key)
         return copy

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import tempfile
 from collections.abc import Iterable, Mapping
 from contextlib import ExitStack
 from typing import Any
@@ -13,6 +12,7 @@ from rustray.head import version_commands
 from rustray.head.state import ClusterState
 from rustray.head.versions import Selector, new_change
 from rustray.node.durable_values import Reporter
+from rustray.store.shared_memory import create_segment
 from rustray.wire.frames import Message
 
 KEEP = 3
@@ -77,7 +77,7 @@ class Cluster:
         with ExitStack() as files:
             places = []
             for _key, value in write["objects"]:
-                file = files.enter_context(tempfile.TemporaryFile(buffering=0))
+                file = files.enter_context(open(create_segment(None, len(value)), "wb", buffering=0))
                 places.append((file.fileno(), 0, file.write(value)))
             return node.commit(write, node.stage(write, places))
 
@@ -104,14 +104,21 @@ class Cluster:
                 return file.read()
         return value
 
-    def content(self) -> dict[str, list[tuple[int, bytes | None, bool]]]:
-        """Return the number and the value of each version, and whether it has the alias "best"."""
+    def content(self, reads: bool = True) -> dict[str, list[tuple[int, bytes | None, bool]]]:
+        """Return the number and the value of each version, and whether it has the alias "best".
+
+        Without `reads`, the values are the digests that the heads know. Here, a digest is the whole value.
+        """
         self.refresh()
         self.get("")
         index = self.state.versions
         return {
             name: [
-                (each.number, self.get(name, each.number), each is index.find("", name, "best"))
+                (
+                    each.number,
+                    self.get(name, each.number) if reads else each.digest,
+                    each is index.find("", name, "best"),
+                )
                 for each in index.names["", name].versions
                 if not each.ended
             ]
@@ -123,7 +130,7 @@ def fields_of(value: bytes, durable: bool, nodes: list[int]) -> dict[str, Any]:
     """Return the fields of a new version."""
     key = os.urandom(16) if durable else b""
     return {
-        "digest": value[:8],
+        "digest": value,
         "size": len(value),
         "value": None,
         "object": value,

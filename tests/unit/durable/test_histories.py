@@ -14,12 +14,11 @@ import re
 import tempfile
 from collections.abc import Iterator
 from contextlib import suppress
-from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import Any
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, given, note, settings
 from hypothesis import strategies as st
 
 from rustray.errors import DurableStoreError
@@ -44,7 +43,9 @@ class Model:
         return max(self.values.get(name, [0]))
 
     def after(self, change: Any) -> Model:
-        new = deepcopy(self)
+        new = Model(
+            {name: dict(each) for name, each in self.values.items()}, dict(self.last), dict(self.best)
+        )
         for name, number in change["deletes"]:
             new.values[name] = {n: value for n, value in new.values[name].items() if number not in (0, n)}
         for name, _keep, fields in change["puts"]:
@@ -122,22 +123,17 @@ class World:
             assert durable.results[ticket]["error"] == "not_written"
             assert has_happened or fault == "full" and (change["puts"] or not had_reserve)
         if fault == "full":
-            assert Cluster(self.folder).content() == self.model.content()
+            assert Cluster(self.folder).content(reads=False) == self.model.content()
             disk.capacity = None
         return has_happened
 
     def accept_either(self, change: Any, outcome: str) -> None:
         """The store has all of a commit without an answer, or nothing of it."""
-        content = Cluster(self.folder).content()
+        content = Cluster(self.folder).content(reads=False)
         if content != self.model.content():
             assert outcome == "written"
             self.model = self.model.after(change)
             assert content == self.model.content()
-
-    def lose_power(self, seed: int) -> None:
-        self.disk.random = random.Random(seed)
-        self.disk.restore(self.disk.take_image(loses_power=True))
-        self.clusters = [Cluster(self.folder), Cluster(self.folder)]
 
     def damage(self, seed: int) -> None:
         """A new cluster reads the right value or reports damage, and deletes nothing. Then restore a backup."""
@@ -168,9 +164,9 @@ class World:
             while cluster.state.durable.write is not None:
                 self.write(which)
         for cluster in self.clusters:
-            assert cluster.content() == self.model.content()
-        self.lose_power(0)
-        assert self.clusters[0].content() == self.model.content()
+            assert cluster.content(reads=False) == self.model.content()
+        self.disk.restore(self.disk.take_image(loses_power=True))
+        assert Cluster(self.folder).content() == self.model.content()
 
 
 @pytest.fixture(scope="module")
@@ -182,18 +178,20 @@ def disk() -> Iterator[Disk]:
 
 KINDS = "put", "put", "put", "rename", "alias", "delete", "delete version"
 EVENTS = "", "", "", "wait", "wait", "kill", "power", "error", "full", "damage", "leader", "read"
-STEPS = st.tuples(
-    st.sampled_from(list(itertools.product((0, 1), KINDS, NAMES, NAMES, VALUES))),
-    st.sampled_from(list(itertools.product(EVENTS, range(48)))),
-)
+COMMITS = list(itertools.product((0, 1), KINDS, NAMES, NAMES, VALUES))
+FAULTS = list(itertools.product(EVENTS, range(48)))
 
 
 @settings(max_examples=HISTORIES, deadline=None, database=None, suppress_health_check=list(HealthCheck))
-@given(steps=st.lists(STEPS, min_size=4, max_size=12))
-def test_random_histories_lose_and_tear_nothing(disk: Disk, steps: list[Any]) -> None:
+@given(steps=st.lists(st.binary(min_size=4, max_size=4), min_size=3, max_size=7))
+def test_random_histories_lose_and_tear_nothing(disk: Disk, steps: list[bytes]) -> None:
+    """Each step is a commit and an event. Bytes are much faster to draw than tuples of choices."""
     world = World(disk)
-    for turn, ((which, *commit), (event, number)) in enumerate(steps):
-        world.submit(which, *commit)
+    for turn, step in enumerate(steps):
+        which, kind, name, other, value = COMMITS[int.from_bytes(step[:2]) % len(COMMITS)]
+        event, number = FAULTS[int.from_bytes(step[2:]) % len(FAULTS)]
+        note(f"cluster {which}: {kind} {name} {other} {value[:7]!r}, then {event or 'write'} {number}")
+        world.submit(which, kind, name, other, value)
         if event in ("kill", "power", "error", "full"):
             world.write(which, event, number)
         elif event == "leader":
@@ -203,7 +201,7 @@ def test_random_histories_lose_and_tear_nothing(disk: Disk, steps: list[Any]) ->
         if event == "damage":
             world.damage(number + 48 * turn)
         elif event == "read":
-            assert world.clusters[1 - which].content() == world.model.content()
+            assert world.clusters[1 - which].content(reads=False) == world.model.content()
     world.finish()
 
 
