@@ -154,7 +154,10 @@ def processes_left() -> list[str]:
     for process in psutil.process_iter():
         try:
             if process.status() != psutil.STATUS_ZOMBIE and (process.pid in children or is_marked(process)):
-                left.append(f"process {process.pid} ({' '.join(process.cmdline())})")
+                command = " ".join(process.cmdline())
+                # Since Python 3.14, even a ThreadPool starts this process. It ends with its parent.
+                if not ("multiprocessing.resource_tracker" in command and process.ppid() == os.getpid()):
+                    left.append(f"process {process.pid} ({command})")
         except psutil.Error:  # the process has ended, or it belongs to another user
             continue
     return left

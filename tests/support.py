@@ -91,6 +91,7 @@ def start_program(code: str, *arguments: str, folder: Path | None = None) -> sub
     script = folder / f"program-{os.getpid()}-{time.monotonic_ns()}.py"
     script.write_text(textwrap.dedent(code))
     environment = {**os.environ, "PYTHONPATH": str(ROOT), "PYTHONUNBUFFERED": "1"}
+    environment["PYTHONWARNINGS"] = "ignore:This process (pid=:DeprecationWarning"  # programs fork on purpose
     return subprocess.Popen(
         [sys.executable, str(script), *arguments],
         stdin=subprocess.PIPE,

@@ -125,6 +125,8 @@ def _names(statement: ast.stmt) -> tuple[list[str], set[str]]:
     top = symtable.symtable(ast.unparse(ast.fix_missing_locations(module)), "<cell>", "exec")
     reads, binds = [], set()
     for symbol in top.get_symbols():
+        if symbol.get_name() == "__conditional_annotations__":  # a variable of the compiler of Python 3.14
+            continue
         if symbol.is_referenced():
             reads.append(symbol.get_name())
         if symbol.is_assigned() or symbol.is_imported():

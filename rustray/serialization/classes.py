@@ -290,7 +290,7 @@ def _class_arguments(cls: type) -> tuple[Any, ...]:
     if typing.NamedTuple in bases:  # this base would create a tuple without fields
         bases = cls.__bases__
     elif typing.is_typeddict(cls):  # Python 3.11 does not keep the bases of a subclass
-        bases = tuple(typing.TypedDict if base is dict else base for base in bases)
+        bases = tuple(typing.cast(type, typing.TypedDict) if base is dict else base for base in bases)
     if "__slots__" in cls.__dict__:
         namespace["__slots__"] = cls.__dict__["__slots__"]
     return kind, name, bases, {**namespace, "__qualname__": cls.__qualname__}

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import pty
 import sys
-import warnings
 from pathlib import Path
 
 import pytest
@@ -189,9 +188,7 @@ print("result", rustray.get(ask.remote("second? ")))
 
 def start_in_terminal(program: Path) -> tuple[int, int]:
     """Return the pid of the program, and the descriptor of its terminal."""
-    # Python 3.12 warns of a fork in a process with threads. The child only calls `execv`.
-    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
-        pid, terminal = pty.fork()
+    pid, terminal = pty.fork()
     if pid == 0:
         os.execv(sys.executable, [sys.executable, program])
     return pid, terminal

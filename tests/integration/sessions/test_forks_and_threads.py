@@ -7,7 +7,6 @@ import multiprocessing
 import os
 
 import numpy as np
-import pytest
 
 import rustray
 from rustray.exceptions import SessionError
@@ -15,7 +14,6 @@ from tests.integration.sessions.functions import double
 from tests.support import Gate, eventually, run_program, threads_in_get
 
 
-@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")  # Python 3.12 warns of such forks
 class TestFork:
     def test_calls_in_a_forked_child_are_errors_and_the_parent_continues(self, cluster):
         ref = double.remote(4)
@@ -55,8 +53,7 @@ class TestFork:
     def test_a_forked_child_can_start_its_own_session(self, tmp_path):
         output = run_program(
             """
-            import os, rustray, warnings
-            warnings.filterwarnings("ignore", "This process .* is multi-threaded")
+            import os, rustray
             rustray.init(num_cpus=1)
 
             @rustray.remote

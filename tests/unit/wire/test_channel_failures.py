@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 
 import grpc.aio
 import pytest
@@ -18,11 +19,9 @@ def test_dial_fails_without_an_answer(caplog: pytest.LogCaptureFixture) -> None:
     async def test() -> None:
         with pytest.raises(ChannelUnavailable, match="No head or node answers at 127.0.0.1:1"):
             await dial("127.0.0.1:1", HELLO, SECURITY, TIMEOUT_S)
-        listener = await asyncio.start_server(lambda _r, _w: None, "127.0.0.1", 0)
-        address = f"127.0.0.1:{listener.sockets[0].getsockname()[1]}"
-        with pytest.raises(ChannelUnavailable, match=r"did not answer within 0\.2 s"):
-            await dial(address, HELLO, SECURITY, 0.2)
-        listener.close()
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            with pytest.raises(ChannelUnavailable, match=r"did not answer within 0\.2 s"):
+                await dial(f"127.0.0.1:{listener.getsockname()[1]}", HELLO, SECURITY, 0.2)
 
     run(test, caplog)
 
