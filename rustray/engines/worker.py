@@ -26,6 +26,7 @@ from rustray.engines import Engine
 from rustray.engines.objects import EngineObjects, ResultBlocks, Sources
 from rustray.engines.session import EngineSession
 from rustray.errors import ActorDiedError
+from rustray.serialization.hooks import opened_files
 from rustray.worker.actor import ActorHost
 from rustray.worker.channel import IDLE_SHARE, Running, running
 from rustray.worker.executor import Executor, Exit
@@ -244,6 +245,7 @@ class EngineWorker:
         if self.engine.runs_one_task:
             self.interruption.current = task
         self.run_task(channel, message, task, lambda _function: _load(code))
+        opened_files.release()
         return self.close(channel, channel.result.result())
 
     def run_task(
@@ -284,9 +286,21 @@ class _NoLog:
         return "its standard error"
 
 
-@lru_cache(maxsize=200)
 def _load(code: bytes) -> Any:
-    return serialization.deserialize(code)
+    cached = _cache_for(code)
+    if cached:
+        return cached[0]
+    count = opened_files.count
+    function = serialization.deserialize(code)
+    if opened_files.count == count:  # otherwise, the function would keep its files open
+        cached.append(function)
+    return function
+
+
+@lru_cache(maxsize=200)
+def _cache_for(_code: bytes) -> list[Any]:
+    """Return the list for the loaded function with this code."""
+    return []
 
 
 _worker: EngineWorker | None = None

@@ -22,19 +22,8 @@ from typing import Any, NamedTuple
 
 WITH_REDUCERS = frozenset(
     {
-        *(
-            "anndata",
-            "astropy",
-            "bokeh",
-            "h5py",
-            "ipywidgets",
-            "jaxlib",
-            "numpy",
-            "pint",
-            "polars",
-            "pyarrow",
-        ),
-        *("rdkit", "sqlalchemy", "torch"),
+        *("anndata", "astropy", "bokeh", "cvxpy", "h5py", "ipywidgets", "jaxlib", "numpy"),
+        *("pint", "polars", "pyarrow", "rdkit", "scipy", "sqlalchemy", "torch"),
     }
 )
 """The packages of the classes. A file is also asked about subclasses from other packages."""
@@ -45,7 +34,7 @@ WITH_SETTINGS = (
     *("rdkit.Chem", "sklearn", "torch"),
 )
 """The modules that have the settings."""
-WITH_WORKER_SETUP = ("comm", "joblib.parallel", "matplotlib", "tqdm.notebook")
+WITH_WORKER_SETUP = ("comm", "cvxpy", "joblib.parallel", "matplotlib", "tqdm.notebook")
 """The modules after whose import the setup runs."""
 
 _FILES = {"_ctypes": "ctypes", "jaxlib": "jax"}
@@ -82,9 +71,13 @@ def integration(module: str) -> ModuleType:
     """Return the file for a module of a library, such as "rdkit.Chem"."""
     loaded = _loaded.get(module)
     if loaded is None:
-        package = module.partition(".")[0]
-        loaded = _loaded[module] = importlib.import_module(f"{__name__}.{_FILES.get(package, package)}")
+        loaded = _loaded[module] = importlib.import_module(integration_name(module))
     return loaded
+
+
+def integration_name(module: str) -> str:
+    package = module.partition(".")[0]
+    return f"{__name__}.{_FILES.get(package, package)}"
 
 
 def find_reducer(kind: type) -> Reducer | None:

@@ -7,6 +7,7 @@ from typing import Any
 import jax
 import numpy as np
 
+from rustray.errors import DeserializationError
 from rustray.integrations import Reducer, class_name
 
 
@@ -21,4 +22,12 @@ def _reduce_jax(array: Any) -> Any:
 
 
 def _jax(array: np.ndarray) -> Any:
-    return jax.device_put(array)
+    restored = jax.device_put(array)
+    if restored.dtype != array.dtype:  # JAX's own pickle rounds the values without a warning
+        reason = f"JAX would convert an array of {array.dtype} to {restored.dtype}"
+        raise DeserializationError(
+            f"A value cannot be restored in this process: {reason}. Set the environment variable JAX_ENABLE_X64=1 for "
+            "all processes, for example with runtime_env={'env_vars': ...}.",
+            reason=reason,
+        )
+    return restored

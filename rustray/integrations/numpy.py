@@ -10,8 +10,17 @@ import cloudpickle
 import numpy as np
 from numpy.lib.stride_tricks import as_strided
 
-from rustray.integrations import Reducer, Settings, SettingsAccess, class_name, pickles_like, set_attributes
-from rustray.serialization.hooks import collecting, is_common, reduce_common, repeats_memory
+from rustray.integrations import (
+    NotSendable,
+    Reducer,
+    Settings,
+    SettingsAccess,
+    class_name,
+    pickles_like,
+    set_attributes,
+)
+from rustray.integrations.numpy_memmap import COPY_ADVICE, FILE_ATTRIBUTES, reduce_view
+from rustray.serialization.hooks import collecting, is_common, reduce_common, repeats_memory, writable_map
 
 
 def find_reducer(kind: type) -> Reducer | None:
@@ -19,11 +28,22 @@ def find_reducer(kind: type) -> Reducer | None:
         return None
     if class_name(kind) in ("numpy.ma.MaskedArray", "numpy.ma.core.MaskedArray"):
         return _reduce_masked
-    return reduce_subclass if pickles_like(kind, np.ndarray) else None
+    return reduce_subclass if pickles_like(kind, np.ndarray) else _reduce_with_own_methods
+
+
+def _reduce_with_own_methods(array: np.ndarray) -> Any:
+    if writable_map(array) is not None:
+        raise NotSendable(
+            f"a writable memory map has the class {type(array).__name__}, whose own pickle methods may copy it. Then "
+            f"writes would be lost. {COPY_ADVICE}"
+        )
+    return array.__reduce_ex__(5)
 
 
 def reduce_array(array: np.ndarray) -> Any:
     """Reduce an array that `reduce_common` does not support. NumPy might copy its data into the pickle."""
+    if (whole := writable_map(array)) is not None:
+        return reduce_view(array, whole)
     if not array.flags.forc:
         if repeats_memory(array):
             return _reduce_repeating(array)
@@ -63,13 +83,17 @@ def _view(array: np.ndarray, kind: Any) -> np.ndarray:
 
 def reduce_subclass(array: np.ndarray) -> tuple[Any, ...]:
     """Reduce an instance of a subclass with its attributes. NumPy itself would lose them."""
+    skipped = FILE_ATTRIBUTES if isinstance(array, np.memmap) else ()
     attributes = {
-        name: value for name, value in getattr(array, "__dict__", {}).items() if _is_picklable(value)
+        name: value
+        for name, value in getattr(array, "__dict__", {}).items()
+        if name not in skipped and _is_picklable(value)
     }
-    if isinstance(array, np.memmap):  # the receiver gets an array in memory, without the file
-        attributes = {}
-    data = np.ndarray.view(array, np.ndarray)  # the subclass may have its own method `view`
-    return _subclass, (type(array), data), attributes or None, None, None, set_attributes
+    if (whole := writable_map(array)) is not None:
+        reduced = reduce_view(array, whole)
+    else:
+        reduced = _subclass, (type(array), np.ndarray.view(array, np.ndarray))  # it may have its own `view`
+    return *reduced, attributes or None, None, None, set_attributes
 
 
 def _subclass(kind: type[np.ndarray], data: np.ndarray) -> np.ndarray:

@@ -13,7 +13,7 @@ from weakref import WeakKeyDictionary
 
 import pint
 
-from rustray.integrations import Reducer, class_name
+from rustray.integrations import NotSendable, Reducer, class_name
 from rustray.integrations.cloudpickle import by_identity, identity_of, track
 
 
@@ -38,6 +38,11 @@ _defined_units: WeakKeyDictionary[Any, tuple[tuple[Any, ...], frozenset[Any]]] =
 def _reduce_units(registry: Any) -> tuple[Any, ...]:
     if type(registry).__name__ == "ApplicationRegistry":
         registry = registry.get()
+    if changed := _changed_options(registry):
+        raise NotSendable(
+            f"a unit registry of pint has its own {changed}, and would compute other results in another process. "
+            "Create the registry in the task, or in a module that the workers can import."
+        )
     entries = *registry._units.maps[-1].values(), *registry._prefixes.values()
     earlier, definitions = _defined_units.get(registry, ((), frozenset()))
     if entries != earlier:
@@ -45,6 +50,18 @@ def _reduce_units(registry: Any) -> tuple[Any, ...]:
         _defined_units[registry] = entries, definitions
     identity = identity_of(registry)
     return _units, (identity, definitions, registry.formatter.default_format)
+
+
+def _changed_options(registry: Any) -> str:
+    """Return the name of a setting that changes results and does not travel, or ""."""
+    changed = {
+        "system of units": registry.default_system != "mks",
+        "active context": bool(registry._active_ctx.contexts),
+        "type of numbers": registry.non_int_type is not float,
+        "auto_reduce_dimensions": registry.auto_reduce_dimensions,
+        "autoconvert_offset_to_baseunit": registry.autoconvert_offset_to_baseunit,
+    }
+    return next((name for name, is_changed in changed.items() if is_changed), "")
 
 
 @functools.cache
@@ -70,8 +87,10 @@ def _units(identity: str, definitions: frozenset[str], number_format: str) -> An
     return registry
 
 
-def _reduce_measured(value: Any) -> tuple[Any, ...]:
-    """Reduce a quantity, unit or measurement of pint with its registry."""
+def _reduce_measured(value: Any) -> Any:
+    """Reduce a quantity, unit or measurement with its registry, if the registry can be sent."""
+    if _changed_options(value._REGISTRY):
+        return value.__reduce_ex__(5)  # as pint documents, it belongs to the receiver's application registry
     _restore, (_kind, *arguments) = value.__reduce__()
     return _measured, (value._REGISTRY, type(value).__name__, *arguments)
 

@@ -20,11 +20,14 @@ def _reduce_polars(frame: Any) -> Any:
         with contextlib.suppress(Exception):  # pyarrow is missing, or has no such type
             columns = frame if isinstance(frame, polars.DataFrame) else frame.to_frame()
             table = columns.to_arrow(compat_level=polars.CompatLevel.newest())
-            if _polars(table, False).schema == columns.schema:
-                return _polars, (table, columns is not frame)
+            if _polars(table, False, {}).schema == columns.schema:
+                return _polars, (table, columns is not frame, columns.flags)
     return frame.__reduce_ex__(5)
 
 
-def _polars(table: Any, is_series: bool) -> Any:
+def _polars(table: Any, is_series: bool, flags: dict[str, dict[str, bool]]) -> Any:
     frame: Any = polars.from_arrow(table, rechunk=False)
+    for name, known in flags.items():
+        if known["SORTED_ASC"] or known["SORTED_DESC"]:
+            frame = frame.with_columns(frame[name].set_sorted(descending=known["SORTED_DESC"]))
     return frame.to_series() if is_series else frame

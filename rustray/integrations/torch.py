@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import torch
 
-from rustray.integrations import Reducer, Settings, SettingsAccess
+from rustray.integrations import SMALL_BYTES, Reducer, Settings, SettingsAccess
 
 if TYPE_CHECKING:
     import numpy as np
@@ -36,24 +36,33 @@ def _reduce_tensor(tensor: Any) -> Any:
         tensor.device.type == "cpu"
         and tensor.layout is torch.strided
         and tensor.is_leaf
-        and not (tensor.__dict__ or tensor.is_quantized or tensor.is_conj() or tensor.is_neg())
+        and not (
+            tensor.__dict__ or tensor.is_quantized or tensor.is_nested or tensor.is_conj() or tensor.is_neg()
+        )
+        and not any(getattr(tensor, "names", ()))
     )
     if not plain:
         return tensor.__reduce_ex__(5)
-    values = tensor.detach()
-    if tensor.dtype is torch.bfloat16:  # NumPy does not have it
-        return _tensor, (values.view(torch.int16).numpy(), True, tensor.requires_grad)
+    # Send the axes in the order of the memory, so that layouts such as `channels_last` stay.
+    axes = sorted(range(tensor.ndim), key=tensor.stride, reverse=True) if not tensor.is_contiguous() else None
+    values = tensor.detach() if axes is None else tensor.detach().permute(axes)
+    is_bfloat16 = tensor.dtype is torch.bfloat16  # NumPy does not have it
     try:
-        return _tensor, (values.numpy(), False, tensor.requires_grad)
+        array = (values.view(torch.int16) if is_bfloat16 else values).numpy()
     except TypeError:  # NumPy does not have this type either
         return tensor.__reduce_ex__(5)
+    return _tensor, (array, axes, is_bfloat16, tensor.requires_grad)
 
 
-def _tensor(array: np.ndarray, is_bfloat16: bool, requires_grad: bool) -> Any:
+def _tensor(array: np.ndarray, axes: list[int] | None, is_bfloat16: bool, requires_grad: bool) -> Any:
     tensor = torch.from_numpy(array)
+    if array.nbytes <= SMALL_BYTES:
+        tensor = tensor.clone()  # only a tensor with its own memory can grow, as `out=` needs
     if is_bfloat16:
         tensor = tensor.view(torch.bfloat16)
-    return tensor.requires_grad_(requires_grad)
+    if axes is not None:
+        tensor = tensor.permute([axes.index(axis) for axis in range(len(axes))])
+    return tensor.detach().requires_grad_(requires_grad)
 
 
 def _read_settings() -> Settings:

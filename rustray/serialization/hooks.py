@@ -7,6 +7,8 @@ the session must keep its object. The session installs a hook for this.
 
 from __future__ import annotations
 
+import gc
+import mmap
 import threading
 from collections.abc import Callable
 from pickle import PickleBuffer
@@ -56,6 +58,32 @@ class collecting:
         _thread.collector = self._before
 
 
+class OpenedFiles:
+    """The files that unpickled values have opened. An idle worker must not keep them open, because they may be locked.
+
+    Attributes
+    ----------
+    count: how many files this process has opened in this way. A function is not cached if loading it increases this.
+    checks: since the last `release`, the functions that return whether such a file may still be open.
+    """
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.checks: set[Callable[[], bool]] = set()
+
+    def note(self, is_open: Callable[[], bool]) -> None:
+        self.count += 1
+        self.checks.add(is_open)
+
+    def release(self) -> None:
+        """Close the files that only garbage refers to, such as the global variables of a finished function."""
+        checks, self.checks = self.checks, set()
+        if any(is_open() for is_open in checks):
+            gc.collect()
+
+
+opened_files = OpenedFiles()
+
 reducers: dict[type, Callable[[Any], tuple[Any, ...]]] = {}
 """The registered serializers by class, as functions that return the same as `__reduce__`."""
 
@@ -76,7 +104,23 @@ _COMMON_TYPES = frozenset("?bBhHiIlLqQefdgFDGSU")
 def is_common(array: Any) -> bool:
     """Return whether `reduce_common` supports an array: contiguous numbers or text, without metadata."""
     dtype = array.dtype
-    return dtype.char in _COMMON_TYPES and array.flags.forc and not dtype.metadata
+    return (
+        dtype.char in _COMMON_TYPES
+        and array.flags.forc
+        and not dtype.metadata
+        and (array.base is None or writable_map(array) is None)
+    )
+
+
+def writable_map(array: Any) -> Any:
+    """Return the `numpy.memmap` that owns the memory of an array if writes to the array change a file, or None."""
+    owner = array
+    while (base := owner.obj if type(owner) is memoryview else getattr(owner, "base", None)) is not None:
+        if type(base) is mmap.mmap:
+            is_shared = getattr(owner, "_mmap", None) is base and owner.mode in ("r+", "w+")
+            return owner if is_shared and array.flags.writeable and array.size else None
+        owner = base
+    return None
 
 
 def reduce_common(array: Any) -> tuple[Any, ...]:

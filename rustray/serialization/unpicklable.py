@@ -52,7 +52,7 @@ def find_unpicklable(value: Any, only_reason: str = "") -> tuple[str, str, Any, 
     """Return the path to the innermost part that cannot be pickled, the reason, the part, and its parent.
 
     The path looks like "['db'].conn", and is "" for the value itself. The reason is "" if the value can be pickled.
-    With `only_reason`, the search ignores parts that fail for another reason.
+    With `only_reason`, the search ignores parts that fail for another reason, and ends at a class.
     """
     parent = None
     reason = _failure(value)
@@ -60,7 +60,7 @@ def find_unpicklable(value: Any, only_reason: str = "") -> tuple[str, str, Any, 
     seen = {id(value)}
     trials = 0
     for _ in range(_MAX_DEPTH):
-        if not reason:
+        if not reason or (only_reason and isinstance(value, type)):
             break
         for step, child in _children(value):
             if trials == _MAX_TRIALS:

@@ -17,7 +17,7 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any
 
-from rustray.integrations import WITH_SETTINGS, WITH_WORKER_SETUP, Publish, integration
+from rustray.integrations import WITH_SETTINGS, WITH_WORKER_SETUP, Publish, integration, integration_name
 from rustray.worker import library_settings
 
 MAX_CHARS = 10 << 20
@@ -48,6 +48,8 @@ def install(send: Publish) -> None:
     calls: dict[str, Callable[[], None]] = {
         name: partial(after_library, name) for name in (*WITH_SETTINGS, *WITH_WORKER_SETUP)
     }
+    # A pickle may import the file for a library first. Then the file is incomplete when the library's import ends.
+    calls |= {integration_name(name): partial(library_settings.on_import, name) for name in WITH_SETTINGS}
     calls["IPython"] = after_ipython
     hook = AfterImport(calls)
     sys.meta_path.insert(0, hook)

@@ -45,11 +45,12 @@ def use_settings(settings: Mapping[str, Settings]) -> Iterator[None]:
 
 def on_import(name: str) -> None:
     """Apply the wanted settings of a library if it is loaded and still has other settings."""
-    if name not in sys.modules or name not in _wanted or name in _earlier:
+    if name not in sys.modules or name not in _wanted:
         return
     # The worker may have another version of the library, without some of these settings.
     with contextlib.suppress(Exception):
-        access: SettingsAccess = integration(name).SETTINGS
-        wanted, read_one = _wanted[name], access.read_one
-        _earlier[name] = access.read() if read_one is None else {key: read_one(key) for key in wanted}
-        access.apply(wanted)
+        access: SettingsAccess = integration(name).SETTINGS  # its first import calls this function, too
+        if name not in _earlier:
+            wanted, read_one = _wanted[name], access.read_one
+            _earlier[name] = access.read() if read_one is None else {key: read_one(key) for key in wanted}
+            access.apply(wanted)

@@ -30,6 +30,7 @@ from rustray.errors import RuntimeEnvSetupError, TaskCancelledError
 from rustray.model.ids import is_internal_code
 from rustray.runtime_env import set_warning_filters
 from rustray.system.processes import peak_memory
+from rustray.serialization.hooks import opened_files
 from rustray.wire.frames import Connection, Message
 from rustray.wire.page import LeasePage
 from rustray.worker import main_module
@@ -236,6 +237,10 @@ class Worker:
         interruption.cancelled = None
         if self._lending.waits and self._actor is None:
             self._lending.end_all()
+        if opened_files.checks and self._actor is None:
+            # Before the answer, because the program may open the files for writing as soon as it has the result.
+            self._state.restore()
+            opened_files.release()
         self._output.end_of(task)
         self._durations[message[1]] = spent
         channel.answer(answer, spent)

@@ -336,6 +336,7 @@ def test_a_stopped_cell_leaves_no_waiting_actor(notebook: Notebook) -> None:
     notebook.run("rustray.kill(whole)")
 
 
+@pytest.mark.slow
 def test_molecules_are_drawn_as_in_the_notebook(notebook: Notebook) -> None:
     pytest.importorskip("rdkit")
     notebook.run(
@@ -343,3 +344,14 @@ def test_molecules_are_drawn_as_in_the_notebook(notebook: Notebook) -> None:
     )
     (shown,) = notebook.run("%%remote\ndisplay(molecule)").displays
     assert "image/png" in shown
+
+
+@pytest.mark.slow
+def test_a_cell_does_not_keep_an_hdf5_file_open(notebook: Notebook, tmp_path: Path) -> None:
+    pytest.importorskip("h5py")
+    write = f"import h5py\nwith h5py.File({str(tmp_path / 'data.h5')!r}, 'w') as file: file['x'] = [3]"
+    notebook.run(
+        f"{write}\nfile = h5py.File({str(tmp_path / 'data.h5')!r})\ndef read(): return int(file['x'][0])"
+    )
+    assert notebook.run("%%remote\ndataset = file['x']\nread() + len(dataset)").value == "4"
+    assert notebook.run(f"file.close()\n{write}\ndel file, read").error == ""

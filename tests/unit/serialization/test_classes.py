@@ -11,20 +11,20 @@ import pytest
 
 WORKER = """
 import sys
-from rustray.serialization import deserialize, serialize
+from rustray.serialization import deserialize, serialize_code
 while True:
     size = int.from_bytes(sys.stdin.buffer.read(8), "little")
     if not size:
         break
     function, arguments = deserialize(sys.stdin.buffer.read(size))
-    result = serialize(function(*arguments)).pickle
+    result = serialize_code(function(*arguments), "result").pickle
     sys.stdout.buffer.write(len(result).to_bytes(8, "little") + result)
     sys.stdout.buffer.flush()
 """
 
 PROGRAM = """
 import subprocess, sys
-from rustray.serialization import deserialize, serialize
+from rustray.serialization import deserialize, serialize, serialize_code
 
 class Worker:
     def __init__(self):
@@ -33,7 +33,7 @@ class Worker:
         )
 
     def run(self, function, *arguments):
-        task = serialize((function, arguments)).pickle
+        task = serialize_code((function, arguments), "task").pickle
         self.process.stdin.write(len(task).to_bytes(8, "little") + task)
         self.process.stdin.flush()
         size = int.from_bytes(self.process.stdout.read(8), "little")

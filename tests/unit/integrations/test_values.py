@@ -26,13 +26,14 @@ class Measured(np.ndarray):
 
 def arrays(folder: Path) -> dict[str, Any]:
     numbers = np.arange(LENGTH)
+    numbers.tofile(folder / "file")
     return {
         "dates": numbers.view("M8[ns]"),
         "every third date": numbers.view("M8[s]")[::3],
         "durations": numbers.reshape(100, 100).T.view("m8[us]"),
         "masked": np.ma.masked_array(numbers, mask=numbers % 2 == 0, fill_value=-1),
         "masked without a mask": np.ma.masked_array(numbers * 1.5),
-        "memory map": np.memmap(folder / "file", "f8", "w+", shape=LENGTH),
+        "memory map": np.memmap(folder / "file", "i8", "r", shape=LENGTH),
         "record array": np.rec.array(np.zeros(LENGTH, "i4,f8")),
         "subclass": numbers.view(Measured),
     }
@@ -102,6 +103,7 @@ def test_arrays_with_the_types_of_other_packages() -> None:
         assert back.dtype == value.dtype and (back == value).all()
 
 
+@pytest.mark.slow
 def test_jax() -> None:
     jax = pytest.importorskip("jax")
     for array in (jax.numpy.arange(LENGTH), jax.numpy.ones(LENGTH, "bfloat16"), jax.numpy.asarray(3)):
@@ -110,6 +112,7 @@ def test_jax() -> None:
         assert (back.dtype, back.weak_type) == (array.dtype, array.weak_type)
 
 
+@pytest.mark.slow
 def test_pint() -> None:
     pint = pytest.importorskip("pint")
     units = pint.UnitRegistry()
@@ -126,6 +129,7 @@ assert abs((length + pint.Quantity(1, "m")).to("m").magnitude - 6.1) < 1e-9
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
 
 
+@pytest.mark.slow
 def test_astropy() -> None:
     units = pytest.importorskip("astropy.units")
     from astropy.table import MaskedColumn, Table
@@ -146,6 +150,7 @@ def test_astropy() -> None:
     assert (back["error"].mask == mask).all() and back["error"].fill_value == -1
 
 
+@pytest.mark.slow
 def test_a_slice_of_annotated_data() -> None:
     anndata = pytest.importorskip("anndata")
     data = anndata.AnnData(np.arange(100.0).reshape(10, 10))
@@ -153,6 +158,7 @@ def test_a_slice_of_annotated_data() -> None:
     assert not back.is_view and (back.X == data.X[:3]).all()
 
 
+@pytest.mark.slow
 def test_gradients_of_pytorch() -> None:
     torch = pytest.importorskip("torch")
     layer, tensor = torch.nn.Linear(100, 100), torch.ones(3, requires_grad=True)
@@ -162,6 +168,7 @@ def test_gradients_of_pytorch() -> None:
     assert torch.equal(back["layer"].weight.grad, layer.weight.grad)
 
 
+@pytest.mark.slow
 def test_polars() -> None:
     polars = pytest.importorskip("polars")
     pytest.importorskip("pyarrow")
@@ -172,6 +179,7 @@ def test_polars() -> None:
     assert through_pickle(frame["number"]).equals(frame["number"])
 
 
+@pytest.mark.slow
 def test_molecules_keep_their_properties_and_exact_coordinates() -> None:
     chemistry = pytest.importorskip("rdkit.Chem")
     molecule = chemistry.MolFromSmiles("CO")
@@ -184,6 +192,7 @@ def test_molecules_keep_their_properties_and_exact_coordinates() -> None:
     assert back.GetConformer().GetPositions()[1].tolist() == [0.1, 0.2, 0.3]
 
 
+@pytest.mark.slow
 def test_files_of_h5py_that_are_open_for_reading_are_opened_again(tmp_path: Path) -> None:
     h5py = pytest.importorskip("h5py")
     with h5py.File(tmp_path / "data.h5", "w") as file:
@@ -194,3 +203,27 @@ def test_files_of_h5py_that_are_open_for_reading_are_opened_again(tmp_path: Path
         packed = [serialize(item) for item in (file, file["group"], file["group/numbers"])]
     opened, group, numbers = (deserialize(*one[:2]) for one in packed)
     assert list(opened) == ["group"] and list(group) == ["numbers"] and numbers[:].tolist() == [1, 2, 3]
+
+
+@pytest.mark.slow
+def test_bokeh() -> None:
+    models = pytest.importorskip("bokeh.models")
+
+    sources = [
+        models.ColumnDataSource({"x": x}, name="a") for x in ([], [1, 2], np.arange(9.0)[::2], np.zeros(0))
+    ]
+    for source in sources:
+        back = through_pickle(source)
+        assert (type(back), back.name, list(back.data["x"])) == (type(source), "a", list(source.data["x"]))
+
+
+@pytest.mark.slow
+def test_widgets_keep_their_values() -> None:
+    widgets = pytest.importorskip("ipywidgets")
+
+    class Percent(widgets.IntSlider):
+        pass
+
+    box = through_pickle(widgets.VBox([Percent(70, max=90), widgets.HBox([])]), 20_000)
+    slider, empty = box.children
+    assert (type(slider), slider.value, slider.max, empty.children) == (Percent, 70, 90, ())

@@ -1,0 +1,91 @@
+"""Dask: finds the tasks of `dask.array.store` that must run in the program.
+
+A worker would write into its own copy of a target in memory, and Dask's lock holds only within one process. So workers
+compute the blocks, and the program writes them. Workers write only to Zarr arrays in files, and only without a lock,
+as `to_zarr` does.
+"""
+
+from __future__ import annotations
+
+import sys
+import uuid
+from typing import Any
+
+from dask._task_spec import Alias, DataNode, GraphNode, Task, TaskRef
+from dask.utils import key_split
+
+Graph = dict[Any, Any]
+
+_SHARED_PROTOCOLS = frozenset({"abfs", "file", "gcs", "gs", "s3"})
+"""File systems of fsspec that are outside the process."""
+
+
+def separate_writes(graph: Graph) -> tuple[Graph, set[Any]]:
+    """Return a graph with the same results, and the keys of its tasks that must run in the program.
+
+    Dask fuses each write with the tasks that compute the block. In the new graph, they are separate tasks again.
+    """
+    if "dask.array.core" not in sys.modules:
+        return graph, set()
+    separated: Graph = {}
+    writes: set[Any] = set()
+    for key, node in graph.items():
+        parts = _unfuse(key, node)
+        if own := {name for name, part in parts.items() if _needs_program(part, graph)}:
+            separated |= parts
+            writes |= own
+        else:
+            separated[key] = node
+    return separated, writes
+
+
+def _uses_target(node: Any) -> bool:
+    """Return whether a task, or a task that is fused into it, uses the target of `store`."""
+    if not isinstance(node, Task):
+        return False
+    if node.has_subgraph():
+        inner: Any = node.args[0]
+        return any(map(_uses_target, inner.values()))
+    arrays = sys.modules["dask.array.core"]
+    return node.func is arrays.load_store_chunk or node.func is arrays.load_chunk
+
+
+def _unfuse(key: Any, node: Any) -> Graph:
+    """Return tasks that compute `key`. No task that uses a target is fused with another task."""
+    if not (_uses_target(node) and node.has_subgraph()):
+        return {key: node}
+    inner, result, parameters, *arguments = node.args
+    # Other fused tasks have the same inner keys.
+    names: dict[Any, Any] = {name: f"{key_split(name)}-{uuid.uuid4().hex}" for name in inner}
+    replacements = names.copy()
+    for name, argument in zip(parameters, arguments, strict=True):
+        if isinstance(argument, TaskRef):
+            replacements[name] = argument.key
+        else:
+            replacements[name] = argument if isinstance(argument, GraphNode) else DataNode(None, argument)
+    parts = {key: Alias(key, names[result])}
+    for name, task in inner.items():
+        parts |= _unfuse(names[name], task.substitute(replacements, key=names[name]))
+    return parts
+
+
+def _needs_program(node: Any, graph: Graph) -> bool:
+    if not _uses_target(node):
+        return False
+    is_write = node.func is sys.modules["dask.array.core"].load_store_chunk
+    target = node.args[1 if is_write else 0]
+    while isinstance(target, TaskRef | Alias):
+        target = graph.get(target.key if isinstance(target, TaskRef) else target.target)
+    has_lock = node.kwargs.get("lock", True)  # as a positional argument, it is not known
+    return bool(has_lock) or not _is_zarr_in_files(target.value if isinstance(target, DataNode) else target)
+
+
+def _is_zarr_in_files(target: Any) -> bool:
+    zarr = sys.modules.get("zarr")
+    if zarr is None or not isinstance(target, zarr.Array):
+        return False
+    protocols = getattr(getattr(target.store, "fs", None), "protocol", ())
+    return type(target.store).__name__ in (
+        "LocalStore",
+        "DirectoryStore",
+    ) or not _SHARED_PROTOCOLS.isdisjoint([protocols] if isinstance(protocols, str) else protocols)

@@ -1,0 +1,73 @@
+"""Finds out whether two processes, or a process and a mapping, have the same file. A path alone does not prove it."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import mmap
+import os
+import struct
+from typing import NamedTuple
+
+_MAPS = "/proc/self/maps"
+
+_AT_EMPTY_PATH = 0x1000
+_STATX_BTIME = 0x800
+_STATX = struct.Struct("=I76xqI164x")
+"""`struct statx` of Linux, with the fields `stx_mask` and `stx_btime`."""
+
+
+class FileIdentity(NamedTuple):
+    """Identifies a file on one machine. `created` is needed because a new file may get the inode of a deleted file."""
+
+    device: int
+    inode: int
+    created: float
+
+
+def file_identity(fd: int) -> FileIdentity:
+    status = os.fstat(fd)
+    return FileIdentity(status.st_dev, status.st_ino, getattr(status, "st_birthtime", 0) or _created(fd))
+
+
+def _created(fd: int) -> float:
+    """Return when a file was created, in seconds, or 0 if the system does not record it."""
+    statx = getattr(ctypes.CDLL(None), "statx", None)
+    result = ctypes.create_string_buffer(_STATX.size)
+    if statx is None or statx(fd, b"", _AT_EMPTY_PATH, _STATX_BTIME, result):
+        return 0
+    mask, seconds, nanoseconds = _STATX.unpack(result.raw)
+    return seconds + nanoseconds / 1e9 if mask & _STATX_BTIME else 0
+
+
+def is_mapped_at(fd: int, address: int) -> bool:
+    """Return whether the `mmap.mmap` that contains `address` maps this open file."""
+    if not os.fstat(fd).st_size:
+        return False
+    if not os.path.exists(_MAPS):
+        return _has_other_descriptor(fd)
+    # On some file systems, the device in this list differs from `st_dev`. So compare with a second mapping.
+    with mmap.mmap(fd, 1, access=mmap.ACCESS_COPY) as probe:
+        probe_address = ctypes.addressof(ctypes.c_char.from_buffer(probe))
+        with open(_MAPS, "rb") as file:
+            lines = file.readlines()
+    return _file_at(lines, address) == _file_at(lines, probe_address)
+
+
+def _file_at(lines: list[bytes], address: int) -> tuple[bytes, bytes] | None:
+    for line in lines:
+        span, _permissions, _offset, device, inode = line.split()[:5]
+        start, end = span.split(b"-")
+        if int(start, 16) <= address < int(end, 16):
+            return device, inode
+    return None
+
+
+def _has_other_descriptor(fd: int) -> bool:
+    """Each `mmap.mmap` keeps a descriptor of its file. This check is weaker, because any descriptor passes it."""
+    status = os.fstat(fd)
+    for other in map(int, os.listdir("/dev/fd")):
+        with contextlib.suppress(OSError):  # the descriptor was closed
+            if other != fd and os.path.samestat(status, os.fstat(other)):
+                return True
+    return False
