@@ -9,9 +9,10 @@ from rustray.integrations import Reducer, Settings, SettingsAccess
 
 
 def find_reducer(kind: type) -> Reducer | None:
+    has_own_reduce = any("__reduce__" in vars(base) for base in kind.__mro__[:-1])
     models = sys.modules.get("bokeh.model")
     is_model = models is not None and issubclass(kind, models.Model)
-    return _reduce_drawing if is_model and kind.__reduce__ is object.__reduce__ else None
+    return _reduce_drawing if is_model and not has_own_reduce else None
 
 
 def _reduce_drawing(model: Any) -> Any:

@@ -10,7 +10,8 @@ from rustray.integrations import Reducer
 
 
 def find_reducer(kind: type) -> Reducer | None:
-    return _reduce_widget if issubclass(kind, Widget) and kind.__reduce__ is object.__reduce__ else None
+    has_own_reduce = any("__reduce__" in vars(base) for base in kind.__mro__[:-1])
+    return _reduce_widget if issubclass(kind, Widget) and not has_own_reduce else None
 
 
 def _reduce_widget(widget: Any) -> Any:

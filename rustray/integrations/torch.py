@@ -48,10 +48,18 @@ def _reduce_tensor(tensor: Any) -> Any:
     values = tensor.detach() if axes is None else tensor.detach().permute(axes)
     is_bfloat16 = tensor.dtype is torch.bfloat16  # NumPy does not have it
     try:
-        array = (values.view(torch.int16) if is_bfloat16 else values).numpy()
-    except TypeError:  # NumPy does not have this type either
+        array = _as_array(values.view(torch.int16) if is_bfloat16 else values)
+    except (ImportError, BufferError, RuntimeError, TypeError):  # NumPy is missing, or has no such type
         return tensor.__reduce_ex__(5)
     return _tensor, (array, axes, is_bfloat16, tensor.requires_grad)
+
+
+def _as_array(values: Any) -> Any:
+    """Return an array with the same memory. After `values.numpy()`, the sender could no longer resize its tensor."""
+    import numpy as np
+
+    array = np.from_dlpack(values)
+    return array if array.flags.writeable else values.numpy()  # old versions of NumPy make it read-only
 
 
 def _tensor(array: np.ndarray, axes: list[int] | None, is_bfloat16: bool, requires_grad: bool) -> Any:
