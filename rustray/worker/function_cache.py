@@ -8,6 +8,7 @@ from typing import Any
 
 from rustray import serialization
 from rustray.serialization import classes
+from rustray.serialization.hooks import opened_files
 
 FUNCTIONS_KEPT = 200
 
@@ -80,8 +81,12 @@ class FunctionCache:
     def load(self, key: bytes) -> Callable[..., Any]:
         function = self._functions[key]
         if function.loaded is None:
-            with classes.recording() as function.updates:
-                function.loaded = serialization.deserialize(function.code)
+            count = opened_files.count
+            with classes.recording() as updates:
+                loaded: Callable[..., Any] = serialization.deserialize(function.code)
+            if opened_files.count != count:  # in the cache, the function would keep its files open
+                return loaded
+            function.loaded, function.updates = loaded, updates
         elif self._switched:
             for update in function.updates:
                 update()

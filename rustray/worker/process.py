@@ -29,8 +29,8 @@ from rustray.console.output import Output
 from rustray.errors import RuntimeEnvSetupError, TaskCancelledError
 from rustray.model.ids import is_internal_code
 from rustray.runtime_env import set_warning_filters
-from rustray.system.processes import peak_memory
 from rustray.serialization.hooks import opened_files
+from rustray.system.processes import peak_memory
 from rustray.wire.frames import Connection, Message
 from rustray.wire.page import LeasePage
 from rustray.worker import main_module

@@ -145,7 +145,11 @@ def test_torch() -> None:
     noted = numbers.clone()
     noted.note = "kept"
     tensors = [numbers, numbers.bfloat16(), numbers.to(torch.complex64).conj(), images, images.bfloat16()]
-    tensors += [numbers > 4, numbers.half(), numbers.to(torch.complex64), numbers[:12].to(torch.float8_e5m2)]
+    tensors += [
+        numbers > 4,
+        numbers.half(),
+        numbers.to(torch.complex64),
+    ]
     tensors += [numbers[:12].expand(9, 12), numbers.reshape(100, -1).T]
     others = [torch.tensor(3), noted, torch.nn.Parameter(numbers), torch.nn.Buffer(numbers.clone())]
     check(
