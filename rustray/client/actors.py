@@ -56,7 +56,6 @@ class ActorChannel:
 
     kind = "actor"
     ordered = True
-    code = None
 
     def __init__(self, actors: Actors, entry: Entry, handle: dict[str, Any]) -> None:
         self._actors = actors

@@ -3,7 +3,8 @@
 1. A finished task with a result in the object store leaves a `Recipe`, if the task may be retried.
 2. A recipe does not keep the large values that other tasks of this process have made. It refers to their recipes. So
    ``state = step.remote(state)`` keeps one state, and the descriptions of the earlier steps.
-3. A recipe keeps all other arguments, such as the values of `put`, because no task can make them again.
+3. A recipe keeps all other arguments, such as the values of `put`, because no task can make them again. It also keeps
+   the results of actor calls with retries, because the state of the actor may have changed since then.
 4. A recipe exists while one of its results exists, or while another recipe refers to it.
 5. The descriptions, and the values that only recipes keep, have a limit in bytes. Above it, recipes are removed. A lost
    result that needs such a recipe raises ObjectLostError.
@@ -22,6 +23,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from rustray.client.borrowing import Sharing
+from rustray.client.functions import Code
 from rustray.client.node_link import NodeLink
 from rustray.client.objects import ObjectTable
 from rustray.client.records import BLOCK, PENDING, UNKNOWN_BYTES, Entry, Place, Repeat, Target, Task
@@ -52,6 +54,7 @@ class Recipe:
     """All that is needed to run a task again."""
 
     name: str
+    of_actor: bool
     task: Task | None  # a copy without results, and without the arguments in `inputs`; None after its removal
     inputs: tuple[tuple[Place, Result], ...]  # the arguments that it does not keep
     size: int  # bytes of the description
@@ -76,6 +79,8 @@ class Lineage:
         self._recipes: OrderedDict[Recipe, None] = OrderedDict()
         """The oldest first."""
         self._size = 0
+        self._followed: dict[Task, Recipe] = {}
+        """The recipes of running streams and repeats."""
         self._pinned: dict[Entry, set[Recipe]] = {}
         """Each recipe counts as one reference to these entries."""
         self._callers: dict[Target, set[Recipe]] = {}
@@ -87,7 +92,7 @@ class Lineage:
         return min(MAX_BYTES, max(MIN_BYTES, int(STORE_SHARE * self._link.info.get("store_bytes", 0))))
 
     def __len__(self) -> int:
-        return len(self._recipes)
+        return len(self._recipes) + len(self._followed)
 
     def recipe_of(self, oid: bytes) -> Recipe | None:
         return self._recipe_of.get(oid)
@@ -99,9 +104,11 @@ class Lineage:
         for position, entry in results:
             if entry.state != BLOCK or entry.id in self._recipe_of:
                 continue
-            recipe = task.recipe
+            recipe = self._followed.get(task)
             if task.repeat is None and (recipe is None or not recipe.users):
-                recipe = task.recipe = self._describe(task) if task.retries else None
+                if not task.retries:
+                    return
+                recipe = self._followed[task] = self._describe(task)
             if recipe is not None:
                 recipe.users += 1
                 recipe.results[entry.id] = Result(entry, recipe, position)
@@ -112,10 +119,11 @@ class Lineage:
         inputs, deps, pins = [], [], set()
         arguments: list[tuple[Place, Entry]] = [*task.deps, *((entry.id, entry) for entry in set(nested))]
         for place, entry in arguments:
-            if (source := self._recipe_of.get(entry.id)) is not None:
+            source = self._recipe_of.get(entry.id)
+            if source is not None and not source.of_actor:
                 source.users += 1
                 inputs.append((place, source.results[entry.id]))
-            elif entry.id in self._objects.results:
+            elif source is None and entry.id in self._objects.results:
                 inputs.append((place, Result(entry, None, 0)))
             else:
                 pins.add(entry)
@@ -125,7 +133,9 @@ class Lineage:
         copy.deps, copy.pins = tuple(deps), tuple(pins)
         is_stored = type(task.args) is tuple and task.args[0] == BLOCK
         size = RECORD_BYTES + (RECORD_BYTES * len(arguments) if is_stored else task.weight)
-        recipe = Recipe(task.target.name_of(task), copy, tuple(inputs), size, task.retries)
+        recipe = Recipe(
+            task.target.name_of(task), task.target.kind == "actor", copy, tuple(inputs), size, task.retries
+        )
         self._recipes[recipe] = None
         self._size += size
         self._objects.pin(pins)
@@ -138,10 +148,10 @@ class Lineage:
         """A task has ended, and will release its arguments."""
         if task.repeat is None:
             self.add(task, enumerate(task.entries))
-        elif task.recipe is not None:
+        elif task in self._followed:
             self.add(task, zip(task.repeat.positions, task.entries, strict=True))
-            self._release(task.recipe)
-        task.recipe = None
+            self._release(self._followed[task])
+        self._followed.pop(task, None)
 
     def on_freed(self, oid: bytes) -> None:
         recipe = self._recipe_of.pop(oid, None)
@@ -183,9 +193,10 @@ class Lineage:
         self._due = now + CHECK_S_EACH * (len(self._pinned) + len(self._callers))
         # A value costs nothing while the program refers to it. The same holds for the newest code of a function.
         kept = self._kept_values()
-        newest = {target.name: target.code.key for target in self._callers if target.code is not None}
-        for target, users in self._callers.items():
-            if (code := target.code) is not None and code.key != newest[target.name]:
+        codes = [(getattr(target, "code", None), users) for target, users in self._callers.items()]
+        newest = {code.name: code.key for code, _users in codes if isinstance(code, Code)}  # actors have no code
+        for code, users in codes:
+            if isinstance(code, Code) and code.key != newest[code.name]:
                 kept.append((len(code.pickle) + sum(_bytes(ref._entry) for ref in code.refs), users))
         limit, total = self.limit, sum(size for size, _users in kept)
         if self._size + total > limit:
@@ -228,7 +239,7 @@ class Lineage:
             results = sorted(results, key=lambda result: result.position)
             task = _copy(step.task, self._link.next_number())
             step.users += 1
-            task.recipe = step
+            self._followed[task] = step
             task.repeat = Repeat(step.task.returns == 1, [result.position for result in results])
             task.entries = tuple(result.entry for result in results)
             task.returns = len(results)
@@ -300,7 +311,7 @@ def _bytes(entry: Entry) -> int:
     """Return the size of a value, as far as this process knows."""
     payload = entry.payload
     if entry.state in (PENDING, BLOCK):  # on other engines, the payload of a block is no location
-        return payload[2] if type(payload) is tuple else UNKNOWN_BYTES
+        return payload[2] if type(payload) is tuple else entry.size or UNKNOWN_BYTES
     if type(payload) is tuple:
         return len(payload[0]) + sum(map(len, payload[1]))
     return len(payload or b"")

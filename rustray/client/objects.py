@@ -276,7 +276,9 @@ class ObjectTable:
                 if entry.id not in self.results:
                     self.results[entry.id] = entry
                     entry.held += 1
-                if payload is not None:
+                if type(payload) is int:
+                    entry.size, payload = payload, None  # the block is on another node
+                elif payload is not None:
                     # The block is on this node, and its reading began when it was stored.
                     entry.reading = True
                     self.fresh.append(entry)

@@ -9,14 +9,10 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from enum import Enum
 from time import monotonic
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from rustray import serialization
 from rustray.metrics.histogram import Histogram
-
-if TYPE_CHECKING:
-    from rustray.client.functions import Code
-    from rustray.client.lineage import Recipe
 
 PENDING, VALUE, BLOCK, ERROR = range(4)
 """The states of an `Entry`. Messages contain them as numbers."""
@@ -65,6 +61,7 @@ class Entry:
     contains: tuple[Entry, ...] = ()
     """References inside the value. They are counted as long as this entry exists."""
     waiters: list[Callable[[], object]] | None = None
+    size: int = 0  # bytes of a result that was created on another node
 
     @property
     def ready(self) -> bool:
@@ -142,7 +139,6 @@ class Task:
     """Lease and number of the task in this worker that submitted this one."""
     cancelled: bool = False
     stream: Any = None  # the `Stream` of a generator task
-    recipe: Recipe | None = None
     repeat: Repeat | None = None
 
     @property
@@ -250,10 +246,6 @@ class Target(Protocol):
     kind: str  # "function" or "actor"
     ordered: bool  # whether tasks run in the order of submission, so that they wait for the arguments of earlier tasks
     is_internal: bool  # whether this is code of RustRay itself, whose tasks are not counted
-
-    @property
-    def code(self) -> Code | None:
-        """The pickled function. None for an actor."""
 
     def why_not_repeat(self, lost: Container[Entry]) -> str:
         """Return why no task can run here to compute the `lost` objects again, or "" if it can."""

@@ -229,6 +229,7 @@ class Session:
         for oid in oids:
             if not self.actors.on_freed(oid):
                 self.tasks.on_freed(oid)
+        self.objects.flush_releases()  # the arguments of their tasks, which may free further arguments
 
     def _on_closed(self) -> None:
         if self.link.connection.error is not None:

@@ -233,7 +233,7 @@ class Tasks:
                 if not siblings:
                     del self.children[task.parent]
             task.parent = None
-        if in_store or task.recipe is not None:
+        if in_store or task.repeat or task.stream:
             self.lineage.end(task)
         if task.pins:
             pins, task.pins = task.pins, ()

@@ -436,6 +436,9 @@ class Blocks:
             raise
         return segment, offset, size
 
+    def size_of(self, location: Location) -> int:
+        return location[2]
+
     def request(self, values: Iterable[Packed]) -> None:
         """Request the blocks for values that will be written next, in one message."""
         with self._lock:

@@ -182,7 +182,7 @@ class EngineBlocks:
     def seal(self, *_block: Any) -> None:
         """Do nothing. `write` has stored the value already."""
 
-    request = tick = close = on_unmap = seal
+    request = size_of = tick = close = on_unmap = seal
 
 
 class ResultBlocks(EngineBlocks):

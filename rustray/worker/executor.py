@@ -464,7 +464,7 @@ class Executor:
         self._blocks.seal(oid, location, contains, client, f"{name}()", is_result)
         # A client on another node asks its own node for a copy.
         is_here = ids.node_of(client) == ids.node_of(self._link.client)
-        return BLOCK, location if is_here else None, []
+        return BLOCK, location if is_here else self._blocks.size_of(location), []
 
     def send_item(self, channel: Channel, number: int, index: int, item: Any, name: str) -> None:
         """Send one value of a stream immediately. Wait while the submitter is slow."""

@@ -80,6 +80,26 @@ def test_lost_results_are_computed_again(cluster):
     assert [int(array[0]) for array in rustray.get(refs, timeout=40)] == [0, 1, 2]
 
 
+@pytest.mark.slow
+def test_a_chain_and_a_stream_survive_the_loss_of_two_nodes(cluster):
+    step = rustray.remote(lambda state, box: state + rustray.get(box[0]))
+
+    @rustray.remote
+    def batches():
+        for number in range(10):
+            yield np.full(200_000, number, np.uint8)
+
+    refs, state, node = [*batches.remote()], rustray.put(0), cluster.nodes[1]
+    for loss in (1, 2):
+        for ref in refs:
+            state = step.remote(state, [ref])
+        rustray.wait([state])
+        assert state._entry.size > 200_000
+        cluster.kill_node(node)
+        node = cluster.add_node(num_cpus=2)
+        assert rustray.get(rustray.remote(np.max).remote(state), timeout=120) == 45 * loss
+
+
 def test_actors_of_a_dead_node_restart_on_another_node(cluster):
     killed = cluster.nodes[1]
 

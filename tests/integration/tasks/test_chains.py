@@ -46,6 +46,12 @@ def steps(state):
 
 @rustray.remote(num_cpus=0, max_task_retries=1)
 class Stepper:
+    calls = 0
+
+    def count(self):
+        self.calls += 1
+        return np.full(BIG, self.calls, np.uint8)
+
     def step(self, state):
         return state + 1
 
@@ -117,13 +123,26 @@ def test_a_chain_keeps_its_last_value_and_computes_it_again(link):
 
 
 @pytest.mark.slow
-def test_a_chain_through_an_actor_is_computed_again():
+def test_calls_of_an_actor_are_not_repeated_for_a_lost_result_of_a_task():
     stepper, state = Stepper.remote(), start.remote()
     for _ in range(3):
-        state = step.remote(stepper.step.remote(state))
-    wait_until_only(state)
+        state = step.remote(state, by=stepper.count.remote())
+    rustray.wait([state])
+    eventually(lambda: len(existing.results()) == 4)
     lose(state)
-    assert first_value(state) == 6
+    assert first_value(state) == 1 + 2 + 3
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("limit_of_1_mib")
+def test_a_chain_of_actor_calls_keeps_its_newest_values():
+    stepper, state = Stepper.remote(), start.remote()
+    for _ in range(20):
+        state = stepper.step.remote(state)
+    rustray.wait([state])
+    eventually(lambda: len(existing.results()) <= 1 + MIB // BIG)
+    lose(state)
+    assert first_value(state) == 20
 
 
 @pytest.mark.slow
