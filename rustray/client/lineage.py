@@ -106,25 +106,47 @@ class Lineage:
                 continue
             recipe = self._followed.get(task)
             if task.repeat is None and (recipe is None or not recipe.users):
-                if not task.retries:
-                    return
-                recipe = self._followed[task] = self._describe(task)
+                recipe = None
+                if task.retries:
+                    recipe = self._followed[task] = self._describe(task)
             if recipe is not None:
                 recipe.users += 1
                 recipe.results[entry.id] = Result(entry, recipe, position)
                 self._recipe_of[entry.id] = recipe
+            if entry in self._pinned:
+                self._stop_keeping(entry)
+
+    def _stop_keeping(self, entry: Entry) -> None:
+        """A result has arrived after the end of tasks that had its ref inside their arguments."""
+        for recipe in list(self._pinned[entry]):
+            if recipe.task is not None and (result := self._input(entry)) is not None:
+                recipe.inputs = (*recipe.inputs, (entry.id, result))
+                recipe.task.pins = tuple(other for other in recipe.task.pins if other is not entry)
+                self._unpin(entry, recipe)
+
+    def _input(self, entry: Entry) -> Result | None:
+        """Count one more recipe that refers to this argument. Return None if the recipe must keep its value."""
+        source = self._recipe_of.get(entry.id)
+        if source is None:
+            return Result(entry, None, 0) if entry.id in self._objects.results else None
+        if source.of_actor:
+            return None
+        source.users += 1
+        return source.results[entry.id]
+
+    def _unpin(self, entry: Entry, recipe: Recipe) -> None:
+        self._pinned[entry].remove(recipe)
+        if not self._pinned[entry]:
+            del self._pinned[entry]
+        self._objects.unpin((entry,))
 
     def _describe(self, task: Task) -> Recipe:
         nested = task.pins[: len(task.pins) - len(task.deps)]
         inputs, deps, pins = [], [], set()
         arguments: list[tuple[Place, Entry]] = [*task.deps, *((entry.id, entry) for entry in set(nested))]
         for place, entry in arguments:
-            source = self._recipe_of.get(entry.id)
-            if source is not None and not source.of_actor:
-                source.users += 1
-                inputs.append((place, source.results[entry.id]))
-            elif source is None and entry.id in self._objects.results:
-                inputs.append((place, Result(entry, None, 0)))
+            if (result := self._input(entry)) is not None:
+                inputs.append((place, result))
             else:
                 pins.add(entry)
                 if type(place) is not bytes:
@@ -172,13 +194,10 @@ class Lineage:
             del self._recipes[recipe]
             self._size -= recipe.size
             for entry in task.pins:
-                self._pinned[entry].remove(recipe)
-                if not self._pinned[entry]:
-                    del self._pinned[entry]
+                self._unpin(entry, recipe)
             self._callers[task.target].remove(recipe)
             if not self._callers[task.target]:
                 del self._callers[task.target]
-            self._objects.unpin(task.pins)
             inputs, recipe.inputs = recipe.inputs, ()
             for _place, (_entry, source, _position) in inputs:
                 if source is not None:
@@ -194,7 +213,9 @@ class Lineage:
         # A value costs nothing while the program refers to it. The same holds for the newest code of a function.
         kept = self._kept_values()
         codes = [(getattr(target, "code", None), users) for target, users in self._callers.items()]
-        newest = {code.name: code.key for code, _users in codes if isinstance(code, Code)}  # actors have no code
+        newest = {
+            code.name: code.key for code, _users in codes if isinstance(code, Code)
+        }  # actors have no code
         for code, users in codes:
             if isinstance(code, Code) and code.key != newest[code.name]:
                 kept.append((len(code.pickle) + sum(_bytes(ref._entry) for ref in code.refs), users))

@@ -12,7 +12,7 @@ from rustray.client import lineage
 from rustray.client.session import current
 from rustray.exceptions import ObjectLostError
 from rustray.model import ids
-from tests.integration.tasks.functions import BIG, lose
+from tests.integration.tasks.functions import BIG, hold, lose
 from tests.support import WAIT_S, Gate, eventually, tick, ticks
 
 MIB = 1 << 20
@@ -153,6 +153,21 @@ def test_an_actor_that_waits_for_its_own_lost_result_gets_an_error():
     lose(state)
     with pytest.raises(ObjectLostError, match="waits for a lost object"):
         first_value(stepper.step.remote(state))
+
+
+def test_a_nested_result_that_arrives_late_is_not_kept(tmp_path):
+    gate = Gate(tmp_path / "gate")
+    late = hold.remote(gate, np.ones(BIG, np.uint8))
+    read_again = rustray.remote(
+        lambda box: np.zeros(BIG) if tick(tmp_path / "runs") == 1 else rustray.get(box[0])
+    )
+    rustray.wait([state := read_again.remote([late])])
+    gate.open()
+    rustray.wait([late])
+    del late
+    wait_until_only(state)
+    lose(state)
+    assert first_value(state) == 1
 
 
 def test_only_the_steps_after_an_existing_value_run_again(tmp_path):
