@@ -31,7 +31,6 @@ def versions(requirements: list[Requirement], operator: str) -> dict[str, str]:
 def test_the_pins_are_the_lower_bounds() -> None:
     declared = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
     bounds = versions([Requirement(line) for line in declared], ">=")
-    bounds.pop("rocksdict", None)  # its lower bound is the version in constraints.txt
     assert versions(pins(), "==") == bounds
 
 

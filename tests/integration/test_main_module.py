@@ -81,7 +81,7 @@ PROGRAM = """
         data = rustray.get(save.remote(model))
         assert pickle.loads(data).function is square and type(pickle.loads(data)) is Model
         assert rustray.get(load.remote(pickle.dumps(model))) == (18, 32)
-        for method in ("fork", "spawn"):
+        for method in ("fork", "spawn", "forkserver"):
             assert rustray.get(in_pool.remote(method)) == (True, 8, True), method
         Scaler.factor = 4
         assert Scaler.scale(1) == 4
