@@ -7,6 +7,7 @@ import errno
 import mmap
 import os
 import sys
+import time
 
 HUGE_PAGE = 2 << 20
 MAX_MAPPINGS = 65_530
@@ -66,11 +67,18 @@ class SharedPages:
         return _IS_LINUX and not _madvise(self.address + offset, size, _MADV_POPULATE_READ)
 
     def use_huge_pages(self, offset: int, size: int) -> None:
-        """Move a range into huge pages, for all processes. The bytes stay the same, and an error has no effect."""
+        """Move a range into huge pages, for all processes. Blocks. The bytes stay the same, even after an error."""
         starts = [*range(-(-offset // HUGE_PAGE) * HUGE_PAGE, offset + size - HUGE_PAGE + 1, HUGE_PAGE)]
-        for _attempt in range(3):  # a page cannot move during a page fault of a reader
-            # One page at a time, because a process cannot end during this call.
-            starts = [start for start in starts if _madvise(self.address + start, HUGE_PAGE, _MADV_COLLAPSE)]
+        for _attempt in range(10):  # a page cannot move while a reader is mapping or unmapping it
+            starts = [
+                start
+                for start in starts  # one page at a time, because a process cannot end during this call
+                if _madvise(self.address + start, HUGE_PAGE, _MADV_COLLAPSE)
+                and ctypes.get_errno() == errno.EAGAIN
+            ]
+            if not starts:
+                return
+            time.sleep(0.02)
 
     def __del__(self) -> None:
         if self._size and not self._is_exiting():
