@@ -30,6 +30,7 @@ import tempfile
 import time
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
@@ -239,6 +240,8 @@ class DurableStore:
             self._refresh(database)
             if self._is_stale(write):
                 return False
+            if not self._index.revision:
+                self._sync_parents()
             revision, rows, removed = self._index.revision + 1, [], set[bytes]()
             for record in write["records"]:
                 removed |= self._keys(database, record["namespace"], record["name"]) - _own_keys(record)
@@ -284,10 +287,7 @@ class DurableStore:
     def _create(self) -> None:
         if os.path.lexists(self.folder):
             return
-        parent = existing = os.path.dirname(self.folder)
-        changed = [parent]
-        while not os.path.isdir(existing):
-            changed.append(existing := os.path.dirname(existing))
+        parent = os.path.dirname(self.folder)
         try:
             os.makedirs(parent, mode=0o700, exist_ok=True)
             new = tempfile.mkdtemp(prefix="durable-values-new-", dir=parent)
@@ -310,8 +310,13 @@ class DurableStore:
                     raise
         finally:
             shutil.rmtree(new, ignore_errors=True)
-        for folder in changed:
-            sync_folder(folder)
+
+    def _sync_parents(self) -> None:
+        """Sync all folders that `_create` may have changed. The process that has called it may have failed."""
+        device = os.stat(self.folder).st_dev
+        for parent in Path(self.folder).resolve().parents:
+            if os.stat(parent).st_dev == device and os.access(parent, os.R_OK | os.W_OK):
+                sync_folder(parent)
 
     def _allocate_reserve(self) -> None:
         file = os.open(self._path("reserve"), os.O_WRONLY | os.O_CREAT, 0o600)

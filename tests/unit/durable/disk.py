@@ -114,7 +114,8 @@ class Disk:
         self._content[os.stat(path).st_ino] = read(path)
 
     def sync_names(self, folder: str) -> None:
-        self._names.update((entry.name, entry.stat().st_ino) for entry in os.scandir(folder))
+        if str(folder).startswith(self.root):
+            self._names.update((entry.name, entry.stat().st_ino) for entry in os.scandir(folder))
 
 
 class _System:

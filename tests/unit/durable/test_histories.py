@@ -172,7 +172,7 @@ class World:
 @pytest.fixture(scope="module")
 def disk() -> Iterator[Disk]:
     with tempfile.TemporaryDirectory(dir="/dev/shm" if os.access("/dev/shm", os.W_OK) else None) as root:
-        with failing_disk(root) as disk:
+        with failing_disk(os.path.realpath(root)) as disk:
             yield disk
 
 
@@ -182,6 +182,7 @@ COMMITS = list(itertools.product((0, 1), KINDS, NAMES, NAMES, VALUES))
 FAULTS = list(itertools.product(EVENTS, range(48)))
 
 
+@pytest.mark.timeout(180 + HISTORIES / 10)
 @settings(max_examples=HISTORIES, deadline=None, database=None, suppress_health_check=list(HealthCheck))
 @given(steps=st.lists(st.binary(min_size=4, max_size=4), min_size=3, max_size=7))
 def test_random_histories_lose_and_tear_nothing(disk: Disk, steps: list[bytes]) -> None:
@@ -217,6 +218,7 @@ def test_a_fault_at_every_write_and_sync(disk: Disk, fault: str, is_first: bool)
             world.write(0)
             world.submit(0, "rename", "a", "c", VALUES[3])
         has_happened = world.write(0, fault, countdown)
+        world.submit(0, "put", "b", "b", VALUES[0])
         world.finish()
         if not has_happened:
             break
