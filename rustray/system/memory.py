@@ -123,3 +123,9 @@ def keep_big_buffers() -> None:
     if mallopt is not None:
         mallopt(_MMAP_THRESHOLD, SEPARATE_BYTES)
         mallopt(_TRIM_THRESHOLD, KEPT_BYTES)
+
+
+def return_free_memory() -> None:
+    """Return freed memory to the system. glibc would keep all gaps below the last block that is in use."""
+    if (trim := getattr(_libc, "malloc_trim", None)) is not None:
+        trim(0)

@@ -30,6 +30,7 @@ from rustray.errors import RuntimeEnvSetupError, TaskCancelledError
 from rustray.model.ids import is_internal_code
 from rustray.runtime_env import set_warning_filters
 from rustray.serialization.hooks import opened_files
+from rustray.system.memory import return_free_memory
 from rustray.system.processes import peak_memory
 from rustray.wire.frames import Connection, Message
 from rustray.wire.page import LeasePage
@@ -357,6 +358,7 @@ class Worker:
         if self._functions.remove_unused() or has_grown:
             self._collected_at = peak_memory()
             gc.collect()
+            return_free_memory()
 
     def _running_tasks(self) -> list[Running]:
         current = self._interruption.current
