@@ -60,6 +60,7 @@ def test_output_appears_below_its_own_cell(lab: Lab, page: Page, cluster: Cluste
         expect(output_of(cell).filter(has_text=f"{other} says")).to_have_count(0)
 
 
+@pytest.mark.slow
 def test_stop_button_cancels_only_the_tasks_of_the_running_cell(
     lab: Lab, page: Page, cluster: Cluster
 ) -> None:

@@ -42,6 +42,7 @@ def test_cards_in_a_notebook_that_ran_without_a_front_end(tmp_path: Path) -> Non
     assert running.startswith("held: 1 of 4 done") and "(as of " in running
 
 
+@pytest.mark.slow
 def test_cards_are_updated_after_an_internal_error(notebook: Notebook, tmp_path: Path) -> None:
     gate = notebook.make_gate(tmp_path / "gate")
     notebook.run(

@@ -124,6 +124,7 @@ def test_cells_use_the_settings_that_the_notebook_has_changed(notebook: Notebook
     assert notebook.run(read).value == default.value
 
 
+@pytest.mark.slow
 def test_a_value_that_starts_with_a_drawing_is_returned(notebook: Notebook) -> None:
     pytest.importorskip("matplotlib")
     begin = "import matplotlib.pyplot as plt\nfig = plt.figure(figsize=(1, 1))\nline, = plt.plot([1, 2])\n"

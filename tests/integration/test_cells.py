@@ -56,6 +56,7 @@ def test_map_returns_a_list_of_values(notebook: Notebook) -> None:
     assert notebook.run("%%remote --map 'n in range(2)'\nn or None").value == "[None, 1]"
 
 
+@pytest.mark.slow
 def test_a_loop_over_many_elements(notebook: Notebook) -> None:
     # So many elements are sent through the object store.
     assert notebook.run("%%remote --map 'n in range(3000)'\nn").error == ""
@@ -109,6 +110,7 @@ def test_a_failed_cell_returns_the_variables_that_it_has_assigned(notebook: Note
 
 
 @pytest.mark.parametrize("stop", ["button", "timeout"])
+@pytest.mark.slow
 def test_a_stopped_cell_returns_the_variables_that_it_has_assigned(notebook: Notebook, stop: str) -> None:
     options = "-o steps" + (" --timeout 4" if stop == "timeout" else "")
     cell = notebook.start(
@@ -201,6 +203,7 @@ def test_a_card_shows_the_expected_end_from_earlier_runs(notebook: Notebook) -> 
     assert totals and all(4.5 < total < float(took[1]) + 30 for total in totals), (took[1], texts)
 
 
+@pytest.mark.slow
 def test_a_cell_that_prints_has_no_card(notebook: Notebook) -> None:
     shown = notebook.run("%%remote\nimport time\nfor n in range(25):\n    print(n)\n    time.sleep(0.1)")
     assert shown.text["stdout"].endswith("24\n") and not shown.cards

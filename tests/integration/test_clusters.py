@@ -144,6 +144,7 @@ def test_a_killed_cluster_is_stale(tmp_path: Path) -> None:
     rustray.clusters.start("work", num_cpus=1).stop()
 
 
+@pytest.mark.slow
 def test_three_heads_survive_the_loss_of_one(tmp_path: Path) -> None:
     cluster = rustray.clusters.start("three", num_cpus=1, heads=3)
     assert cluster.heads == 3 and len(cluster.address.split(",")) == 3
@@ -177,6 +178,7 @@ def test_invalid_options_are_errors() -> None:
             rustray.clusters.start(**wrong)  # type: ignore[arg-type]
 
 
+@pytest.mark.slow
 def test_only_one_of_many_simultaneous_starts_succeeds(tmp_path: Path) -> None:
     def start(_number: int) -> Cluster | None:
         try:
@@ -193,6 +195,7 @@ def test_only_one_of_many_simultaneous_starts_succeeds(tmp_path: Path) -> None:
     cluster.stop()
 
 
+@pytest.mark.slow
 def test_a_removed_node_finishes_its_task(tmp_path: Path) -> None:
     cluster = rustray.clusters.start("work", num_cpus=1, nodes=2)
     rustray.init("work")

@@ -64,6 +64,7 @@ def test_daemons_end_with_the_cluster(own_cluster):
     assert not any(map(is_running, pids))
 
 
+@pytest.mark.slow
 def test_daemons_end_when_the_cluster_is_killed(own_cluster):
     pids = start(new_session, left_by_a_shell, forked_twice)
     server = psutil.Process().children()[0]
@@ -71,6 +72,7 @@ def test_daemons_end_when_the_cluster_is_killed(own_cluster):
     eventually(lambda: not any(map(is_running, pids)))
 
 
+@pytest.mark.slow
 def test_daemons_end_when_the_zygote_is_killed(own_cluster):
     pids = start(new_session, left_by_a_shell, forked_twice)
     (zygote,) = psutil.Process().children()[0].children()
@@ -79,6 +81,7 @@ def test_daemons_end_when_the_zygote_is_killed(own_cluster):
     assert all(map(is_running, start(new_session)))
 
 
+@pytest.mark.slow
 def test_daemons_continue_after_the_end_of_their_worker(own_cluster):
     @rustray.remote
     def worker():

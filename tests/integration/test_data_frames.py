@@ -127,6 +127,7 @@ def test_cells_share_a_stored_variable_until_it_changes(value, change):
         rustray.shutdown()
 
 
+@pytest.mark.slow
 def test_a_stored_variable_is_freed_when_the_notebook_deletes_it(notebook: Notebook):
     notebook.run("import numpy as np\nfrom rustray.util import state\nseries = np.arange(1_000_000.0)")
     large = "sorted(row['object_id'] for row in state.list_objects() if row['object_size'] > 7e6)"

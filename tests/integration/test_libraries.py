@@ -104,6 +104,7 @@ class TestExecutor:
         assert np.array_equal(sampler.get_chain(), sample(None).get_chain())
         assert os.getpid() not in sampler.get_blobs()
 
+    @pytest.mark.slow
     def test_optuna_runs_its_trials_on_the_cluster(self):
         import optuna
 
@@ -309,12 +310,14 @@ class TestDask:
             importlib.reload(module)
             assert dask.config.get("dataframe.shuffle.method") == "disk"
 
+    @pytest.mark.slow
     def test_the_pool_of_dask_can_be_an_executor(self):
         import dask
 
         with Executor() as executor, dask.config.set(scheduler="threads", pool=executor):
             assert dask.delayed(os.getpid)().compute() != os.getpid()
 
+    @pytest.mark.slow
     def test_xarray(self):
         xarray = pytest.importorskip("xarray")
         values = np.arange(24.0).reshape(4, 6)

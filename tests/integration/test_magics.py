@@ -143,6 +143,7 @@ def test_panels_are_updated_while_a_cell_runs(notebook: Notebook) -> None:
     assert shown.value == "(True, True, ['resources', 'tasks', 'nodes'])", shown.error
 
 
+@pytest.mark.slow
 def test_hidden_panels_are_not_updated(notebook: Notebook) -> None:
     notebook.run(
         "from rustray.dashboard import widget as watch, widget\nfrom tests.support import eventually\n"

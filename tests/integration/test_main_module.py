@@ -248,6 +248,7 @@ def test_a_remote_cell_asks_the_user_of_the_notebook(notebook: Notebook):
     assert notebook.finish(cell).value == "7"
 
 
+@pytest.mark.slow
 def test_a_stopped_cell_does_not_take_the_next_answer(notebook: Notebook):
     cell = notebook.start("%%remote\ninput('first? ')")
     assert notebook.client.get_stdin_msg(timeout=60)["content"]["prompt"] == "first? "

@@ -61,6 +61,7 @@ def copies(name: str) -> int:
     return rustray.versions(name)[-1].copies
 
 
+@pytest.mark.slow
 def test_copies_survive_nodes_and_are_replaced(cluster: Cluster) -> None:
     nodes = {name: add_node(cluster, name) for name in "abc"}
     rustray.get(store.options(resources={"a": 1}).remote("single", 1))

@@ -198,6 +198,7 @@ def test_a_transaction_fails_if_an_alias_that_it_has_read_was_moved(cluster: Clu
     assert rustray.names("best/") == []
 
 
+@pytest.mark.slow
 def test_a_snapshot_of_many_names(cluster: Cluster) -> None:
     names = [f"many/{number:03}" for number in range(300)]
     with rustray.transaction() as values:
@@ -344,6 +345,7 @@ def test_transactions_are_serializable_while_leaders_are_killed() -> None:
     assert state == balances
 
 
+@pytest.mark.slow
 def test_watch_snapshots_and_large_values_continue_after_the_leader_is_killed() -> None:
     count, seen = 100, list[int]()
 

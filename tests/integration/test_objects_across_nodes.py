@@ -180,6 +180,7 @@ def test_streams(driver: None) -> None:
     assert_stores_become_empty()
 
 
+@pytest.mark.slow
 def test_several_results_of_one_task(driver: None) -> None:
     def pair() -> tuple[np.ndarray, str]:
         return full(MIB, 5), "small"

@@ -60,6 +60,7 @@ def test_arguments_of_queued_tasks_are_pulled_in_advance(driver: None, tmp_path:
     rustray.get(second, timeout=TIMEOUT_S)
 
 
+@pytest.mark.slow
 def test_an_object_is_pulled_while_another_process_uses_all_memory(driver: None) -> None:
     @rustray.remote(num_cpus=0, resources={"here": 0.01})
     class Keeper:

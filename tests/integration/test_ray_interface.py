@@ -34,7 +34,7 @@ def cluster() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("CUDA_VISIBLE_DEVICES", DEVICES)
         rustray.init(num_cpus=3, num_gpus=2, runtime_env={"env_vars": {"JOB": "job"}})
-    yield
+        yield
     rustray.shutdown()
 
 

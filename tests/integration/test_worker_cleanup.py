@@ -157,6 +157,7 @@ class Stuck(Diary):
             time.sleep(1)
 
 
+@pytest.mark.slow
 def test_files_are_written_although_the_users_exit_code_hangs(session: None, tmp_path: Path) -> None:
     diary = rustray.remote(Stuck).remote(str(tmp_path / "diary"))
     rustray.get(diary.add.remote("a row"))

@@ -91,6 +91,7 @@ async def test_jupyter_finds_no_route_without_authentication(
         assert not jp_web_app._check_handler_auth(path, handler), path
 
 
+@pytest.mark.slow
 async def test_get_and_head_change_nothing(
     all_routes: list[tuple[str, type[RequestHandler]]], jp_fetch: Fetch, cluster: Cluster
 ) -> None:

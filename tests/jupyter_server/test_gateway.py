@@ -29,6 +29,7 @@ def gateways() -> list[registry.Process]:
     return [process for process in registry.processes() if process.gateway]
 
 
+@pytest.mark.slow
 async def test_only_queries_start_a_gateway_and_it_is_not_listed_as_a_node(
     jp_fetch: Fetch, jp_serverapp: Any, bare: Cluster
 ) -> None:

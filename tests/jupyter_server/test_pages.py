@@ -23,6 +23,7 @@ def config(response: Any) -> dict[str, Any]:
     return json.loads(match[1])  # type: ignore[no-any-return]
 
 
+@pytest.mark.slow
 async def test_page_contains_the_plots_of_its_panels(jp_fetch: Fetch, jp_base_url: str) -> None:
     page = await jp_fetch("rustray", "dashboard", "resources", params={"cluster": NAME})
     assert page.headers["Content-Type"].startswith("text/html")
@@ -49,6 +50,7 @@ async def test_page_without_a_cluster_has_the_preferred_one(
         assert config(await jp_fetch("rustray", "dashboard", "cluster"))["preferred"] == preferred
 
 
+@pytest.mark.slow
 async def test_page_contains_its_icon(jp_fetch: Fetch) -> None:
     """Otherwise browsers request /favicon.ico, which is outside base_url."""
     page = await jp_fetch("rustray", "dashboard", "resources")

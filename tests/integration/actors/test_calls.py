@@ -188,6 +188,7 @@ def test_many_calls_from_three_callers() -> None:
     assert rustray.get(counter.get.remote()) == 10_000
 
 
+@pytest.mark.slow
 def test_several_threads_of_a_driver_call_an_actor() -> None:
     counter = Counter.remote()
 

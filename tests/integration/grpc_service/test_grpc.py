@@ -23,6 +23,7 @@ CHECKS = {
     for program in sorted(HERE.glob("checks_of_*.py"))
     for check in re.findall(r"^def (check_\w+)\(", program.read_text(), re.MULTILINE)
 }
+QUICK = ("check_token", "check_tasks", "check_server_unpickles_nothing")
 
 
 @pytest.fixture(scope="module")
@@ -55,7 +56,9 @@ def run(*command: str, stubs: Path) -> str:
     return ran.stdout
 
 
-@pytest.mark.parametrize("check", CHECKS)
+@pytest.mark.parametrize(
+    "check", [check if check in QUICK else pytest.param(check, marks=pytest.mark.slow) for check in CHECKS]
+)
 def test_client_without_rustray(cluster: Cluster, stubs: Path, check: str) -> None:
     connection = str(Path(cluster.nodes[0].folder) / "cluster.json")
     log = Path(cluster.nodes[0].folder) / "logs/node.log"
@@ -64,6 +67,7 @@ def test_client_without_rustray(cluster: Cluster, stubs: Path, check: str) -> No
     assert "Traceback" not in (new_lines := log.read_text()[before:]), new_lines
 
 
+@pytest.mark.slow
 def test_the_client_in_the_documentation_works(cluster: Cluster, stubs: Path) -> None:
     text = (ROOT / "docs/grpc.md").read_text()
     program = next(

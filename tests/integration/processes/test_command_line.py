@@ -211,18 +211,21 @@ class TestCommandLine:
         return process
 
     @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGUSR1])
+    @pytest.mark.slow
     def test_block_stops_all_processes_with_the_command(self, number: signal.Signals) -> None:
         process = self.start_blocking()
         process.send_signal(number)
         process.communicate(timeout=30)
         assert process.returncode == 0 and registry.processes() == []
 
+    @pytest.mark.slow
     def test_block_ends_when_its_parent_ends(self) -> None:
         shell = self.start_blocking("sh", "-c", '"$@"; exit', "sh")
         shell.kill()
         shell.wait()
         eventually(lambda: registry.processes() == [])
 
+    @pytest.mark.slow
     def test_block_reports_a_killed_process(self) -> None:
         process = self.start_blocking()
         os.kill(registry.processes()[-1].pid, signal.SIGKILL)

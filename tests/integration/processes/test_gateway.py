@@ -100,6 +100,7 @@ class TestGateway:
         """
         assert run_program(program, cluster.address) == "3\n"
 
+    @pytest.mark.slow
     def test_the_token_can_be_in_a_file(
         self, cluster: Cluster, other_machine: Path, tmp_path: Path, monkeypatch: Any
     ) -> None:

@@ -147,6 +147,7 @@ class TestAsyncio:
         double.remote(1).future().add_done_callback(on_done)
         assert finished.wait(30) and got == [4]
 
+    @pytest.mark.slow
     def test_a_pending_future_is_cancelled_at_the_exit_of_the_interpreter(self, tmp_path):
         code = """
             import time, rustray

@@ -158,6 +158,7 @@ class TestDeath:
         eventually(lambda: psutil.Process(server).children(recursive=True))  # a new zygote runs
         assert program.poll() is None
 
+    @pytest.mark.slow
     def test_the_pid_of_a_dead_worker_is_reserved_until_the_node_knows_of_its_death(self, program):
         """The node may still send a signal to this pid. So no other process may get the pid."""
         server = psutil.Process(self.pids[0])
@@ -180,6 +181,7 @@ class TestDeath:
         self.wait_for_all_ends()
         assert not self.folder.exists()
 
+    @pytest.mark.slow
     def test_the_server_is_terminated(self, program):
         os.kill(self.pids[0], signal.SIGTERM)
         output = program.stdout.read()

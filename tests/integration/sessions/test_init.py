@@ -128,6 +128,7 @@ class TestInit:
         with pytest.raises(rustray.exceptions.OptionError, match="runtime_env="):
             rustray.init(ignore_reinit_error=True, job_config=object())
 
+    @pytest.mark.slow
     def test_init_as_a_context_manager(self, tmp_path):
         output = run_program(
             """

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.support import run_program
 
 
@@ -103,6 +105,7 @@ class TestPrinting:
         )
         assert output == "line 1\n{'n': 1}\nunfinished\nTrue\n"
 
+    @pytest.mark.slow
     def test_suppressed_output_is_in_the_log_of_the_worker(self, tmp_path):
         output = run_program(
             """

@@ -93,6 +93,7 @@ class TestStreams:
 
         assert rustray.get(asyncio.run(poll())) == 1
 
+    @pytest.mark.slow
     def test_a_stream_can_have_more_than_65536_values(self):
         @rustray.remote
         def many(n):

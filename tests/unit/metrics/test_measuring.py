@@ -332,6 +332,7 @@ def test_killed_worker_leaves_an_event_for_its_task(kind: str, outcome: str) -> 
     assert metrics.take() is None
 
 
+@pytest.mark.slow
 def test_worker_with_many_functions_keeps_few_and_reports_all() -> None:
     receiver = Node()
     metrics = RunMetrics(receiver.send)

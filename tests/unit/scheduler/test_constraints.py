@@ -275,6 +275,7 @@ def test_constraint_is_built_from_plain_values() -> None:
         Constraint(preferred=(("rack", IN, ("3",)),)),
     ],
 )
+@pytest.mark.slow
 def test_time_of_a_decision_hardly_depends_on_the_number_of_nodes(constraint: Constraint) -> None:
     """With ten times the nodes, a returned lease takes less than three times the CPU time."""
     costs = []

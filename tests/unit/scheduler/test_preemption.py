@@ -183,6 +183,7 @@ def test_suspended_task_is_requeued_when_memory_becomes_scarce() -> None:
     assert env.returned(1).scheduler.status.totals()["suspended"] == 0
 
 
+@pytest.mark.slow
 def test_number_of_suspended_workers_is_limited() -> None:
     env = Env().node(cpu=1)
     for n in range(20):

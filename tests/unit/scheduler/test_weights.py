@@ -57,6 +57,7 @@ def test_job_with_a_small_weight_does_not_starve(cpus: int) -> None:
 
 
 @pytest.mark.parametrize(("cpus", "nodes"), [(1, 1), (2, 1), (3, 1), (1, 4)])
+@pytest.mark.slow
 def test_long_tasks_roughly_follow_the_weights(cpus: int, nodes: int) -> None:
     there = world(cpus, 1, 3, nodes=nodes)
     fill(there, 20.0, 400.0)
