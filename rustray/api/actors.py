@@ -295,18 +295,21 @@ def create_actor(
     if not missing and failed is None:
         spec["args"], spec["deps"] = task.message()[2:4]
     spec["complete"] = not missing and failed is None
-    if spec["registered"]:
-        ok, value = session.requests.ask_head(
-            f"The actor {spec['registered']!r}", "create_actor", actor, spec, changes=True
-        ).fields
-        if not ok or value[0] != actor:
-            session.objects.unpin(task.pins)
+    try:
+        if spec["registered"]:
+            ok, value = session.requests.ask_head(
+                f"The actor {spec['registered']!r}", "create_actor", actor, spec, changes=True
+            ).fields
             if not ok:
                 raise error_packing.unpack_error(value)
-            return ActorHandle.of(session, value[0], value[1], weak=True)
-    entry = session.actors.new_entry(actor, task.pins)
-    session.objects.unpin(task.pins)  # the actor's entry keeps the arguments alive now
-    made = ActorHandle(session, entry, handle)
+            if value[0] != actor:
+                return ActorHandle.of(session, value[0], value[1], weak=True)
+        made = ActorHandle(session, session.actors.new_entry(actor, task.pins), handle)
+    except KeyboardInterrupt:
+        session.send(("actor_unreferenced", actor))  # the head may have created it, and nobody gets a handle
+        raise
+    finally:
+        session.objects.unpin(task.pins)  # the entry of a new actor keeps the arguments alive
     if not spec["registered"]:
         session.send(("create_actor", 0, actor, spec))
     if failed is not None:

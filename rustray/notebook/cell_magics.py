@@ -9,6 +9,7 @@ import inspect
 import re
 import sys
 import time
+import traceback
 import uuid
 from argparse import ArgumentTypeError
 from collections.abc import Iterable, Mapping
@@ -180,8 +181,10 @@ def actor_magic(shell: Any, options: dict[str, Any], body: str) -> Any:
     try:
         handle = actor_class.options(**options).remote(*positional, **by_name)
         rustray.get(handle.__ray_ready__.remote())
-    except KeyboardInterrupt:
-        handle = None  # IPython keeps this frame, and the handle would keep the actor alive
+    except KeyboardInterrupt as interrupt:
+        # IPython keeps the frames of the traceback, and a handle in one of them would keep the actor alive.
+        handle = None
+        traceback.clear_frames(interrupt.__traceback__)
         raise
     except ActorAlreadyExistsError:
         registered = options["name"]

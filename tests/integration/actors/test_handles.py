@@ -11,6 +11,7 @@ import numpy as np
 import pytest
 
 import rustray
+from rustray.client.node_link import HeadContact
 from rustray.client.session import current
 from rustray.errors import ActorAlreadyExistsError, ActorNotFoundError
 from rustray.util import list_named_actors
@@ -175,3 +176,18 @@ def test_workers_and_leases_of_ended_actors_are_released() -> None:
     eventually(lambda: all(row["leases"] == 0 for row in current().requests.query("workers")))
     eventually(lambda: set(current().actors._channels) <= channels)
     eventually(lambda: rustray.available_resources().get("CPU") == 2)
+
+
+def test_a_named_actor_ends_if_its_creation_is_interrupted(monkeypatch: pytest.MonkeyPatch) -> None:
+    wait_for_answer = HeadContact.wait_for_answer
+
+    def interrupt(*arguments: Any) -> None:
+        monkeypatch.undo()
+        wait_for_answer(*arguments)
+        assert "interrupted" in list_named_actors()
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(HeadContact, "wait_for_answer", interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        Counter.options(name="interrupted").remote()
+    eventually(lambda: "interrupted" not in list_named_actors())
