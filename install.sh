@@ -9,7 +9,8 @@
 # It uses the newest Python on PATH, from 3.11 to 3.15. The variable PYTHON chooses another one. pip downloads the packages
 # from its configured index. If Python's venv module is missing, apt-get installs it. `test` also installs Chromium; without
 # it, the browser tests are skipped. `test all` also installs Slurm, an SSH server, and with micromamba, Kubernetes and Helm.
-# Only root can run their tests. `test all` fails if a package is missing.
+# Only root can run their tests. `test all` fails if a package is missing. It needs Python 3.11 to 3.14, because some of
+# the libraries have no wheels for 3.15.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 
@@ -205,6 +206,9 @@ case "$*" in
         run_tests -m "not slow"
         ;;
     "test all")
+        create_venv
+        "$venv/bin/python" -c 'import sys; sys.exit(sys.version_info >= (3, 15))' \
+            || die "some libraries of these tests have no wheels for Python 3.15. Run: PYTHON=python3.14 ./install.sh test all"
         install jupyter,examples,test,libraries,engines,launchers
         add_pytorch
         add_old_versions ipykernel-6.29 "ipykernel==6.29.*"

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import atexit
 import compileall
+import contextlib
 import faulthandler
 import gc
 import itertools
 import os
 import shutil
 import signal
+import socket
 import sys
 import tempfile
 import time
@@ -62,7 +64,7 @@ def pytest_configure(config: pytest.Config) -> None:
     # Kernels of parallel tests must not wait for each other's lock on the history, or read the user's settings.
     os.environ["IPYTHONDIR"] = os.path.join(os.environ["JUPYTER_RUNTIME_DIR"], "ipython")
     os.mkdir(os.environ["IPYTHONDIR"])
-    use_own_ports(int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:]))
+    config.add_cleanup(use_own_ports().close)
 
 
 def folder_until_exit(prefix: str) -> str:
@@ -72,12 +74,21 @@ def folder_until_exit(prefix: str) -> str:
     return folder
 
 
-def use_own_ports(worker: int) -> None:
-    """Give each pytest process its own ports. It must not take the port of a head that another test restarts."""
+def use_own_ports() -> socket.socket:
+    """Give this pytest process its own ports. It must not take the port of a head that another test restarts.
+
+    The returned socket has the first port of the range, and so reserves the range, also against other runs of pytest.
+    """
     from rustray.clusters import processes
 
-    first = 11_000 + worker % 9 * 1_000
-    processes._next_ports = itertools.cycle(range(first, first + 1_000, 2))
+    for first in range(11_000, 20_000, 400):
+        with contextlib.suppress(OSError):
+            reservation = socket.create_server(("127.0.0.1", first))
+            processes._next_ports = itertools.cycle(range(first + 2, first + 400, 2))
+            return reservation
+    raise pytest.UsageError(
+        "Other processes of pytest use all ports from 11000 to 20000. Wait until they end."
+    )
 
 
 @pytest.hookimpl(optionalhook=True)
