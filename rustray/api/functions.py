@@ -198,7 +198,8 @@ def scheduling_class(
     env, env_key = class_environment(session, options.runtime_env, changes)
     places = placement_fields(session, options)
     place = place or changed_surroundings(session)
-    named = repr((session.info["job"], sorted(resources.items()), places, place)).encode()
+    folder = surroundings.folder_number()  # a worker enters the folder only at the start of a lease
+    named = repr((session.info["job"], sorted(resources.items()), places, place, folder)).encode()
     class_key = hashlib.sha1(key + env_key + named, usedforsecurity=False).digest()[:KEY_BYTES]
     spec = {"name": name, "function": content or key, "resources": resources, "runtime_env": env}
     spec |= {"env_key": env_key, **places}

@@ -75,6 +75,14 @@ def working_directory() -> str:
         return DELETED
 
 
+def folder_number() -> int:
+    """Return the inode of the working directory. It differs if the program has replaced a folder by a new one."""
+    try:
+        return os.stat(os.curdir).st_ino
+    except OSError:  # the program cannot use the folder either
+        return 0
+
+
 def note_change() -> None:
     """Let the next call read the surroundings again. Compiled code can change the directory without `os`."""
     global revision

@@ -3,7 +3,8 @@
 Each `f.remote()` runs this check, so it only compares identities: about 40 ns for each variable or entry. It covers:
 
 - the global variables and the closure of the function, and of the functions and classes that are sent with it;
-- the entries of small dicts and lists, and the attributes of small objects and classes, which often are settings.
+- the entries of small dicts and lists, and the attributes of small objects, classes and modules, which often are
+  settings.
 
 It does not notice changes inside other values, such as arrays. docs/functions.md has the rules for users.
 """
@@ -14,8 +15,8 @@ import builtins
 import contextlib
 import functools
 from collections import deque
-from collections.abc import Iterable, Mapping, Sized
-from types import CellType, FunctionType, MethodType
+from collections.abc import Callable, Iterable, Mapping, Sized
+from types import CellType, FunctionType, MemberDescriptorType, MethodType, ModuleType
 from typing import Any
 
 from rustray.integrations.cloudpickle import travels_by_name
@@ -28,6 +29,27 @@ MAX_ENTRIES = 100
 """The most watched entries of all dicts, lists, objects and classes together. The nearest ones come first."""
 
 _NAMESPACES = frozenset({"Namespace", "SimpleNamespace"})
+_UNSET = object()
+
+
+class _Reader:
+    """Reads the entries of an object without running its own methods. Those of a `defaultdict` would add entries."""
+
+    def __init__(self, read: Callable[[Any], object], size: Callable[[], int]) -> None:
+        self._read, self._size = read, size
+
+    def __getitem__(self, key: object) -> object:
+        return self._read(key)
+
+    def __len__(self) -> int:
+        return self._size()
+
+
+def _read_slot(owner: object, slot: MemberDescriptorType) -> object:
+    try:
+        return slot.__get__(owner)
+    except AttributeError:
+        return _UNSET
 
 
 class Bindings:
@@ -72,7 +94,9 @@ class Bindings:
         if kind is FunctionType:
             return () if travels_by_name(value) else self._watch_function(value)
         if issubclass(kind, type):
-            return self._watch_class(value) if travels_by_value(value) else ()
+            return (*value.__bases__, *self._watch_namespace(value)) if travels_by_value(value) else ()
+        if kind is ModuleType:
+            return () if travels_by_name(value) else self._watch_namespace(value)
         if kind is dict:
             return self._watch_entries(value, value)
         if kind is list:
@@ -80,7 +104,7 @@ class Bindings:
         if kind is tuple:
             return value if len(value) <= SMALL else ()
         if kind is functools.partial:
-            return value.func, value.args, *value.keywords.values()
+            return value.func, value.args, value.keywords, *value.keywords.values()
         if kind is MethodType:
             return value.__func__, value.__self__
         if kind is classmethod or kind is staticmethod:
@@ -93,10 +117,36 @@ class Bindings:
             attributes = object.__getattribute__(value, "__dict__")  # without running the user's code
         except AttributeError:
             attributes = {}
+        items = self._watch_subclass(value)
         if travels_by_value(kind) or kind.__name__ in _NAMESPACES or hasattr(kind, "__dataclass_fields__"):
-            return kind, attributes
-        # A remote function, an actor class, or the result of a decorator such as `functools.cache`
-        return (attributes.get("__wrapped__"),)
+            return kind, attributes, *items, *self._watch_slots(value)
+        # A remote function, an actor class, or the result of a decorator such as `functools.cache` or `numpy.vectorize`
+        functions = [part for part in list(attributes.values()) if type(part) is FunctionType]
+        return attributes.get("__wrapped__"), *items, *functions
+
+    def _watch_subclass(self, value: Any) -> list[object]:
+        """Watch the entries if the class of the value is derived from dict, list or tuple."""
+        kind = type(value)
+        if issubclass(kind, dict) and dict.__len__(value) <= SMALL:
+            reader = _Reader(lambda key: dict.get(value, key, _UNSET), lambda: dict.__len__(value))
+            return self._watch_entries(reader, dict(dict.items(value)))
+        if issubclass(kind, list) and list.__len__(value) <= SMALL:
+            reader = _Reader(lambda at: list.__getitem__(value, at), lambda: list.__len__(value))
+            return self._watch_entries(reader, dict(enumerate(list.__iter__(value))))
+        if issubclass(kind, tuple) and tuple.__len__(value) <= SMALL:
+            return list(tuple.__iter__(value))
+        return []
+
+    def _watch_slots(self, value: object) -> list[object]:
+        slots = {
+            slot: _read_slot(value, slot)
+            for cls in type(value).__mro__
+            if "__slots__" in vars(cls)
+            for slot in vars(cls).values()
+            if type(slot) is MemberDescriptorType and slot.__objclass__ is cls
+        }
+        reader = _Reader(functools.partial(_read_slot, value), slots.__len__)
+        return self._watch_entries(reader, slots) if slots else []
 
     def _watch_function(self, function: FunctionType) -> list[object]:
         parts: list[object] = [function.__defaults__, *(function.__kwdefaults__ or {}).values()]
@@ -116,14 +166,14 @@ class Bindings:
             parts.append(function.__dict__)
         return parts
 
-    def _watch_class(self, cls: type) -> list[object]:
+    def _watch_namespace(self, owner: type | ModuleType) -> list[object]:
         own = {
             name: value
-            for name, value in vars(cls).items()
+            for name, value in vars(owner).items()
             if name[:2] != "__" or type(value) is FunctionType
         }
-        self._watch_entries(vars(cls), own)
-        return [*cls.__bases__, *own.values()]
+        self._watch_entries(vars(owner), own)
+        return list(own.values())
 
     def _watch_entries(self, container: Sized, entries: Mapping[Any, object]) -> list[object]:
         if len(entries) > SMALL or len(entries) >= self._room:

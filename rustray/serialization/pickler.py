@@ -85,7 +85,7 @@ def _cached(maxsize: int | None, typed: bool, function: Callable[..., Any]) -> A
 
 
 def _reduce_descriptor(value: Any) -> tuple[Any, ...]:
-    """Reduce a cached_property or singledispatchmethod without the lock or cache that some Python versions add."""
+    """Reduce a descriptor of `functools` without the lock or cache that some Python versions add."""
     attributes = {
         name: item for name, item in value.__dict__.items() if name not in ("lock", "_method_cache")
     }
@@ -131,6 +131,7 @@ _reducers: dict[type, Callable[[Any], Any]] = {
     object: reduce_marker,
     type(functools.lru_cache(lambda: None)): _reduce_cached,
     functools.cached_property: _reduce_descriptor,
+    functools.partialmethod: _reduce_descriptor,  # since Python 3.14, its `__new__` needs the function
     functools.singledispatchmethod: _reduce_descriptor,
     typing.NewType: _reduce_new_type,
     # Markers that code compares by identity. Their names are the names of the module's variables.
@@ -164,6 +165,16 @@ dispatch_table = _DispatchTable({**REDUCERS, **_reducers})
 
 MAX_SOURCE = 64 * 1024
 """The longest source of a cell that is sent, in characters. Tracebacks do not show the lines of longer cells."""
+
+
+class _Environ:
+    """Becomes the receiver's `os.environ`, so that `from os import environ` means the same as `os.environ`."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return getattr, (os, "environ")
+
+
+_ENVIRON = _Environ()
 
 
 class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
@@ -217,6 +228,8 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
             if name in variables and name not in sent:
                 if name in names.used or self._sends_mentioned(variables[name]):
                     sent[name] = variables[name]
+            if sent.get(name) is os.environ:
+                sent[name] = _ENVIRON
 
     def _sends_mentioned(self, value: object) -> bool:
         """Return whether to send a variable that only a text names. The text may have another meaning."""

@@ -74,7 +74,7 @@ class ProcessState:
                     "ended, or send a folder with runtime_env={'working_dir': ...}."
                 ) from None
             self._folder = changes.folder
-        elif self._folder != self._start.folder:
+        else:
             self._folder = self._start.folder
             self._set_folder()
         self._search_folder(changes.imports_from_folder and self._folder != self._start.folder)

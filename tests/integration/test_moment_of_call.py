@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Iterator
 from pathlib import Path
@@ -156,3 +157,13 @@ chdir("../c")
 print(run(first.name), run(second.name), run(only_b.name))
 """
     assert run_program(program, folder=tmp_path / "a").split() == list("aabbababb")
+
+
+def test_a_new_folder_with_the_old_name_is_entered(tmp_path: Path) -> None:
+    read = rustray.remote(lambda: Path("input").read_text())
+    for text in "abc":
+        (tmp_path / "run").mkdir()
+        with contextlib.chdir(tmp_path / "run"):
+            Path("input").write_text(text)
+            assert rustray.get(read.remote()) == text
+        (tmp_path / "run").rename(tmp_path / text)

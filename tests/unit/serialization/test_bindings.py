@@ -82,6 +82,30 @@ def test_a_change_is_noticed(change: str) -> None:
     assert bindings.changed()
 
 
+@pytest.mark.parametrize(
+    ("value", "change"),
+    [
+        ("dataclasses.make_dataclass('Settings', ['rate'], slots=True)(1)", "x.rate = 2"),
+        ("type('Settings', (), {'__slots__': ['rate']})()", "x.rate = 2"),
+        ("collections.OrderedDict(rate=1)", "x['rate'] = 2"),
+        ("collections.defaultdict(int, rate=0)", "del x['rate']; x['other'] = 0"),
+        ("collections.Counter()", "x['new'] += 1"),
+        ("collections.namedtuple('Pair', 'a b')(1, {})", "x.b['rate'] = 2"),
+        ("type('Layers', (list,), {})([1])", "x[0] = 2"),
+        ("types.ModuleType('settings')", "x.RATE = 2"),
+        ("functools.partial(dict, rate=1)", "x.keywords['rate'] = 2"),
+        ("numpy.vectorize(lambda: RATE)", "RATE = 2"),
+    ],
+)
+def test_a_change_in_other_kinds_of_settings_is_noticed(value: str, change: str) -> None:
+    imports = "import collections, dataclasses, functools, numpy, types"
+    names = program(f"{imports}\nRATE = 1\nx = {value}\nf = lambda: x")
+    bindings = Bindings(names["f"])
+    assert not bindings.changed()
+    exec(change, names)
+    assert bindings.changed()
+
+
 def test_a_helper_that_is_defined_later_is_noticed() -> None:
     names = program("def f(): return helper()")
     bindings = Bindings(names["f"])

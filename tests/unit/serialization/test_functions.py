@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import functools
+import os
 import random
+import sys
 import threading
-from types import SimpleNamespace
+from types import ModuleType, SimpleNamespace
 from typing import Any
 
 import cloudpickle
@@ -167,3 +169,27 @@ def test_an_exception_is_not_initialized_twice() -> None:
 
     copy = there_and_back(Failure(3))
     assert (str(copy), copy.code, copy.itself) == ("3: failed", 3, copy)
+
+
+def test_the_marker_of_a_module_is_the_marker_of_the_receivers_module(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    module: Any = ModuleType("with_marker")
+    module.MISSING = object()
+    monkeypatch.setitem(sys.modules, "with_marker", module)
+    monkeypatch.setattr(markers, "_markers", markers._Markers())
+    pickled = serialize_code(module.MISSING, "marker").pickle
+    module.MISSING = object()  # as in another process
+    monkeypatch.setattr(markers, "_markers", markers._Markers())
+    assert deserialize(pickled) is module.MISSING
+
+
+def test_an_imported_environ_is_the_environment_of_the_receiver() -> None:
+    assert there_and_back(defined("from os import environ\nf = lambda: environ"))() is os.environ
+
+
+def test_a_partial_method_arrives() -> None:
+    class Scale:
+        double = functools.partialmethod(lambda _self, factor, x: factor * x, 2)
+
+    assert there_and_back(vars(Scale)["double"]).__get__(Scale())(4) == 8
