@@ -12,7 +12,8 @@ All functions raise these errors:
 - OptionError: the key, the value or the namespace is not allowed.
 - SessionError: this process is not connected to a cluster, or no head has answered a read for a minute.
 - NotCommittedError: the heads have rejected a change, because their disks are full or they are overloaded.
-- OutcomeUnknownError: the heads did not confirm a change in time. The change may still take effect.
+- OutcomeUnknownError: the heads did not confirm a change in time, or the session has ended first.
+  The change may still take effect.
 """
 
 from __future__ import annotations

@@ -17,6 +17,8 @@ from rustray.model.ids import node_of
 
 MAX_INLINE = 4 << 10
 """The largest pickled value that the heads store themselves, in bytes. Larger values are in the object store."""
+_MEMORY_MAP = b"rustray.integrations.numpy_memmap"
+"""The module that a pickle names if it contains a place in a file instead of the values."""
 
 
 def store_all(
@@ -65,6 +67,11 @@ def _store(
                 f"{what.capitalize()} contains a handle of an actor, so it cannot be durable. "
                 "Use durable=False, or %rustray store --no-durable."
             )
+    if durable and _MEMORY_MAP in packed.pickle:
+        raise OptionError(
+            f"The value for {name!r} contains a writable numpy.memmap, which only stands for its file. So it cannot be "
+            'durable. Store numpy.array(value), or open the file with mode="r".'
+        )
     digest = blake2b(packed.pickle, digest_size=16)
     for buffer in packed.buffers:
         digest.update(buffer.nbytes.to_bytes(8, "big"))

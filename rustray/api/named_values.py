@@ -274,8 +274,9 @@ class Transaction(Snapshot, MutableMapping[str, Any]):
         deletes = [(name, 0) for name, value in self._changes.items() if value is _DELETED]
         values = {name: value for name, value in self._changes.items() if value is not _DELETED}
         try:
-            copies = self._session.requests.query("version_copies", self._namespace, list(values))
-            versions, _refs = named_changes.store_all(self._session, values, copies)
+            changed = [*values, *(name for name, _all in deletes)]
+            copies = self._session.requests.query("version_copies", self._namespace, changed)
+            versions, _refs = named_changes.store_all(self._session, values, copies[: len(values)])
         except BaseException:
             self.close()
             raise

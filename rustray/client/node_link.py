@@ -204,7 +204,15 @@ class Requests:
 
     def ask_head(self, call: str, op: str, *fields: Any, changes: bool) -> Reply:
         """Do the same as `ask` for a request that the head answers. See `HeadContact.wait_for_answer`."""
-        return self._ask(op, fields, lambda reply: self.head.wait_for_answer(reply, call, changes))
+
+        def wait(reply: Reply) -> None:
+            self.head.wait_for_answer(reply, call, changes)
+            if changes and not reply.fields:
+                raise OutcomeUnknownError(
+                    f"{call} was not confirmed, but it may have taken effect. {self._link.ended}"
+                )
+
+        return self._ask(op, fields, wait)
 
     def _ask(self, op: str, fields: tuple[Any, ...], wait: Callable[[Reply], object]) -> Reply:
         self._link.check_open()

@@ -280,9 +280,9 @@ class DurableStore:
         names = [name for name in known if (namespace, name) in records]
         for prefix in write["prefixes"]:
             names += [name for space, name in records if space == namespace and name.startswith(prefix)]
-        return write["store"] not in ("", self.id) or any(
-            records[namespace, name].time > known.get(name, 0.0) for name in names
-        )
+        # A writer that does not know the id takes the values of this store for those of another, and would remove them.
+        knows_store = write["store"] == self.id or not write["store"] and not records
+        return not knows_store or any(records[namespace, name].time > known.get(name, 0.0) for name in names)
 
     def _create(self) -> None:
         if os.path.lexists(self.folder):

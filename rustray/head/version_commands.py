@@ -247,7 +247,9 @@ def _plan(state: ClusterState, change: Change, store: str) -> Write:
             if any(map(version.exists, snapshots))
         ]
         if entries or old:
-            time, last = max(change["time"], known[name] + 1e-6), after.last_number(namespace, name)
+            # A rewrite must not win against a change that another cluster has made in the old store.
+            time = max(0.0 if name in change["rewrites"] else change["time"], known[name] + 1e-6)
+            last = after.last_number(namespace, name)
             records.append(
                 Record(namespace=namespace, name=name, time=time, last=last, keep=new.keep, entries=entries)
             )

@@ -132,7 +132,10 @@ class VersionQueries(Part):
             newest = [self._state.versions.find(namespace, name) for name in names]
             if any(each is None for each in newest):
                 self._check_stores()  # the name may be durable
-            return [(bool(each.key), each.replicas) if each is not None else (False, 1) for each in newest]
+            found = [each for each in newest if each is not None]
+            # A transaction may move a value to a new name, so a new name is as safe as all others.
+            safest = any(each.key for each in found), max((each.replicas for each in found), default=1)
+            return [(bool(each.key), each.replicas) if each is not None else safest for each in newest]
 
         if self._durable.open_reports:
             self._read(answer, find)

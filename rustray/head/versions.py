@@ -326,6 +326,8 @@ class VersionIndex:
         record.keep = keep or (record.keep if newest is not None else KEPT_VERSIONS)
         if newest is not None and newest.digest == fields["digest"]:
             self._keep_better(newest, fields, members)
+            if fields["key"]:
+                newest.time = time  # other clusters compare it with the times of their values in memory
             if (origin := fields["info"].get("origin", "")) not in newest.origins:
                 newest.info = {**newest.info, "later_origins": [*newest.origins[1:], origin]}
             return newest.number
@@ -371,12 +373,15 @@ class VersionIndex:
         existed = record.find(None) is not None
         before = [version for version in record.versions if version.key and not version.ended]
         unmatched, aliases, numbers = list(before), dict[str, int](), set[int]()
+        in_memory = [version.time for version in record.versions if not version.key and not version.ended]
         for entry in stored["entries"]:
+            # A value that was stored again has a new key. It is a new version if this cluster has one in between.
             same = [
                 position
                 for position, each in enumerate(unmatched)
                 if each.key == entry["key"]
                 or (each.number, each.digest) == (entry["number"], entry["digest"])
+                and not any(each.time < time < entry["time"] for time in in_memory)
             ]
             if same:
                 version, unmatched = unmatched[same[0]], unmatched[same[0] + 1 :]
@@ -403,7 +408,7 @@ class VersionIndex:
                     position -= 1  # a node has joined late, and brings a value that is older
                 record.versions.insert(position, version)
             version.key, version.store = entry["key"], entry["store"] or store
-            version.replicas, version.info = entry["replicas"], entry["info"]
+            version.time, version.replicas, version.info = entry["time"], entry["replicas"], entry["info"]
             numbers.add(version.number)
             aliases |= dict.fromkeys(entry["aliases"], version.number)
         for version in before:

@@ -269,6 +269,7 @@ class NodeAgent:
         self.remote_leases.on_node_down(node)
         self.named_objects.on_node_down(node)
         self.store.on_node_down(node)
+        self.durable.refresh()  # the head may not know yet that this node has the same store
 
     # -- clients that disconnect and workers that end --------------------------------------------------
 

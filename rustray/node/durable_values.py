@@ -152,7 +152,8 @@ class DurableValues:
         if self._is_gateway or self._reporter.has_no_store:
             then()
         else:
-            self._index_thread.submit(run)
+            with contextlib.suppress(RuntimeError):  # the node shuts down
+                self._index_thread.submit(run)
 
     def _send(self, messages: Sequence[Message]) -> None:
         for message in messages:

@@ -568,7 +568,7 @@ QUESTIONS: dict[str, Fields] = {
     "version_find": Fields("One version of a name, or None.", namespace=TEXT, name=TEXT, version=SELECTOR),
     "version_names": Fields("The newest version of each name with a prefix.", namespace=TEXT, prefix=TEXT),
     "version_copies": Fields(
-        "For each name, whether its newest version is durable, and how many replicas it needs.",
+        "For each name, whether its newest version is durable, and its replicas. A new name gets the maxima.",
         namespace=TEXT,
         names=ListOf(TEXT),
     ),

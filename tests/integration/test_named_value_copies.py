@@ -6,12 +6,14 @@ import inspect
 import os
 import random
 import signal
+import sqlite3
 import subprocess
 import sys
 import textwrap
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import numpy as np
@@ -20,7 +22,13 @@ import pytest
 import rustray
 from rustray.durable import store_folder
 from rustray.durable.store import DurableStore
-from rustray.errors import DurableStoreError, NotCommittedError, ObjectLostError
+from rustray.errors import (
+    DurableStoreError,
+    NotCommittedError,
+    ObjectLostError,
+    OptionError,
+    OutcomeUnknownError,
+)
 from rustray.testing import Cluster, Node
 from rustray.util import state
 from tests.patient_head import PatientCluster
@@ -286,6 +294,30 @@ def test_a_durable_value_moves_to_another_store_when_its_node_is_lost(
     assert (
         run_program("import rustray; rustray.init(num_cpus=1); print(rustray.get('pair')[0])").strip() == "3"
     )
+
+
+def test_what_becomes_durable(data_folder: Path, tmp_path: Path, cluster: Cluster) -> None:
+    def is_durable(name: str) -> bool:
+        return rustray.versions(name)[-1].durable
+
+    rustray.put(1, name="old", durable=True)
+    rustray.put(1, name="memory")
+    rustray.transact(lambda values: values.update(new=values.pop("old"), memory=2))
+    rustray.transact(lambda values: values.update(copy=values["new"]))
+    assert [is_durable(name) for name in ("new", "memory", "copy")] == [True, False, False]
+    mapped = np.memmap(tmp_path / "map", float, "w+", shape=4)
+    for value in (mapped, {"part": mapped[1:]}, [rustray.put(mapped)]):
+        with pytest.raises(OptionError, match="writable numpy.memmap"):
+            rustray.put(value, name="new")
+
+    # The node ends while it waits for the lock. The program cannot know whether it has written the value.
+    with closing(sqlite3.connect(data_folder / "durable-values/index.sqlite")) as index:
+        index.execute("BEGIN IMMEDIATE")
+        with ThreadPoolExecutor(1) as thread:
+            put = thread.submit(rustray.put, bytes(100_000), name="new")
+            eventually(lambda: list(data_folder.glob("*/incoming/*")))
+            cluster.kill_node(cluster.nodes[0])
+            assert isinstance(put.exception(), OutcomeUnknownError)
 
 
 def test_two_clusters_share_their_durable_values(data_folder: Path, cluster: Cluster) -> None:

@@ -175,3 +175,33 @@ def test_a_transaction_with_names_of_two_machines_is_in_one_store(folder: str) -
     assert [Cluster(folder + "2").get(name) for name in "ab"] == [b"a2", b"b2"]
     later = Cluster(folder + "1", folder + "2")
     assert [later.get("a"), later.get("a", 1), later.get("both")] == [b"a2", b"a1", b"late"]
+
+
+def test_a_node_that_has_not_seen_its_store_yet_deletes_nothing(folder: str) -> None:
+    cluster = Cluster(folder, folder)
+    cluster.commit({"a": LARGE})
+    cluster.remove_node(1)
+    assert cluster.commit({"a": b"new"})["versions"] == {"a": 2}
+    assert Cluster(folder).content() == {"a": [(1, LARGE, False), (2, b"new", False)]}
+
+
+def test_a_value_that_is_stored_again_is_newer_than_values_in_memory(folder: str) -> None:
+    first, second = Cluster(folder, time=1.0), Cluster(folder, time=3.0)
+    first.commit({"a": b"idle"})
+    first.time = 2.0
+    first.commit({"a": b"running"}, durable=False)
+    second.commit({"a": b"idle"})
+    first.refresh()
+    assert first.get("a") == b"idle"
+
+
+def test_a_rescued_value_does_not_replace_a_later_one_in_the_old_store(folder: str) -> None:
+    cluster = Cluster(folder + "1", folder + "2", time=1.0)
+    cluster.commit({"a": b"old"})
+    cluster.state.versions.names["", "a"].versions[0].nodes.append(2)
+    Cluster(folder + "1", time=2.0).commit({"a": b"new"})
+    cluster.remove_node(1)
+    cluster.time = 3.0
+    cluster.commit(rewrites=["a"])
+    assert Cluster(folder + "2").get("a") == b"old"
+    assert Cluster(folder + "1", folder + "2").get("a") == b"new"
