@@ -199,7 +199,7 @@ def count_copies(ref: rustray.ObjectRef) -> int:
 def test_memory_is_summed_up_by_code(cluster: Cluster) -> None:
     held = [rustray.put(np.ones(100_000)) for _ in range(5)]
     rustray.put(np.ones(200_000), name="model")
-    line = inspect.getsourcelines(test_memory_is_summed_up_by_code)[1] + 1
+    line = inspect.getsourcelines(test_memory_is_summed_up_by_code)[1] + 2
     rows = state.summarize_objects()
     assert [(row.origin, row.name, row["count"], row.held_by) for row in rows[:1]] == [
         (f"test_named_value_copies.py:{line}", "", 5, [f"program {os.getpid()}"])
