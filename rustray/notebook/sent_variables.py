@@ -10,6 +10,7 @@ from __future__ import annotations
 import ctypes
 import functools
 import operator
+import os
 import sys
 import weakref
 from collections.abc import Callable
@@ -26,7 +27,7 @@ from rustray.client.session import Session
 from rustray.errors import RustRayError
 from rustray.notebook.worker_cell import PickledValue
 from rustray.serialization.classes import reduce_class, travels_by_value
-from rustray.serialization.hooks import reducers
+from rustray.serialization.hooks import reducers, writable_map
 from rustray.serialization.pickler import ByValuePickler
 
 if TYPE_CHECKING:
@@ -178,12 +179,14 @@ class _Pickler(ByValuePickler):
     arrays: SentArrays
 
     def reducer_override(self, value: Any) -> Any:
+        if value is os.environ:  # after `from os import environ`
+            return getattr, (os, "environ")
         kind = type(value)
         if issubclass(kind, type) and travels_by_value(value):
             # Include the methods, because they share their global variables with the functions of the notebook.
             return reduce_class(value, complete=True)
         if kind.__module__ == "numpy" and kind.__name__ == "ndarray" and kind not in reducers:
-            if value.nbytes >= LARGE_BYTES and value.flags.forc:
+            if value.nbytes >= LARGE_BYTES and value.flags.forc and writable_map(value) is None:
                 ref = self.arrays.ref_of(value)
                 if ref is not None:
                     return load_stored, (ref,)
