@@ -108,6 +108,8 @@ def _count_calls() -> None:
     chdir = os.chdir
     for name in ("chdir", "fchdir", "putenv", "unsetenv"):  # `os.environ` calls the last two
         setattr(os, name, counted(getattr(os, name), "os"))
+    if chdir in os.supports_fd:
+        os.supports_fd.add(os.chdir)
     for name, module in list(sys.modules.items()):  # after `from os import chdir`
         if name != os.name and type(module) is type(os) and vars(module).get("chdir") is chdir:
             vars(module)["chdir"] = os.chdir
