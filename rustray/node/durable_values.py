@@ -11,7 +11,6 @@ import contextlib
 import functools
 import itertools
 import logging
-import mmap
 import os
 import socket
 from collections.abc import Callable, Sequence
@@ -20,12 +19,17 @@ from typing import TYPE_CHECKING
 
 from rustray.durable import store_folder
 from rustray.error_packing import pack_system_error
-from rustray.errors import DurableStoreError, OutcomeUnknownError, RustRayError, VersionGoneError
+from rustray.errors import (
+    DurableStoreError,
+    ObjectStoreFullError,
+    OutcomeUnknownError,
+    RustRayError,
+    VersionGoneError,
+)
 from rustray.model.durable import FAILED, STALE, UNKNOWN, WRITTEN, Write
 from rustray.model.ids import make_object_id
 from rustray.node.named_objects import NamedObjects
 from rustray.node.object_store import FileRange, StoreService
-from rustray.store.shared_memory import create_segment
 from rustray.wire.frames import Message
 
 if TYPE_CHECKING:
@@ -172,6 +176,7 @@ class DurableValues:
         if write["number"] <= self._last_write:
             return  # a new leader has repeated it, and receives the answer to the first message
         self._last_write = write["number"]
+        self._loading.update(key for _name, key in write["load"])
         oids = [oid for _key, oid in write["objects"]]
         self._named.read_all(oids, lambda places: self._value_thread.submit(self._stage, write, places))
 
@@ -192,30 +197,37 @@ class DurableValues:
             self._value_thread.submit(self._load, namespace, name, key)
 
     def _load(self, namespace: str, name: str, key: bytes) -> None:
-        result: int | RustRayError
+        result: bytes | int | RustRayError | None
         try:
-            value = self._reporter.store.read(namespace, name, key)
-            if value is None:
-                result = VersionGoneError(f"This version of {name!r} was removed before it was read.")
-            elif isinstance(value, int):
-                result = value
-            else:
-                result = create_segment(None, len(value))
-                with mmap.mmap(result, len(value)) as memory:
-                    memory[:] = value
+            result = self._reporter.store.read(namespace, name, key)
         except Exception as error:  # the head passes it on to the program
             result = DurableStoreError(f"Cannot read {name!r}. {_reason(error)}")
-        self._in_loop(self._loaded, namespace, name, key, result)
+        if result is None:
+            result = VersionGoneError(f"This version of {name!r} was removed before it was read.")
+        self._in_loop(self._add_object, namespace, name, key, result)
 
-    def _loaded(self, namespace: str, name: str, key: bytes, result: int | RustRayError) -> None:
-        self._loading.discard(key)
+    def _add_object(self, namespace: str, name: str, key: bytes, result: bytes | int | RustRayError) -> None:
+        def report(oid: bytes, error: bytes) -> None:
+            self._loading.discard(key)
+            self._head(("durable_loaded", namespace, name, key, oid, error))
+
+        def added(problem: str) -> None:
+            if problem:
+                self._named.on_unkeep([oid], True)
+                report(b"", pack_system_error(ObjectStoreFullError(f"Cannot read {name!r}. {problem}")))
+            else:
+                report(oid, b"")
+
+        if isinstance(result, RustRayError):
+            report(b"", pack_system_error(result))
+            return
+        oid = make_object_id(self._objects.keeper, next(self._numbers), 0)
+        self._named.keep(oid)
         if isinstance(result, int):
-            oid = make_object_id(self._objects.keeper, next(self._numbers), 0)
-            self._named.keep(oid)
             self._objects.add_file(oid, result, os.fstat(result).st_size)
-            self._head(("durable_loaded", namespace, name, key, oid, b""))
-        else:
-            self._head(("durable_loaded", namespace, name, key, b"", pack_system_error(result)))
+            added("")
+        else:  # small values share segments, because each segment needs an open file
+            self._named.write(oid, result, added)
 
     def close(self) -> None:
         """Wait until the current write has ended."""

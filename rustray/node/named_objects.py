@@ -9,6 +9,7 @@ The object store regards this part of the node as a client. So this part can hol
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
@@ -63,6 +64,9 @@ class NamedObjects:
         self._unkeeping: dict[bytes, asyncio.TimerHandle] = {}
         self._reading: dict[bytes, list[Callable[[FileRange | None], None]]] = {}
         """The functions to call with the place of an object, or with None if it is small or lost."""
+        self._writing: dict[int, tuple[bytes, bytes, Callable[[str], None]]] = {}
+        """The arguments of `write`, by the number of the request for a block."""
+        self._requests = itertools.count(1)
         self._replicas: dict[bytes, tuple[int, list[int]]] = {}
         """For each unnamed object that needs several copies: their number, and the first nodes that had one at the last
         check."""
@@ -213,6 +217,12 @@ class NamedObjects:
     def end_reading(self, oid: bytes) -> None:
         self._store.do(self._store.ledger.unread(self._number, oid))
 
+    def write(self, oid: bytes, data: bytes, then: Callable[[str], None]) -> None:
+        """Store the bytes of a kept object in a new block. Then call `then` with the error, or with ""."""
+        request = next(self._requests)
+        self._writing[request] = oid, data, then
+        self._store.do(self._store.ledger.reserve(self._number, request, len(data)))
+
     def _receive(self, message: Message) -> None:
         """Handle an answer of the object store."""
         op, *fields = message
@@ -221,6 +231,9 @@ class NamedObjects:
             for other in others:
                 self._read(fields[0], other)  # each of them ends its own reading
             then(self._store.place_of(*fields[2]) if op == "object" and fields[1] == BLOCK else None)
+        elif op in ("block", "full"):
+            oid, data, written = self._writing.pop(fields[0])
+            written(self._store.add_bytes(oid, data, *fields[1:3]) if op == "block" else fields[1])
 
     # -- objects whose owner node is lost --------------------------------------------------------------
 

@@ -227,6 +227,16 @@ class StoreService:
         self._segments[segment] = SegmentFile(file, size, is_on_disk=True)
         self.do(self.ledger.seal(self.keeper, oid, segment, 0, size, (), None))
 
+    def add_bytes(self, oid: bytes, data: bytes, segment: int, offset: int) -> str:
+        """Make bytes the value of an object, in a block that `keeper` has reserved. Return the error, or ""."""
+        try:
+            self._segments[segment].write_chunk(offset, data)
+        except OSError as error:
+            self.do(self.ledger.abandon(self.keeper, segment, offset))
+            return f"The object store cannot be written: {error}."
+        self.do(self.ledger.seal(self.keeper, oid, segment, offset, len(data), (), None))
+        return ""
+
     def keep(self, oid: bytes) -> None:
         """Keep an object even without references. Named values and the arguments of detached actors need this."""
         if oid not in self._kept:

@@ -17,6 +17,7 @@ from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import numpy as np
+import psutil
 import pytest
 
 import rustray
@@ -327,12 +328,20 @@ def test_two_clusters_share_their_durable_values(data_folder: Path, cluster: Clu
         print(rustray.get("state"), [row.version for row in rustray.versions("state")])
         rustray.put(numpy.arange(100_000), name="array", durable=True, keep=1)
         rustray.put("kept", name="kept", durable=True)
+        rustray.put(0, name="0", durable=True, namespace="many")
+        rustray.transact(lambda values: values.update({str(n): n for n in range(60)}), namespace="many")
         rustray.delete("state")
     """
     for value in ("idle", "running", "idle"):
         rustray.put(value, name="state", durable=True)
     assert run_program(program).strip() == "idle [1, 2, 3]"
     assert rustray.names() == ["array", "kept"]
+    node = psutil.Process(cluster.nodes[0].pid)
+    files = node.num_fds()
+    with rustray.snapshot(namespace="many") as values:
+        rustray.put(-1, name="59", namespace="many", keep=1)
+        assert sorted(values.values()) == list(range(60))
+    assert node.num_fds() < files + 30  # small values share a segment
     with rustray.snapshot() as values:  # it keeps a value that no node has loaded yet
         rustray.put(0, name="array")
         assert not list(data_folder.glob("*/files/*"))
