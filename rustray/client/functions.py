@@ -257,6 +257,7 @@ class CodePacker:
         self._modules: ModuleChanges | None = None
         self._edits: tuple[tuple[int, str], list[tuple[str, int]]] | None = None
         """The `_import_state`, and the modules that were edited then. None after a reload or a new cell."""
+        self._path = list(sys.path)
 
     def watch_modules(self, by_value: bool = False) -> Callable[[], None]:
         """Notice when the program edits its modules or adds folders for them. Return a function that stops this.
@@ -274,8 +275,12 @@ class CodePacker:
         return stop
 
     def find_spec(self, _name: str, _path: Any = None, target: Any = None) -> None:
-        """Return None, but notice when the program reloads a module. Only `importlib.reload` passes `target`."""
-        if target is not None:
+        """Return None, but notice a reload, or an import after a change of `sys.path`.
+
+        Only `importlib.reload` passes `target`.
+        """
+        if target is not None or sys.path != self._path:
+            self._path = list(sys.path)
             self.expire()
 
     def module_changes(self) -> ModuleEdits:

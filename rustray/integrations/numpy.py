@@ -113,7 +113,7 @@ def _is_picklable(value: Any) -> bool:
 
 
 def _reduce_masked(array: Any) -> Any:
-    if array.dtype.hasobject:
+    if array.dtype.hasobject and not array.hardmask:
         return array.__reduce_ex__(5)
     mask = None if array.mask is np.ma.nomask else array.mask
     # The property `fill_value` would store the default, which then stays when the type of the array changes.

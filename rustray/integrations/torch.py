@@ -40,6 +40,7 @@ def _reduce_tensor(tensor: Any) -> Any:
             tensor.__dict__ or tensor.is_quantized or tensor.is_nested or tensor.is_conj() or tensor.is_neg()
         )
         and not any(getattr(tensor, "names", ()))
+        and not getattr(tensor, "_backward_hooks", None)  # PyTorch's own method warns that they are lost
     )
     if not plain:
         return tensor.__reduce_ex__(5)

@@ -527,8 +527,9 @@ def _join_threads(deadline: float) -> bool:
 
 def _flush_files() -> None:
     for file in gc.get_objects():
-        if isinstance(file, io.TextIOWrapper | io.BufferedWriter | io.BufferedRandom) and not file.closed:
+        # `isinstance` would read `__class__`. Proxies run code for this, which may warn or raise.
+        if issubclass(type(file), (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)):
             try:
                 file.flush()
             except (OSError, ValueError):
-                pass  # the file is read-only or its disk is full
+                pass  # the file is closed or read-only, or its disk is full

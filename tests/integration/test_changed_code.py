@@ -45,6 +45,16 @@ def test_modules_of_a_new_folder_and_reloaded_modules(folder):
         assert rustray.get(call.remote()) == expected
 
 
+def test_a_function_that_was_already_called_finds_the_module_of_its_argument(folder):
+    call = rustray.remote(lambda function: function())
+    (folder / "edited_module.py").write_text("def function():\n    return 'old'\n")
+    assert rustray.get(call.remote(int)) == 0
+    (folder / "new").mkdir()
+    (folder / "new" / "edited_module.py").write_text("def function():\n    return 'new'\n")
+    sys.path.insert(0, str(folder / "new"))
+    assert rustray.get(call.remote(importlib.import_module("edited_module").function)) == "new"
+
+
 def test_a_helper_of_another_cell_is_corrected(notebook: Notebook):
     notebook.run("RATE = 1\ndef helper():\n    return 'wrong'\nclass Model:\n    kind = 'old'")
     notebook.run("@rustray.remote\ndef work():\n    return helper(), RATE, Model.kind")

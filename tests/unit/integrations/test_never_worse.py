@@ -108,6 +108,7 @@ def test_masked_arrays() -> None:
         np.ma.array(np.matrix(np.eye(9)), mask=np.eye(9)),
         np.ma.array(np.zeros(9, "i4,f8"), mask=[(True, False)] * 9),
         np.ma.array(numbers.astype("O"), mask=numbers > 4),
+        np.ma.array(numbers.astype("O"), mask=numbers > 4, hard_mask=True),
     ]
     check(
         [*with_slices(*arrays), own, np.ma.masked, np.ma.array(3, mask=True)],

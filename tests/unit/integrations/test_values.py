@@ -166,6 +166,15 @@ def test_gradients_of_pytorch() -> None:
     back = through_pickle({"layer": layer, "tensor": tensor})
     assert torch.equal(back["tensor"].grad, tensor.grad)
     assert torch.equal(back["layer"].weight.grad, layer.weight.grad)
+    tensor.register_hook(lambda gradient: gradient * 0)
+    with pytest.warns(UserWarning, match="backward hook"):
+        assert torch.equal(through_pickle(tensor).grad, tensor.grad)
+
+
+def test_a_hard_mask_of_objects_stays_hard() -> None:
+    back = through_pickle(np.ma.array([1, "a"], dtype=object, mask=[True, False], hard_mask=True))
+    back[:] = 2
+    assert back.tolist() == [None, 2]
 
 
 @pytest.mark.slow
