@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import hashlib
 import os
+import sys
 from collections.abc import Callable, Mapping
 from types import CodeType
 from typing import Any, NamedTuple
@@ -19,6 +20,7 @@ from rustray.client.records import count_of, limited
 from rustray.client.session import Session
 from rustray.client.surroundings import UNCHANGED, Changes
 from rustray.client.task_queue import SchedulingClass
+from rustray.integrations import call_settings
 from rustray.model.options import ActorOptions, TaskOptions
 from rustray.model.strategies import PlacementGroupSchedulingStrategy, constraint_of
 from rustray.serialization.bindings import Bindings
@@ -57,7 +59,8 @@ class RemoteFunction:
         self._returns = limited(returns, options._generator_backpressure_num_objects)
         self._session: Session | None = None
         self._placement_group: tuple[bytes, bool] | None = None
-        self._target: SchedulingClass | None = None
+        self._target: tuple[call_settings.Watch, SchedulingClass | None] = call_settings.EXPIRED, None
+        """The settings of libraries and their class. Threads have their own settings, so this is one value."""
         self._key = b""
         self._origin: RemoteFunction | None = None  # the function whose `options()` has created this one
         self._pickled: _Pickled | None = None  # only the origin has it
@@ -106,17 +109,20 @@ class RemoteFunction:
         if kwargs or not self._least <= len(args) <= self._most:
             self._check_arguments(args, kwargs)
         session = this_process._current
+        (count, mark, seen), target = self._target
         if (
             session is None
             or session is not self._session
             or session.hooks.placement_group != self._placement_group
             or self._surroundings != surroundings.revision
+            or count != len(sys.modules)
+            or mark() != seen
             or (self._bindings is not None and self._bindings.changed())
         ):
-            session = self._prepare()
+            session, target = self._prepare()
         options = self._options
         return session.tasks.submit(
-            self._target,  # type: ignore[arg-type]
+            target,  # type: ignore[arg-type]
             self._key,
             args,
             kwargs,
@@ -135,7 +141,7 @@ class RemoteFunction:
                     f"{self._name}.remote(): {error}. The parameters are {self._signature}."
                 ) from None
 
-    def _prepare(self) -> Session:
+    def _prepare(self) -> tuple[Session, SchedulingClass]:
         """Register the function with the session. This is repeated when something that its tasks use changes."""
         session = this_process.auto_init()
         session.check_open()
@@ -146,13 +152,15 @@ class RemoteFunction:
             code = session.code.pack(function, f"function {self._name}", stacklevel=3)
             pickled = origin._pickled = _Pickled(session, calls, code, Bindings(self._function))
             session.code.on_expiry(origin)
-        self._key, self._target = scheduling_class(
+        watch = call_settings.watch()
+        self._key, target = scheduling_class(
             session, pickled.code, self._name, self._options, code_hash(self._function)
         )
+        self._target = watch, target
         self._session, self._placement_group = session, session.hooks.placement_group
         self._bindings, self._surroundings = pickled.bindings or None, revision
         session.code.on_expiry(self)
-        return session
+        return session, target
 
     def expire_code(self) -> None:
         self._session = self._pickled = self._bindings = None
@@ -250,8 +258,10 @@ def driver_environment() -> dict[str, Any]:
 
 
 def changed_surroundings(session: Session) -> Changes:
-    """Return how the working directory and the variables differ from the `driver_environment` of the job."""
-    return UNCHANGED if session.surroundings is None else session.surroundings.changes()
+    """Return how the working directory, the variables and the settings differ from those of a new worker."""
+    changes = UNCHANGED if session.surroundings is None else session.surroundings.changes()
+    settings = call_settings.current()
+    return changes._replace(settings=settings) if settings else changes
 
 
 def class_environment(

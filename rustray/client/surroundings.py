@@ -32,6 +32,8 @@ class Changes(NamedTuple):
     """Whether `import` searches the new working directory, as it does in a notebook."""
     variables: Sequence[tuple[str, str | None]] = ()
     """The names and the new values. A deleted variable has None."""
+    settings: str = ""
+    """The settings of libraries: see `integrations.call_settings`."""
 
 
 UNCHANGED = Changes()

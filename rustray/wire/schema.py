@@ -305,7 +305,7 @@ ENVIRONMENT = Record(
     },
 )
 """A prepared runtime environment: see `runtime_env`."""
-SURROUNDINGS = Row(SYSTEM_TEXT, SYSTEM_TEXT, BOOL, ListOf(Row(SYSTEM_TEXT, Maybe(SYSTEM_TEXT))))
+SURROUNDINGS = Row(SYSTEM_TEXT, SYSTEM_TEXT, BOOL, ListOf(Row(SYSTEM_TEXT, Maybe(SYSTEM_TEXT))), SYSTEM_TEXT)
 """See `client.surroundings.Changes`."""
 PRIORITY = whole("a priority from -10 to 10", -MOST_URGENT, MOST_URGENT + 1)
 _PLACING = {"constraint": CONSTRAINT, "group": Maybe(Row(OBJECT, BOOL)), "priority": PRIORITY}

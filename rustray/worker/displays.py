@@ -18,7 +18,9 @@ from types import ModuleType
 from typing import Any
 
 from rustray.integrations import WITH_SETTINGS, WITH_WORKER_SETUP, Publish, integration, integration_name
+from rustray.integrations.call_settings import LIBRARIES
 from rustray.worker import library_settings
+from rustray.worker.task_settings import task_settings
 
 MAX_CHARS = 10 << 20
 """Maximum size of a display as JSON, with images in base64."""
@@ -43,10 +45,12 @@ def install(send: Publish) -> None:
     def after_library(name: str) -> None:
         if name in WITH_WORKER_SETUP:
             integration(name).set_up_worker(send)
+        if name in LIBRARIES:
+            task_settings.on_import(name)
         library_settings.on_import(name)
 
     calls: dict[str, Callable[[], None]] = {
-        name: partial(after_library, name) for name in (*WITH_SETTINGS, *WITH_WORKER_SETUP)
+        name: partial(after_library, name) for name in (*WITH_SETTINGS, *WITH_WORKER_SETUP, *LIBRARIES)
     }
     # A pickle may import the file for a library first. Then the file is incomplete when the library's import ends.
     calls |= {integration_name(name): partial(library_settings.on_import, name) for name in WITH_SETTINGS}

@@ -42,6 +42,7 @@ from rustray.worker.function_cache import FUNCTIONS_KEPT, FunctionCache
 from rustray.worker.interruption import Interruption
 from rustray.worker.output import TaskOutput
 from rustray.worker.process_state import ProcessState
+from rustray.worker.task_settings import task_settings
 
 NO_THREAD = 75
 """Exit status of a worker that could not start its thread and has read nothing from its sockets (EX_TEMPFAIL)."""
@@ -208,6 +209,9 @@ class Worker:
     ) -> Any:
         actor, interruption = self._actor, self._interruption
         target = self._functions.load(function) if actor is None else actor.method(function)
+        count, mark, seen = task_settings.watch
+        if actor is None and (count != len(sys.modules) or mark() != seen):
+            task_settings.restore()  # only now, because loading the function may have imported a module
         try:
             interruption.allowed = True
             if interruption.cancelled is not None:  # cancelled while the arguments were read

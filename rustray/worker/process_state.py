@@ -1,7 +1,7 @@
 """Restores what a task has changed in its worker process, so that the next task finds a process like a new one.
 
 This covers the working directory, environment variables, signal handlers, timers, the event loop and the global random
-generators. Imported modules and their variables stay, as in Ray.
+generators. Imported modules and their variables stay, as in Ray. `task_settings` restores the settings of libraries.
 
 Reading the state after each task would cost more than a small task. So the functions that change the state are replaced
 by functions that count calls. Random generators and the event loop have no such functions, but are cheap to check.
@@ -20,6 +20,7 @@ from typing import Any
 from rustray.client import surroundings
 from rustray.client.surroundings import Changes, Surroundings, counted, working_directory
 from rustray.errors import RuntimeEnvSetupError
+from rustray.worker.task_settings import task_settings
 
 after_task: list[Callable[[], object]] = []
 """Functions that are called once, after the result of the current task is packed."""
@@ -54,7 +55,7 @@ class ProcessState:
     def enter(self, changes: Changes) -> None:
         """Use the working directory and the variables of the program that submits the next tasks.
 
-        Raises RuntimeEnvSetupError if this process cannot use the directory.
+        Raises RuntimeEnvSetupError if this process cannot use the directory or the settings of libraries.
         """
         wanted = self._start.variables | {
             name: text for name, text in changes.variables if name not in self._fixed
@@ -78,6 +79,13 @@ class ProcessState:
             self._folder = self._start.folder
             self._set_folder()
         self._search_folder(changes.imports_from_folder and self._folder != self._start.folder)
+        try:
+            task_settings.enter(changes.settings)
+        except Exception as error:
+            raise RuntimeEnvSetupError(
+                f"A worker on {os.uname().nodename} cannot use the settings {changes.settings} of the program: "
+                f"{error!r}. Install the same versions of these libraries there."
+            ) from None
 
     def _search_folder(self, searches: bool) -> None:
         """Let `import` search the present working directory before the first one, or stop that."""

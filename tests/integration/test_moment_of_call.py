@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import decimal
+import importlib
 import os
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 
 import rustray
@@ -127,7 +131,7 @@ def test_tasks_keep_their_settings_in_any_order() -> None:
     for change in changes:
         exec(change, names)
         assert rustray.get([task.remote(3), copy.remote(3)]) == [names["f"](3)] * 2
-        calls.append((task._target, task._key, names["f"](3)))
+        calls.append((task._target[1], task._key, names["f"](3)))
     session = task._session
     for target, key, expected in [*reversed(calls), *calls[::2]]:  # like tasks that have waited in a queue
         assert rustray.get(session.tasks.submit(target, key, (3,), {}, 1, 0, False, abs)) == expected
@@ -167,3 +171,66 @@ def test_a_new_folder_with_the_old_name_is_entered(tmp_path: Path) -> None:
             Path("input").write_text(text)
             assert rustray.get(read.remote()) == text
         (tmp_path / "run").rename(tmp_path / text)
+
+
+@rustray.remote
+def evaluate(library: str, code: str) -> Any:
+    return eval(code, {"m": importlib.import_module(library)})
+
+
+@rustray.remote(num_cpus=0)
+class Evaluator:
+    def evaluate(self, library: str, code: str) -> Any:
+        return eval(code, {"m": importlib.import_module(library)})
+
+
+@pytest.mark.parametrize(
+    ("library", "read", "write", "value"),
+    [
+        ("decimal", "m.getcontext().prec", "setattr(m.getcontext(), 'prec', {!r})", 50),
+        ("numpy", "m.geterr()['divide']", "m.seterr(divide={!r})", "raise"),
+        *(
+            pytest.param(*case, marks=pytest.mark.slow)
+            for case in [
+                ("mpmath", "m.mp.dps", "setattr(m.mp, 'dps', {!r})", 50),
+                ("sklearn", "m.get_config()['assume_finite']", "m.set_config(assume_finite={!r})", True),
+                ("torch", "str(m.ones(1).dtype)[6:]", "m.set_default_dtype(m.{})", "float64"),
+            ]
+        ),
+    ],
+)
+def test_settings_of_libraries_follow_and_do_not_leak(
+    library: str, read: str, write: str, value: Any
+) -> None:
+    names = {"m": pytest.importorskip(library)}
+    default = eval(read, names)
+    eval(write.format(value), names)
+    try:
+        refs = [evaluate.remote(library, code) for code in (read, write.format(default), read)]
+        actor = Evaluator.remote()
+    finally:
+        eval(write.format(default), names)
+    assert rustray.get(refs)[::2] == [value, value]
+    for call, after in (evaluate, default), (actor.evaluate, value):
+        assert rustray.get(call.remote(library, read)) == after
+        rustray.get(call.remote(library, write.format(value if call is evaluate else default)))
+        assert rustray.get(call.remote(library, read)) == default
+
+
+def test_settings_import_no_library() -> None:
+    @rustray.remote(runtime_env={"env_vars": {"NEW": "worker"}})
+    def has_numpy() -> bool:
+        return "numpy" in sys.modules
+
+    with np.errstate(all="raise"):
+        assert not rustray.get(has_numpy.remote())
+
+
+def test_the_settings_of_an_import_stay(tmp_path: Path) -> None:
+    (tmp_path / "precise.py").write_text("import decimal\ndecimal.getcontext().prec = 70\n")
+    task = evaluate.options(runtime_env={"working_dir": str(tmp_path)})
+    read = "precise", "m.decimal.getcontext().prec"
+    assert [rustray.get(task.remote(*read)) for _ in range(2)] == [70, 70]
+    with decimal.localcontext(prec=5):
+        assert rustray.get(task.remote(*read)) == 5
+    assert rustray.get(task.remote(*read)) == 70

@@ -28,7 +28,7 @@ def drop_functions_at_once(monkeypatch):
 
 def wait_until_dropped(function):
     cache = current().leases.cache
-    eventually(lambda: cache.get(function._target.key) is None)
+    eventually(lambda: cache.get(function._target[1].key) is None)
 
 
 @pytest.mark.usefixtures("drop_functions_at_once")
@@ -51,7 +51,7 @@ class TestDroppedFunctions:
         ref = make.remote(tmp_path / "runs", rustray.put(np.ones(BIG)))
         rustray.wait([ref])
         wait_until_dropped(make)
-        target = weakref.ref(make._target)
+        target = weakref.ref(make._target[1])
         del make
         gc.collect()
         assert target() is not None  # the finished task still refers to the function

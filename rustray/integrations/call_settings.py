@@ -1,0 +1,112 @@
+"""The few settings of libraries that change results. Each task and each new actor gets them as they are at its call.
+
+Reading them would cost more than a call. So calls and tasks only compare a `Watch`. This file imports none of the
+libraries.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import repeat, starmap
+from operator import attrgetter
+from typing import Any, NamedTuple
+
+from rustray.integrations import Settings
+
+
+class Access(NamedTuple):
+    defaults: Settings
+    read: Callable[[], Settings]
+    apply: Callable[..., object]
+    """Takes the settings as keyword arguments."""
+    mark: Callable[[], object]
+    """Returns another value after a change of the settings."""
+
+
+def _decimal(decimal: Any) -> Access:
+    get = decimal.getcontext
+
+    def apply(prec: int, rounding: str) -> None:
+        get().prec, get().rounding = prec, rounding
+
+    return Access(
+        {"prec": 28, "rounding": decimal.ROUND_HALF_EVEN},
+        lambda: {"prec": get().prec, "rounding": get().rounding},
+        apply,
+        partial(next, map(attrgetter("prec", "rounding"), _results(get))),
+    )
+
+
+def _mpmath(mpmath: Any) -> Access:
+    mp = mpmath.mp
+    mark = partial(getattr, mp, "prec")
+    return Access({"prec": 53}, lambda: {"prec": mp.prec}, lambda prec: setattr(mp, "prec", prec), mark)
+
+
+def _numpy(np: Any) -> Access:
+    state = getattr(sys.modules.get("numpy._core.umath"), "_extobj_contextvar", None)  # since NumPy 2
+    return Access(
+        {"divide": "warn", "over": "warn", "under": "ignore", "invalid": "warn"},
+        # These two modes need the handler of `seterrcall`, which is not sent.
+        lambda: {kind: mode for kind, mode in np.geterr().items() if mode not in ("call", "log")},
+        np.seterr,
+        np.geterr if state is None else state.get,
+    )
+
+
+def _sklearn(sklearn: Any) -> Access:
+    return Access(sklearn._config._global_config, sklearn.get_config, sklearn.set_config, sklearn.get_config)
+
+
+def _torch(torch: Any) -> Access:
+    get = torch.get_default_dtype
+    return Access(
+        {"dtype": "float32"},
+        lambda: {"dtype": str(get()).removeprefix("torch.")},
+        lambda dtype: torch.set_default_dtype(getattr(torch, dtype)),
+        get,
+    )
+
+
+LIBRARIES = {"decimal": _decimal, "mpmath": _mpmath, "numpy": _numpy, "sklearn": _sklearn, "torch": _torch}
+Watch = tuple[int, Callable[[], object], object]
+"""`count, mark, seen`. The settings are unchanged while `count == len(sys.modules) and mark() == seen`."""
+EXPIRED: Watch = -1, tuple, ()
+
+
+def access(name: str) -> Access | None:
+    """Return None if the library is not imported, or its import has not come far enough."""
+    try:
+        return LIBRARIES[name](sys.modules[name]) if name in sys.modules else None
+    except (KeyError, AttributeError):
+        return None
+
+
+def current() -> str:
+    """Return the settings of this thread that differ from the defaults, as JSON, or "" if there are none."""
+    changed = {}
+    for name in LIBRARIES:
+        if library := access(name):
+            if own := {key: value for key, value in library.read().items() if value != library.defaults[key]}:
+                changed[name] = own
+    return json.dumps(changed, default=lambda value: value.item()) if changed else ""  # scalars of NumPy
+
+
+def watch() -> Watch:
+    count = len(sys.modules)
+    libraries = [access(name) for name in LIBRARIES if sys.modules.get(name) is not None]
+    marks = [library.mark for library in libraries if library]
+    if len(marks) < len(libraries):
+        return EXPIRED  # an import may end without another new module
+    if not marks:
+        return count, tuple, ()
+    # Iterators call the marks in about half the time that a Python function needs.
+    mark = marks[0] if len(marks) == 1 else partial(next, zip(*map(_results, marks), strict=False))
+    return count, mark, mark()
+
+
+def _results(function: Callable[[], object]) -> Iterator[object]:
+    return starmap(function, repeat(()))

@@ -1,0 +1,77 @@
+"""Applies the settings of `integrations.call_settings` in a worker, and restores them before each task.
+
+A module is imported only once, so the settings that its import makes must stay. They cannot be told from those that the
+task makes. So the changes of a task stay if it has also imported a module that may have made them.
+"""
+
+from __future__ import annotations
+
+import inspect
+import json
+import sys
+import threading
+
+from rustray.integrations import Settings
+from rustray.integrations.call_settings import EXPIRED, LIBRARIES, access, current, watch
+
+_HARMLESS = frozenset({*sys.stdlib_module_names, *LIBRARIES, "rustray"})
+
+
+class TaskSettings:
+    def __init__(self) -> None:
+        self.watch = EXPIRED
+        self._expected = ""
+        """The result of `current` while no task has changed a setting."""
+        self._module_count = 0
+        self._modules = set(sys.modules)
+        self._of_program: dict[str, Settings] = {}
+        self._of_imports: dict[str, Settings] = {}
+        self._text = ""
+
+    def enter(self, text: str) -> None:
+        """Use the settings of a call. `text` is the result of `current` in the caller."""
+        count, mark, seen = self.watch
+        if text != self._text or count != len(sys.modules) or mark() != seen:
+            self._text, self._of_program = text, json.loads(text or "{}")
+            self.restore()
+
+    def restore(self) -> None:
+        self.watch = EXPIRED  # it stays after an error
+        self._note_imports()
+        for name in LIBRARIES:
+            if library := access(name):
+                wanted = library.defaults | self._of_imports.get(name, {}) | self._of_program.get(name, {})
+                if wanted != library.defaults | library.read():
+                    library.apply(**wanted)
+        self._expected, self.watch = current(), watch()
+
+    def on_import(self, name: str) -> None:
+        """Set up a library that a task or an actor has just imported, and leave the other libraries as they are."""
+        if threading.current_thread() is threading.main_thread():
+            self._note_imports()
+        if (own := self._of_program.get(name)) and (library := access(name)):
+            library.apply(**library.read() | own)
+            self._expected = json.dumps(json.loads(self._expected or "{}") | {name: own})
+
+    def _note_imports(self) -> None:
+        if self._module_count == len(sys.modules):
+            return
+        names = set(sys.modules)
+        added = {name for name in names - self._modules if name.partition(".")[0] not in _HARMLESS}
+        self._modules = names - {name for name in added if _is_being_imported(name)}
+        self._module_count = len(self._modules)
+        if added:
+            old, new = json.loads(self._expected or "{}"), json.loads(current() or "{}")
+            for name in old.keys() | new.keys():
+                if library := access(name):
+                    was, now = (library.defaults | one.get(name, {}) for one in (old, new))
+                    changed = {key: value for key, value in now.items() if value != was[key]}
+                    self._of_imports.setdefault(name, {}).update(changed)
+
+
+def _is_being_imported(name: str) -> bool:
+    spec = inspect.getattr_static(sys.modules.get(name), "__spec__", None)  # without loading a lazy module
+    return getattr(spec, "_initializing", False)
+
+
+task_settings = TaskSettings()
