@@ -43,9 +43,8 @@ def test_a_program_starts_its_own_cluster(engine: str, package: str, tmp_path: P
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.parametrize("address", ["ray"], indirect=True)
 def test_ray_uses_the_address_in_the_environment(address: str, tmp_path: Path) -> None:
-    if address.startswith("dask"):
-        pytest.skip("Dask has no such variable")
     assert run(tmp_path, "ray", "{}", RAY_ADDRESS=address) == "[0, 1, 4, 9] 4.0"
 
 

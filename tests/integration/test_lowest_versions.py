@@ -74,7 +74,7 @@ print("done")
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not FOLDER.is_dir(), reason=f"{FOLDER} is missing: ./install.sh test all creates it")
+@pytest.mark.skipif(not FOLDER.is_dir(), reason=f"the lowest versions are not installed in {FOLDER}")
 def test_three_heads_with_tls_survive_their_leader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     installed = versions([pin for pin in pins() if pin.marker is None or pin.marker.evaluate()], "==")
     expected = {MODULES.get(name, name): version for name, version in installed.items()}
