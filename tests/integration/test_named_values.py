@@ -7,6 +7,7 @@ import random
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import numpy as np
@@ -250,10 +251,15 @@ def test_watch_returns_every_version(cluster: Cluster) -> None:
 
 def test_a_cancelled_wait_does_not_hide_a_gap(cluster: Cluster) -> None:
     async def cancel_wait() -> None:
+        # With one thread, the request starts only after the wait has begun, and ends before the next call starts.
+        thread, begun = ThreadPoolExecutor(1), threading.Event()
+        asyncio.get_running_loop().set_default_executor(thread)
+        thread.submit(begun.wait)
         waiting = asyncio.ensure_future(anext(watch))
         await asyncio.sleep(0)
-        time.sleep(0.1)  # the answer arrives, but the loop does not run
-        waiting.cancel()
+        begun.set()
+        thread.submit(int).result()  # the answer arrives, but the loop does not run
+        assert waiting.cancel()
 
     for value in range(2):
         rustray.put(value, name="gap", keep=1)
