@@ -20,7 +20,7 @@ app = marimo.App()
 def _():
     import marimo as mo
     import rustray
-    rustray.init("local", num_cpus=1)
+    rustray.init("local", num_cpus=1, ignore_reinit_error=True)  # all pages share one process
     rustray.dashboard("progress", "nodes")
     return mo, rustray
 
