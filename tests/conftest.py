@@ -54,6 +54,8 @@ def pytest_configure(config: pytest.Config) -> None:
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGHUP, signal.SIG_DFL)  # nohup ignores it
     os.environ[MARK] = uuid.uuid4().hex
+    # A thread of gRPC reports each server that a test stops. Between two tests, this text would reach the terminal.
+    os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
     if not hasattr(config, "workerinput"):
         # With PYTHONDONTWRITEBYTECODE, each of the many processes would compile RustRay again, for about 0.5 s.
         compileall.compile_dir(PACKAGE, quiet=2)
