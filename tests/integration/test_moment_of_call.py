@@ -231,6 +231,16 @@ def test_the_settings_of_an_import_stay(tmp_path: Path) -> None:
     task = evaluate.options(runtime_env={"working_dir": str(tmp_path)})
     read = "precise", "m.decimal.getcontext().prec"
     assert [rustray.get(task.remote(*read)) for _ in range(2)] == [70, 70]
+
+    class Module:
+        def __reduce__(self) -> Any:
+            return importlib.import_module, ("precise",)
+
+    # A task may get a new worker. This function imports the module when it is loaded, as a function of the module does.
+    module = Module()
+    loaded = rustray.remote(runtime_env={"working_dir": str(tmp_path)})(
+        lambda: module.decimal.getcontext().prec
+    )
     with decimal.localcontext(prec=5):
-        assert rustray.get(task.remote(*read)) == 5
-    assert rustray.get(task.remote(*read)) == 70
+        assert rustray.get([loaded.remote(), loaded.remote()]) == [5, 5]
+    assert rustray.get([loaded.remote(), task.remote(*read)]) == [70, 70]
