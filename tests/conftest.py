@@ -95,7 +95,7 @@ def use_own_ports() -> socket.socket:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> object:
-    from tests.scheduling import Scheduling
+    from tests.support.scheduling import Scheduling
 
     return Scheduling(config, log) if config.getvalue("dist") == "loadfile" else None
 

@@ -29,9 +29,9 @@ from rustray.cli.common import echo
 from rustray.cli.start import add_resource_options
 from rustray.clusters.registry import ADDRESS_VARIABLE
 from rustray.errors import ClusterStartError, OptionError
-from rustray.model.command_line import Parser
-from rustray.model.text import counted
 from rustray.system.files import write_private
+from rustray.text import counted
+from rustray.text.command_line import Parser
 
 PAGE_TIMEOUT_S = 3.0
 DASHBOARD = "rustray/dashboard"

@@ -20,12 +20,12 @@ from typing import (
     overload,
 )
 
-from rustray import error_packing, serialization
+from rustray import serialization
 from rustray.api.functions import changed_surroundings, class_environment, placement_fields
 from rustray.client.functions import OF_EVERY_ACTOR, Method
 from rustray.client.records import ERROR, Entry, Task
 from rustray.client.session import Session, auto_init, current
-from rustray.errors import OptionError, PendingCallsLimitExceeded
+from rustray.errors import OptionError, PendingCallsLimitExceeded, error_packing
 from rustray.model import ids
 from rustray.model.generic import T_co
 from rustray.model.options import ActorOptions, MethodOptions, NumReturns

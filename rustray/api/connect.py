@@ -27,8 +27,8 @@ from rustray.model import option_checks
 from rustray.model.option_checks import plain
 from rustray.model.options import job_options
 from rustray.model.resources import check_labels
-from rustray.model.table import html_table
 from rustray.system.limits import raise_file_limit
+from rustray.text.table import html_table
 
 CONNECT_TIMEOUT_S = 30.0
 ENGINES = ("ray", "dask")

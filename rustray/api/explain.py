@@ -15,7 +15,7 @@ from rustray.client.streams import ObjectRefGenerator
 from rustray.errors import OptionError, SessionError
 from rustray.model.ids import node_of
 from rustray.model.option_checks import type_text
-from rustray.model.text import amounts, byte_size, duration, holder_text, state_of, text_of
+from rustray.text import amounts, byte_size, duration, holder_text, state_of, text_of
 from rustray.util.placement_group import PlacementGroup
 
 

@@ -29,8 +29,8 @@ from rustray.errors import (
 from rustray.model import option_checks
 from rustray.model.ids import node_of
 from rustray.model.option_checks import suggestion
-from rustray.model.table import Column, Table
-from rustray.model.text import byte_size
+from rustray.text import byte_size
+from rustray.text.table import Column, Table
 
 T = TypeVar("T")
 

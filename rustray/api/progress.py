@@ -17,10 +17,10 @@ from rustray.client.records import ERROR
 from rustray.client.session import Session, current
 from rustray.console import bars, cells, output
 from rustray.console.bars import Bar
-from rustray.error_packing import read_summary
 from rustray.errors import OptionError
+from rustray.errors.error_packing import read_summary
 from rustray.model.option_checks import type_text
-from rustray.model.text import rate_text, short_duration, time_left
+from rustray.text import rate_text, short_duration, time_left
 
 COUNT_EVERY_S = 0.25
 SHARE = 10

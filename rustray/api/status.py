@@ -13,8 +13,8 @@ from typing import Any
 from rustray.client.session import current
 from rustray.metrics.task_events import RUNNING, Event, chrome_trace
 from rustray.model.resources import is_shown
-from rustray.model.table import html_table
-from rustray.model.text import byte_size, duration
+from rustray.text import byte_size, duration
+from rustray.text.table import html_table
 
 
 @dataclass(frozen=True)

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from rustray.cli import clusters, start, status
 from rustray.errors import OptionError, RustRayError
-from rustray.model.command_line import Parser
+from rustray.text.command_line import Parser
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

@@ -13,9 +13,9 @@ from rustray.clusters import discovery, registry
 from rustray.clusters.cluster import end_in_order, read_logs
 from rustray.clusters.registry import Process
 from rustray.errors import OptionError
-from rustray.model.command_line import Parser
-from rustray.model.table import Column, Table
-from rustray.model.text import counted
+from rustray.text import counted
+from rustray.text.command_line import Parser
+from rustray.text.table import Column, Table
 
 LOG_LINES = 50
 

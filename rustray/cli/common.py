@@ -16,7 +16,7 @@ from rustray.clusters import discovery, registry
 from rustray.clusters.connection import reach
 from rustray.clusters.registry import ADDRESS_VARIABLE, Process
 from rustray.errors import ClusterStartError
-from rustray.model.command_line import Parser
+from rustray.text.command_line import Parser
 from rustray.wire.security import split_address
 
 LEADER_TIMEOUT_S = 4.0  # How long to wait for a leader, in seconds. An election takes less.

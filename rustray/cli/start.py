@@ -18,10 +18,10 @@ from rustray.clusters import discovery, processes, registry
 from rustray.clusters.discovery import TLS_VARIABLE, TOKEN_FILE_VARIABLE
 from rustray.clusters.registry import TOKEN_FILE, Process
 from rustray.errors import ClusterStartError, OptionError
-from rustray.model.command_line import Parser
 from rustray.model.resources import is_shown
-from rustray.model.text import short_duration
 from rustray.system.files import check_private_folder
+from rustray.text import short_duration
+from rustray.text.command_line import Parser
 from rustray.wire.security import (
     CA_KEY_FILE,
     join_address,
@@ -213,7 +213,7 @@ def _has_head(process: processes.StartedProcess) -> bool:
 
 
 def make_certificates(options: argparse.Namespace) -> int:
-    from rustray.wire import certificates  # imported here, because it loads a large library
+    from rustray.clusters import certificates  # imported here, because it loads a large library
 
     folder = os.path.abspath(options.folder)
     names = certificates.make(folder, options.host)

@@ -25,12 +25,12 @@ from rustray.head.commands import NODE_LEFT
 from rustray.metrics import prometheus
 from rustray.metrics.task_events import chrome_trace
 from rustray.model import ids
-from rustray.model.command_line import Parser
 from rustray.model.ids import is_internal_code
 from rustray.model.option_checks import suggestion
 from rustray.model.resources import NODE_ID, is_shown
-from rustray.model.table import Column, Table
-from rustray.model.text import byte_size, counted, demand_text, infeasible_text, short_duration
+from rustray.text import byte_size, counted, demand_text, infeasible_text, short_duration
+from rustray.text.command_line import Parser
+from rustray.text.table import Column, Table
 from rustray.util.state import MAX_SUMMED, sum_objects
 
 SHOW_DEAD_S = 900.0  # how long dead nodes are shown, in seconds

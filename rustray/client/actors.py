@@ -9,7 +9,6 @@ from collections.abc import Callable, Container
 from enum import Enum
 from typing import Any, ClassVar
 
-from rustray import error_packing
 from rustray.client import losses
 from rustray.client.borrowing import Sharing
 from rustray.client.functions import Method, call_name, group_of
@@ -18,7 +17,7 @@ from rustray.client.reactor import Reactor
 from rustray.client.records import VALUE, Entry, Task, TaskMetrics, WorkerHooks
 from rustray.client.task_queue import BATCH, MAX_FRAME_BYTES
 from rustray.client.tasks import Tasks
-from rustray.errors import ActorDiedError, ActorUnavailableError
+from rustray.errors import ActorDiedError, ActorUnavailableError, error_packing
 from rustray.model.ids import is_internal_code
 from rustray.wire.frames import Connection, Message
 from rustray.wire.page import LeasePage

@@ -1,4 +1,4 @@
-"""Describes where a task of this process is, in plain values. `model.text` turns a description into a sentence.
+"""Describes where a task of this process is, in plain values. `rustray.text` turns a description into a sentence.
 
 A description is a dict with "task" (the id in hexadecimal), "state" and details of the state. An unfinished task also
 has "function".
@@ -35,11 +35,11 @@ from rustray.client.objects import ObjectTable
 from rustray.client.records import ERROR, PENDING, Entry, Target, Task
 from rustray.client.task_queue import SchedulingClass
 from rustray.client.tasks import Tasks
-from rustray.error_packing import read_summary
 from rustray.errors import RustRayError
+from rustray.errors.error_packing import read_summary
 from rustray.metrics.functions import Owned
 from rustray.model import ids
-from rustray.model.text import text_of
+from rustray.text import text_of
 
 ERROR_CHARACTERS = 1000
 HEAD_ANSWERS_S = 0.25

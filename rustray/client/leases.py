@@ -15,7 +15,6 @@ from dataclasses import dataclass, field
 from typing import Any
 from weakref import WeakValueDictionary, ref
 
-from rustray import error_packing
 from rustray.client import losses
 from rustray.client.functions import Code
 from rustray.client.node_link import NodeLink
@@ -23,7 +22,7 @@ from rustray.client.reactor import NEVER, Reactor
 from rustray.client.records import BLOCKED, CLOSED, OPEN, REVOKED, STALLED, VALUE, LeaseState, Task
 from rustray.client.task_queue import SchedulingClass
 from rustray.client.tasks import Tasks
-from rustray.errors import InfeasibleError
+from rustray.errors import InfeasibleError, error_packing
 from rustray.model.ids import node_of
 from rustray.wire.frames import Connection, Message
 from rustray.wire.page import LeasePage

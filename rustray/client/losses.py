@@ -10,9 +10,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Mapping, Sequence
 
-from rustray import error_packing
 from rustray.client.records import ERROR, PENDING, Entry, Task
-from rustray.error_packing import ErrorSummary, read_summary
 from rustray.errors import (
     OutOfMemoryError,
     RuntimeEnvSetupError,
@@ -20,7 +18,9 @@ from rustray.errors import (
     TaskCancelledError,
     WorkerCrashedError,
     WorkerExitedError,
+    error_packing,
 )
+from rustray.errors.error_packing import ErrorSummary, read_summary
 from rustray.wire.page import LeasePage
 
 # How a worker has ended, as the node reports it.

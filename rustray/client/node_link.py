@@ -11,9 +11,8 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any
 
-from rustray import error_packing
 from rustray.client.reactor import Awaited, Reactor, Waiters
-from rustray.errors import OutcomeUnknownError, RustRayError, SessionError
+from rustray.errors import OutcomeUnknownError, RustRayError, SessionError, error_packing
 from rustray.wire.frames import Connection, Message
 
 LEND_AFTER_S = 0.002

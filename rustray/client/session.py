@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from rustray import error_packing, serialization
+from rustray import serialization
 from rustray.client import objects
 from rustray.client.actors import Actors
 from rustray.client.borrowing import Sharing
@@ -29,7 +29,7 @@ from rustray.client.records import OutputReceiver, WorkerHooks
 from rustray.client.surroundings import Surroundings
 from rustray.client.tasks import Tasks
 from rustray.client.values import Blocks, Reader, Writer
-from rustray.errors import RustRayError, SessionError, VersionMismatchError
+from rustray.errors import RustRayError, SessionError, VersionMismatchError, error_packing
 from rustray.wire import builds
 from rustray.wire.frames import Message
 

@@ -13,10 +13,10 @@ from rustray.client.node_link import NodeLink, UserWaits
 from rustray.client.objects import ObjectRef, ObjectTable
 from rustray.client.reactor import Waiters
 from rustray.client.records import ERROR, LIMIT, PENDING, VALUE, Entry, Task, inline
-from rustray.error_packing import read_summary
+from rustray.errors.error_packing import read_summary
 from rustray.model import ids
 from rustray.model.generic import T_co
-from rustray.model.text import counted
+from rustray.text import counted
 
 
 class Stream(Waiters):

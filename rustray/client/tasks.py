@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from time import monotonic
 from typing import Any
 
-from rustray import error_packing, serialization
+from rustray import serialization
 from rustray.client.borrowing import Sharing
 from rustray.client.lineage import CannotRepeat, Lineage, Recipe
 from rustray.client.losses import cancelled
@@ -34,7 +34,7 @@ from rustray.client.records import (
 from rustray.client.streams import ObjectRefGenerator, Stream
 from rustray.client.threads import present
 from rustray.client.values import Writer
-from rustray.errors import SessionError
+from rustray.errors import SessionError, error_packing
 from rustray.model import ids
 
 _SETTLE_DROPS_EVERY = 256

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from rustray import error_packing, serialization
+from rustray import serialization
 from rustray.client.losses import failures_text
 from rustray.client.node_link import LEND_AFTER_S, NodeLink, Reply, Requests, UserWaits, Wait
 from rustray.client.objects import ObjectRef, ObjectTable
@@ -21,7 +21,7 @@ from rustray.client.reactor import Awaited, Waiters
 from rustray.client.records import BLOCK, ERROR, INLINE_LIMIT, PENDING, VALUE, Entry, inline, packed_size
 from rustray.client.streams import ObjectRefGenerator, Stream
 from rustray.client.threads import Shield
-from rustray.errors import GetTimeoutError, ObjectStoreFullError
+from rustray.errors import GetTimeoutError, ObjectStoreFullError, error_packing
 from rustray.serialization import Packed
 from rustray.store import shared_memory
 from rustray.store.copy_on_write import OnRelease

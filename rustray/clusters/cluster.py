@@ -18,8 +18,8 @@ from rustray.clusters.processes import HeadSettings, NodeSettings, Settings, Sta
 from rustray.clusters.registry import LABEL, Process
 from rustray.errors import ClusterStartError, OptionError
 from rustray.model.resources import check_labels
-from rustray.model.table import html_table
-from rustray.model.text import short_duration
+from rustray.text import short_duration
+from rustray.text.table import html_table
 
 
 class Cluster:

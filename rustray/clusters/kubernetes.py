@@ -15,7 +15,7 @@ from typing import Any
 from rustray.clusters.autoscaler import LaunchedNode
 from rustray.clusters.launchers import Launcher, Membership, Row, Target, joined_node
 from rustray.errors import ClusterStartError
-from rustray.model.command_line import Parser
+from rustray.text.command_line import Parser
 from rustray.wire.security import CA_FILE, CERTIFICATE_FILE, KEY_FILE
 
 TIMEOUT_S = 20.0

@@ -32,9 +32,9 @@ from rustray.clusters.kubernetes import Kubernetes
 from rustray.clusters.launchers import Launcher, Membership, Slurm, Ssh, Target
 from rustray.clusters.registry import Process
 from rustray.errors import ClusterStartError, OptionError, RustRayError
-from rustray.model.text import counted
 from rustray.system.files import write_private
 from rustray.system.processes import set_process_name
+from rustray.text import counted
 from rustray.wire.security import (
     CA_FILE,
     CERTIFICATE_FILE,

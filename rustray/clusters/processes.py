@@ -70,7 +70,7 @@ class ServerSettings:
     notebook: str = ""  # the notebook whose next kernel can use this server again
     linger_s: float = 0.0  # how long detached actors and running tasks wait for this kernel, in seconds
 
-    module: ClassVar[str] = "rustray.server"
+    module: ClassVar[str] = "rustray.node.embedded"
     role: ClassVar[str] = "embedded"
 
 

@@ -15,7 +15,7 @@ import traceback
 from collections.abc import Iterable
 from typing import Any
 
-from rustray.task_error import (
+from rustray.errors.task_error import (
     RustRayError,
     TaskError,
     is_raised_by_rustray,

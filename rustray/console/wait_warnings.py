@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from rustray.client.task_queue import first_of
 from rustray.console import cells
-from rustray.model.text import text_of
+from rustray.text import text_of
 
 if TYPE_CHECKING:
     from rustray.client.records import Task

@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from heapq import nlargest
 from typing import Any
 
-from rustray.console.bars import BLUE, DASHED, FAILED, GREEN, GREY, ORANGE, PURPLE, SKY, TRACK
 from rustray.dashboard.columns import (
     BYTES,
     UNKNOWN,
@@ -32,7 +31,8 @@ from rustray.dashboard.columns import (
 )
 from rustray.dashboard.readers import Answers
 from rustray.head.commands import NODE_LEFT
-from rustray.model.text import byte_size, duration
+from rustray.text import byte_size, duration
+from rustray.text.colours import BLUE, DASHED, FAILED, GREEN, GREY, ORANGE, PURPLE, SKY, TRACK
 
 HEAD_COLOURS = {"leader": GREEN, "follower": SKY, "unreachable": FAILED}
 """The colour of each state in the answer to "heads"."""

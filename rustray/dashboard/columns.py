@@ -14,8 +14,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
-from rustray.console.bars import FUNCTIONS, GREY, Colours
-from rustray.model.text import byte_size
+from rustray.text import byte_size
+from rustray.text.colours import FUNCTIONS, GREY, Colours
 
 Columns = dict[str, list[Any]]
 Table = dict[str, Any]

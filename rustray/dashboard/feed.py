@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from threading import Lock
 from typing import Any
 
-from rustray.console.bars import Colours
 from rustray.dashboard.cluster_tables import (
     cluster_table,
     nodes_table,
@@ -23,6 +22,7 @@ from rustray.dashboard.readers import Answers, History, Latest, NodeHistory, Pro
 from rustray.dashboard.task_tables import progress_table, queues_table, tasks_table
 from rustray.errors import OptionError
 from rustray.model.option_checks import unknown_name
+from rustray.text.colours import Colours
 
 Query = Callable[..., Any]
 

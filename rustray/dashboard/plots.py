@@ -26,11 +26,11 @@ from bokeh.plotting import figure, row
 from bokeh.resources import Resources
 from bokeh.transform import dodge
 
-from rustray.console.bars import BLUE, FAILED, GREEN, GREY, LEVELS, ORANGE, PURPLE, SKY, SUSPENDED
 from rustray.dashboard.columns import SPAN_S
 from rustray.dashboard.feed import PANELS, empty_table
 from rustray.dashboard.readers import STREAM_S
 from rustray.dashboard.task_tables import LEVEL_NAMES
+from rustray.text.colours import BLUE, FAILED, GREEN, GREY, LEVELS, ORANGE, PURPLE, SKY, SUSPENDED
 
 FONT = "system-ui, sans-serif"
 BYTE_FORMAT = "0[.]0 b"

@@ -7,9 +7,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from rustray.console.bars import Colours
 from rustray.metrics.task_events import RUNNING
 from rustray.model.ids import is_internal_code
+from rustray.text.colours import Colours
 
 
 class Answers(dict[str, Any]):

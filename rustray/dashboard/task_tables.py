@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from heapq import nlargest
 from typing import Any
 
-from rustray.console.bars import CANCELLED, DONE, FAILED, GREY, LEVELS, RUNNING, SUSPENDED, WAITING
 from rustray.dashboard.columns import (
     UNKNOWN,
     Columns,
@@ -28,7 +27,8 @@ from rustray.dashboard.columns import (
     values,
 )
 from rustray.dashboard.readers import SHOWN_S, STREAM_S, Answers, Bar, Row, TaskStream, Worker
-from rustray.model.text import duration, short_duration
+from rustray.text import duration, short_duration
+from rustray.text.colours import CANCELLED, DONE, FAILED, GREY, LEVELS, RUNNING, SUSPENDED, WAITING
 
 LANES = 32
 """Maximum number of workers shown. The busiest are selected."""

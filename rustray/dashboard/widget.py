@@ -27,7 +27,7 @@ from rustray.console.cells import kernel_shell
 from rustray.dashboard.feed import Feed
 from rustray.dashboard.plots import bokehjs, items
 from rustray.errors import RustRayError, UnsupportedError
-from rustray.model.text import clock
+from rustray.text import clock
 
 log = logging.getLogger(__name__)
 

@@ -16,7 +16,7 @@ from importlib import metadata, util
 from typing import Any, NamedTuple, Protocol
 
 from rustray.errors import UnsupportedError, VersionMismatchError
-from rustray.model.table import Column, Table
+from rustray.text.table import Column, Table
 
 Native = Any
 """An object of the engine: a reference to a value, or a handle of an actor."""

@@ -9,14 +9,13 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
-from rustray import error_packing
 from rustray.client.actors import ActorChannel, Actors
 from rustray.client.functions import Code
 from rustray.client.losses import cancelled
 from rustray.client.records import BLOCK, ERROR, VALUE, Entry, OutputReceiver, Task, TaskMetrics
 from rustray.client.tasks import MULTIPLE
 from rustray.engines import Call, check_scheduling
-from rustray.errors import ActorDiedError, UnsupportedError, WorkerCrashedError
+from rustray.errors import ActorDiedError, UnsupportedError, WorkerCrashedError, error_packing
 
 if TYPE_CHECKING:
     from rustray.engines.session import EngineSession

@@ -11,13 +11,13 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
-from rustray import error_packing, serialization
+from rustray import serialization
 from rustray.client.node_link import NodeLink
 from rustray.client.objects import ObjectRef, ObjectTable
 from rustray.client.records import BLOCK, ERROR, PENDING, VALUE, Entry
 from rustray.client.tasks import MULTIPLE
 from rustray.engines import Call, Engine, Native, Outcome, unsupported
-from rustray.errors import SessionError
+from rustray.errors import SessionError, error_packing
 
 ACTOR = 4
 Source = tuple[Any, ...]

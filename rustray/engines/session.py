@@ -18,7 +18,7 @@ from collections.abc import Callable, Mapping, Sequence
 from types import SimpleNamespace
 from typing import Any
 
-from rustray import error_packing, serialization
+from rustray import serialization
 from rustray.client.borrowing import Sharing
 from rustray.client.describe import TaskDescriber
 from rustray.client.functions import CodePacker, LimitedCalls, ModuleEdits
@@ -54,14 +54,15 @@ from rustray.engines import (
 from rustray.engines.activity import Activity
 from rustray.engines.calls import Calls, EngineActors, EngineFunctions
 from rustray.engines.objects import ACTOR, EngineBlocks, EngineObjects
-from rustray.error_packing import pack_error
 from rustray.errors import (
     ActorAlreadyExistsError,
     ActorNotFoundError,
     RustRayError,
     SessionError,
     VersionMismatchError,
+    error_packing,
 )
+from rustray.errors.error_packing import pack_error
 from rustray.wire.builds import changed_files
 from rustray.wire.frames import Message
 from rustray.worker.channel import Running, running

@@ -17,7 +17,7 @@ from functools import lru_cache
 from types import SimpleNamespace
 from typing import Any, NoReturn
 
-from rustray import error_packing, serialization
+from rustray import serialization
 from rustray.client.records import BLOCK, ERROR, VALUE, WorkerHooks, inline
 from rustray.client.session import set_current
 from rustray.client.tasks import MULTIPLE
@@ -25,7 +25,7 @@ from rustray.console.output import Output
 from rustray.engines import Engine
 from rustray.engines.objects import EngineObjects, ResultBlocks, Sources
 from rustray.engines.session import EngineSession
-from rustray.errors import ActorDiedError
+from rustray.errors import ActorDiedError, error_packing
 from rustray.serialization.hooks import opened_files
 from rustray.worker.actor import ActorHost
 from rustray.worker.channel import IDLE_SHARE, Running, running

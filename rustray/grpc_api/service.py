@@ -27,8 +27,8 @@ import grpc.aio
 
 from rustray import errors
 from rustray.client.objects import ObjectRef
-from rustray.error_packing import ErrorSummary
 from rustray.errors import OptionError
+from rustray.errors.error_packing import ErrorSummary
 from rustray.grpc_api.session import (
     Arguments,
     ClientSession,

@@ -28,8 +28,8 @@ from rustray.client.objects import ObjectRef
 from rustray.client.records import BLOCK, ERROR, PENDING
 from rustray.client.session import Session
 from rustray.client.task_queue import SchedulingClass
-from rustray.error_packing import ErrorSummary, read_summary
 from rustray.errors import ObjectLostError, OptionError
+from rustray.errors.error_packing import ErrorSummary, read_summary
 from rustray.model.options import ActorOptions, TaskOptions
 from rustray.worker import plain_call
 

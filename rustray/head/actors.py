@@ -6,8 +6,7 @@ import logging
 import marshal
 from typing import Any
 
-from rustray import error_packing
-from rustray.errors import ActorAlreadyExistsError, InfeasibleError, RustRayError
+from rustray.errors import ActorAlreadyExistsError, InfeasibleError, RustRayError, error_packing
 from rustray.head import commands, records
 from rustray.head.actor_starts import ActorStarts, actor_event
 from rustray.head.commits import NodeLink, Part, Shared, refusal

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from rustray import error_packing
-from rustray.errors import ObjectLostError, RustRayError, VersionGoneError
+from rustray.errors import ObjectLostError, RustRayError, VersionGoneError, error_packing
 from rustray.head import version_commands
 from rustray.head.commits import NodeLink, Part, Shared, Then
 from rustray.head.queries import Answer

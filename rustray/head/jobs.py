@@ -8,8 +8,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from rustray import error_packing
-from rustray.errors import RustRayError
+from rustray.errors import RustRayError, error_packing
 from rustray.head import commands, records
 from rustray.head.commits import NodeLink, Part, Shared, refusal
 from rustray.model.options import job_options

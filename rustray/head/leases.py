@@ -9,16 +9,15 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from rustray import error_packing
-from rustray.errors import RustRayError
+from rustray.errors import RustRayError, error_packing
 from rustray.head.actor_starts import HEAD_CLIENT, ActorStarts
 from rustray.head.actors import Actors
 from rustray.head.commits import NodeLink, Part, Shared
 from rustray.head.jobs import Jobs, RunTimes, Spec, TaskClass, TaskClasses
 from rustray.model.resources import Resources
-from rustray.model.text import shortage_text
 from rustray.scheduler import events
 from rustray.scheduler.events import Constraint, Infeasible
+from rustray.text import shortage_text
 
 
 class Leases(Part):

@@ -10,8 +10,7 @@ import logging
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from rustray import error_packing
-from rustray.errors import OptionError, PlacementGroupNotFoundError, RustRayError
+from rustray.errors import OptionError, PlacementGroupNotFoundError, RustRayError, error_packing
 from rustray.head import commands, records
 from rustray.head.commits import Part, refusal
 from rustray.model.resources import UNIT, Resources, parse_selector

@@ -7,8 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from rustray import error_packing
-from rustray.errors import ActorNotFoundError, OptionError, RustRayError, SessionError
+from rustray.errors import ActorNotFoundError, OptionError, RustRayError, SessionError, error_packing
 from rustray.head import commands, records
 from rustray.head.actor_starts import HEAD_CLIENT
 from rustray.head.actors import Actors

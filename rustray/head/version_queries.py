@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from rustray import error_packing
 from rustray.errors import (
     ConflictError,
     DurableStoreError,
@@ -18,6 +17,7 @@ from rustray.errors import (
     ObjectNotFoundError,
     OutcomeUnknownError,
     RustRayError,
+    error_packing,
 )
 from rustray.head import version_commands
 from rustray.head.commits import Part, Shared, refusal

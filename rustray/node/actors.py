@@ -7,8 +7,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-from rustray.error_packing import pack_system_error
 from rustray.errors import RustRayError
+from rustray.errors.error_packing import pack_system_error
 from rustray.model.ids import is_internal_code, owner_of
 from rustray.node.clients import Clients, WorkerProcess
 from rustray.node.jobs import Jobs

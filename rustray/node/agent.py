@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from rustray.error_packing import unpack_error
+from rustray.errors.error_packing import unpack_error
 from rustray.model.ids import node_of, owner_of
 from rustray.node.actors import Actors
 from rustray.node.client_messages import ClientMessages, HeadOutage, Queries

@@ -9,8 +9,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from rustray.error_packing import pack_system_error
 from rustray.errors import RustRayError, SessionError
+from rustray.errors.error_packing import pack_system_error
 from rustray.model.ids import is_node, node_of
 from rustray.node.clients import Client, Clients, Peer, WorkerProcess
 from rustray.node.object_store import StoreService

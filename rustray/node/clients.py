@@ -8,8 +8,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from rustray.error_packing import pack_system_error
 from rustray.errors import SessionError, exit_advice, exit_text
+from rustray.errors.error_packing import pack_system_error
 from rustray.model.ids import NODE_SHIFT, node_of
 from rustray.node.neighbours import Neighbours
 from rustray.wire.frames import SHORTAGE_PAUSE_S, Connection, ConnectionClosed, InvalidFrame, Message

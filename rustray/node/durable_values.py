@@ -18,7 +18,6 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
 from rustray.durable import store_folder
-from rustray.error_packing import pack_system_error
 from rustray.errors import (
     DurableStoreError,
     ObjectStoreFullError,
@@ -26,6 +25,7 @@ from rustray.errors import (
     RustRayError,
     VersionGoneError,
 )
+from rustray.errors.error_packing import pack_system_error
 from rustray.model.durable import FAILED, STALE, UNKNOWN, WRITTEN, Write
 from rustray.model.ids import make_object_id
 from rustray.node.named_objects import NamedObjects

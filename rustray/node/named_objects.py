@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
 from rustray.client.records import BLOCK, ERROR
-from rustray.error_packing import pack_owner_died
+from rustray.errors.error_packing import pack_owner_died
 from rustray.model.ids import owner_node_of, owner_of
 from rustray.node.clients import Clients
 from rustray.node.neighbours import Neighbours

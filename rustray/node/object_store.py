@@ -13,9 +13,8 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from rustray import error_packing
 from rustray.client.records import BLOCK, ERROR
-from rustray.errors import ObjectStoreFullError
+from rustray.errors import ObjectStoreFullError, error_packing
 from rustray.model.ids import NODE_SHIFT
 from rustray.node.transfer import Place, Puller, Source
 from rustray.store.ledger import Ledger

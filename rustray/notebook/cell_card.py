@@ -13,9 +13,9 @@ from dataclasses import dataclass, field
 from html import escape
 from typing import Any
 
-from rustray.console import bars, cells
+from rustray.console import cells
 from rustray.console.bars import colour_bar, laid_out, task_counts
-from rustray.model.text import clock, rate_text, short_duration, time_left
+from rustray.text import clock, colours, rate_text, short_duration, time_left
 
 RUNNING, DONE, FAILED, STOPPED, TIMED_OUT = "running", "done", "failed", "stopped", "timed out"
 SENDING = "sending variables"
@@ -96,11 +96,11 @@ class CellState:
 
 
 _COLOURS = {
-    RUNNING: bars.RUNNING,
-    LEFT: bars.RUNNING,
-    DONE: bars.DONE,
-    STOPPED: bars.CANCELLED,
-    LOST: bars.WAITING,
+    RUNNING: colours.RUNNING,
+    LEFT: colours.RUNNING,
+    DONE: colours.DONE,
+    STOPPED: colours.CANCELLED,
+    LOST: colours.WAITING,
 }
 
 
@@ -130,7 +130,7 @@ class CellCard:
 
     def _repr_html_(self) -> str:
         state = self.state
-        dot = f'<span style="color:{_COLOURS.get(state.status, bars.FAILED)}">&#9679;</span>'
+        dot = f'<span style="color:{_COLOURS.get(state.status, colours.FAILED)}">&#9679;</span>'
         as_of = f'<small style="opacity:.6;white-space:nowrap">{self._as_of()}</small>'
         counts = state.total, state.done, state.failed, state.without_value, state.running
         return laid_out(

@@ -23,7 +23,6 @@ import rustray
 from rustray.api.functions import changed_surroundings
 from rustray.client.session import Session
 from rustray.errors import ActorAlreadyExistsError, ActorDiedError, OptionError, SerializationError, TaskError
-from rustray.model.command_line import Parser, parse_line
 from rustray.model.option_checks import suggestion, unknown_name
 from rustray.model.options import TaskOptions
 from rustray.notebook.cell_card import FAILED, SENDING, CellCard, CellState
@@ -36,6 +35,7 @@ from rustray.notebook.line_magic import documented, short_errors
 from rustray.notebook.sent_variables import begin_cell, pickled
 from rustray.notebook.worker_cell import GLOBALS_NAME, PickledValue
 from rustray.serialization.global_names import names_in_text
+from rustray.text.command_line import Parser, parse_line
 from rustray.worker import library_settings
 
 

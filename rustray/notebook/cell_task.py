@@ -19,7 +19,7 @@ from rustray.client.records import ERROR, Entry, Task
 from rustray.client.session import Session
 from rustray.client.surroundings import UNCHANGED, Changes
 from rustray.client.task_queue import SchedulingClass
-from rustray.error_packing import read_summary
+from rustray.errors.error_packing import read_summary
 from rustray.model.options import TaskOptions
 from rustray.notebook import worker_cell
 from rustray.notebook.worker_cell import PickledValue

@@ -25,12 +25,12 @@ from rustray.console.output import TaskLog
 from rustray.errors import OptionError, RustRayError, UnsupportedError
 from rustray.model.ids import is_internal_code, is_internal_name, make_object_id, task_of
 from rustray.model.option_checks import type_text, unknown_name
-from rustray.model.table import Table
-from rustray.model.text import counted
 from rustray.notebook.cell_card import RUNNING
 from rustray.notebook.cell_client import known_clients
 from rustray.notebook.cell_run import CELLS
 from rustray.notebook.connect import connected_cluster, has_own_cluster, notebook_path, notebook_session
+from rustray.text import counted
+from rustray.text.table import Table
 from rustray.util import state
 
 LOG_LINES = 50

@@ -19,7 +19,7 @@ from rustray.clusters.registry import ADDRESS_VARIABLE, MAX_NAME
 from rustray.console import cells
 from rustray.console.cells import kernel_shell
 from rustray.errors import ClusterStartError, OptionError, RustRayError, VersionMismatchError
-from rustray.model.text import counted, short_duration
+from rustray.text import counted, short_duration
 from rustray.wire.builds import changed_files
 
 GRACE_VARIABLE = "RUSTRAY_KERNEL_GRACE_S"

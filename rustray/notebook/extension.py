@@ -12,7 +12,6 @@ from typing import Any
 
 import rustray
 from rustray.console import tracebacks
-from rustray.model.command_line import Parser
 from rustray.notebook import commands
 from rustray.notebook.cell_magics import ACTOR, REMOTE, CellMagics, print_hint
 from rustray.notebook.cell_run import named_cells
@@ -20,6 +19,7 @@ from rustray.notebook.commands import Text
 from rustray.notebook.connect import already_connected
 from rustray.notebook.kept_outputs import keep_outputs
 from rustray.notebook.line_magic import RUSTRAY, ConsoleMagics
+from rustray.text.command_line import Parser
 
 MAGICS = (ConsoleMagics, CellMagics)
 

@@ -17,11 +17,11 @@ from rustray.api.actors import ActorHandle
 from rustray.console.tracebacks import name_cell, render_called
 from rustray.errors import OptionError, RustRayError, TaskError
 from rustray.model import ids
-from rustray.model.command_line import Parser, parse_line
 from rustray.model.option_checks import suggestion
 from rustray.notebook import commands, connect
 from rustray.notebook.attach import attach
 from rustray.notebook.commands import CLUSTERS, LOGS, PANELS, TASKS, VALUES
+from rustray.text.command_line import Parser, parse_line
 from rustray.util import state
 
 RUSTRAY = Parser(

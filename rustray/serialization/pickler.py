@@ -23,7 +23,7 @@ from weakref import WeakValueDictionary
 
 import cloudpickle
 
-from rustray.exception_state import create_exception, read_state
+from rustray.errors.exception_state import create_exception, read_state
 from rustray.integrations import find_reducer, integration, pickles_like, set_attributes
 from rustray.integrations.cloudpickle import (
     REDUCERS,

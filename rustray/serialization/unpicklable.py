@@ -14,11 +14,11 @@ from itertools import islice
 from typing import Any
 
 from rustray.errors import SerializationError
+from rustray.errors.task_error import without_rustray
 from rustray.integrations import NotSendable
 from rustray.serialization.global_names import global_names
 from rustray.serialization.hooks import collecting
 from rustray.serialization.pickler import dumps
-from rustray.task_error import without_rustray
 
 _MAX_DEPTH = 32
 _MAX_TRIALS = 20_000

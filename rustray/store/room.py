@@ -16,7 +16,6 @@ from collections import Counter, deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from rustray.model.text import counted
 from rustray.store.allocator import MIB, Allocator, pages
 from rustray.store.records import (
     BLOCK,
@@ -35,6 +34,7 @@ from rustray.store.records import (
     Segment,
     Spill,
 )
+from rustray.text import counted
 
 if TYPE_CHECKING:
     from rustray.store.lifecycle import Lifecycle

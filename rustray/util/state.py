@@ -19,8 +19,8 @@ from rustray.errors import OptionError
 from rustray.metrics.task_events import CANCELLED, FAILED, OK, RUNNING
 from rustray.model.ids import is_internal_code, node_of
 from rustray.model.option_checks import unknown_name
-from rustray.model.table import Column, Row, Table
-from rustray.model.text import amounts, byte_size, duration
+from rustray.text import amounts, byte_size, duration
+from rustray.text.table import Column, Row, Table
 
 LIMIT = 100
 TIMEOUT_S = 30.0

@@ -24,7 +24,7 @@ from rustray.client.session import current_or_none
 from rustray.console import output
 from rustray.console.bars import Bar
 from rustray.model.option_checks import unknown_name
-from rustray.model.text import rate_text, short_duration, time_left
+from rustray.text import rate_text, short_duration, time_left
 
 T = TypeVar("T")
 LOOKS = frozenset(

@@ -12,8 +12,8 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from rustray.error_packing import is_packed_error
 from rustray.errors import OptionError, RustRayError, SessionError
+from rustray.errors.error_packing import is_packed_error
 from rustray.model.option_checks import MOST_URGENT
 
 INT64 = 1 << 63

@@ -13,12 +13,12 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, NoReturn
 
-from rustray import error_packing, serialization
+from rustray import serialization
 from rustray.actor import ActorExit
 from rustray.client.functions import CALL, READY, TERMINATE, call_name, group_of
 from rustray.client.records import ERROR, Entry
-from rustray.error_packing import pack_error
-from rustray.errors import ActorDiedError, TaskCancelledError
+from rustray.errors import ActorDiedError, TaskCancelledError, error_packing
+from rustray.errors.error_packing import pack_error
 from rustray.worker.channel import Channel, OwnerChannel, Running, running
 from rustray.worker.executor import Answer, ArgumentLost, Executor, Exit
 from rustray.worker.interruption import Interruption

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from types import GeneratorType
 from typing import Any, NoReturn
 
-from rustray import error_packing, serialization
+from rustray import serialization
 from rustray.actor import ActorExit
 from rustray.client.borrowing import Sharing
 from rustray.client.functions import LastCall
@@ -32,7 +32,6 @@ from rustray.client.records import (
 )
 from rustray.client.tasks import FINISHED, MULTIPLE, UNSTARTED
 from rustray.client.values import Blocks, Location, Reader
-from rustray.error_packing import pack_error
 from rustray.errors import (
     GetTimeoutError,
     ObjectLostError,
@@ -40,10 +39,12 @@ from rustray.errors import (
     RustRayError,
     TaskCancelledError,
     WorkerExitedError,
+    error_packing,
 )
+from rustray.errors.error_packing import pack_error
 from rustray.model import ids
 from rustray.model.option_checks import type_text
-from rustray.model.text import counted
+from rustray.text import counted
 from rustray.worker.channel import Channel, Running
 from rustray.worker.interruption import Interruption, WorkerStopped
 from rustray.worker.metrics import RunMetrics

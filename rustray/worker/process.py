@@ -19,14 +19,13 @@ import time
 from collections.abc import Sequence
 from typing import Any, NoReturn
 
-from rustray import error_packing
 from rustray.client.cancellation import awaits_results
 from rustray.client.records import ERROR, WorkerHooks
 from rustray.client.session import Session, set_current
 from rustray.client.surroundings import Changes, Surroundings
 from rustray.console import wait_warnings
 from rustray.console.output import Output
-from rustray.errors import RuntimeEnvSetupError, TaskCancelledError
+from rustray.errors import RuntimeEnvSetupError, TaskCancelledError, error_packing
 from rustray.model.ids import is_internal_code
 from rustray.runtime_env import set_warning_filters
 from rustray.serialization.hooks import opened_files

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests import notebook as notebooks
-from tests.notebook import Notebook
+from tests.support import notebook as notebooks
+from tests.support.notebook import Notebook
 
 pytestmark = pytest.mark.timeout(300)
 

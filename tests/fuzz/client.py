@@ -11,7 +11,7 @@ import sys
 import time
 from typing import Any
 
-from rustray import error_packing
+from rustray.errors import error_packing
 from rustray.model.ids import make_object_id, node_of
 from rustray.wire import messages, schema
 from rustray.wire.builds import VERSIONS

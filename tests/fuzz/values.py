@@ -6,8 +6,8 @@ import random
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from rustray.error_packing import pack_system_error
 from rustray.errors import OptionError, SessionError
+from rustray.errors.error_packing import pack_system_error
 from rustray.wire import schema
 from rustray.wire.schema import DictOf, Fields, ListOf, Maybe, MessageOf, Record, Row, Type
 

@@ -15,7 +15,7 @@ from rustray.clusters import registry
 from tests.support import eventually
 
 if TYPE_CHECKING:
-    from tests.notebook import Notebook
+    from tests.support.notebook import Notebook
 
 
 @pytest.fixture
@@ -36,7 +36,7 @@ def runtime_folder(
 @pytest.fixture(scope="module")
 def notebook() -> Iterator[Notebook]:
     """A kernel with a cluster of 4 CPUs."""
-    from tests.notebook import OPEN, Notebook
+    from tests.support.notebook import OPEN, Notebook
 
     opened = Notebook()
     try:

@@ -9,8 +9,8 @@ import pytest
 from nbclient import NotebookClient
 from nbformat.v4 import new_code_cell, new_notebook
 
-from tests.notebook import OPEN, ROOT, Notebook
 from tests.support import eventually
+from tests.support.notebook import OPEN, ROOT, Notebook
 
 
 def saved_card(notebook: nbformat.NotebookNode, index: int) -> str:

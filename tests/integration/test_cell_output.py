@@ -13,8 +13,8 @@ from typing import Any
 import ipykernel
 import pytest
 
-from tests.notebook import CELL_S, Notebook, Shown, is_idle
 from tests.support import Gate
+from tests.support.notebook import CELL_S, Notebook, Shown, is_idle
 
 
 @pytest.fixture(scope="module")

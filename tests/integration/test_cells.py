@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from rustray.console.bars import CANCELLED
-from tests.notebook import STOPPED, Notebook
+from rustray.text.colours import CANCELLED
 from tests.support import eventually
+from tests.support.notebook import STOPPED, Notebook
 
 
 def test_suppressed_output_is_reported_above_the_value(notebook: Notebook) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 import rustray
-from tests.notebook import Notebook
+from tests.support.notebook import Notebook
 
 
 @pytest.fixture

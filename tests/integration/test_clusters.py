@@ -20,7 +20,7 @@ from rustray.notebook import connect
 from rustray.system.processes import create_time
 from rustray.testing import family, wait_until_gone
 from tests.support import Gate, eventually, is_running, run_program, rustray_command
-from tests.unit.helpers.registry import register
+from tests.support.registry import register
 
 pytestmark = pytest.mark.usefixtures("runtime_folder")
 

@@ -8,8 +8,8 @@ import pytest
 import rustray
 from rustray.client.session import current
 from rustray.notebook.sent_variables import pickled
-from tests.notebook import Notebook
 from tests.support import eventually
+from tests.support.notebook import Notebook
 
 pd = pytest.importorskip("pandas")
 pa = pytest.importorskip("pyarrow")

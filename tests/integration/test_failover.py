@@ -13,8 +13,8 @@ from rustray.api import connect
 from rustray.client import node_link
 from rustray.errors import GetTimeoutError, OutcomeUnknownError, SessionError
 from rustray.testing import Cluster
-from tests.patient_head import PatientCluster
 from tests.support import Gate, eventually
+from tests.support.patient_head import PatientCluster
 
 
 @pytest.fixture

@@ -9,8 +9,8 @@ import psutil
 import pytest
 
 import rustray.clusters
-from tests.notebook import OPEN, STOP_S, STOPPED, Notebook
 from tests.support import eventually, is_running, ticks
+from tests.support.notebook import OPEN, STOP_S, STOPPED, Notebook
 
 
 def server_of(notebook: Notebook) -> int:

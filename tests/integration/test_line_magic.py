@@ -10,7 +10,7 @@ import pytest
 
 import rustray.clusters
 from rustray.notebook.line_magic import RUSTRAY
-from tests.notebook import CELL_S, Notebook
+from tests.support.notebook import CELL_S, Notebook
 
 
 @pytest.fixture(scope="module")

@@ -39,7 +39,7 @@ import dataclasses, importlib, os, sys
 sys.path.insert(0, sys.argv[2])
 os.environ["PYTHONPATH"] = os.pathsep.join([sys.argv[2], os.environ["PYTHONPATH"]])  # for heads and nodes
 import rustray, rustray.testing
-from rustray.wire import certificates
+from rustray.clusters import certificates
 
 for module, version in {expected!r}.items():
     assert importlib.import_module(module).__version__ == version, module

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.notebook import Notebook
 from tests.support import eventually
+from tests.support.notebook import Notebook
 
 
 @pytest.fixture(scope="module")

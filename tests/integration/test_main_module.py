@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.notebook import Notebook
 from tests.support import run_program
+from tests.support.notebook import Notebook
 
 PROGRAM = """
     import enum, functools, multiprocessing, pickle, sys, typing

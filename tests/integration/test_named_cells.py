@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.notebook import Notebook
+from tests.support.notebook import Notebook
 
 
 @pytest.fixture(scope="module")

@@ -32,8 +32,8 @@ from rustray.errors import (
 )
 from rustray.testing import Cluster, Node
 from rustray.util import state
-from tests.patient_head import PatientCluster
 from tests.support import eventually, run_program, rustray_command, start_program
+from tests.support.patient_head import PatientCluster
 
 
 @pytest.fixture

@@ -24,9 +24,9 @@ from rustray.errors import (
 )
 from rustray.testing import Cluster
 from rustray.util import state
-from tests.notebook import OPEN, Notebook
-from tests.patient_head import PatientCluster
 from tests.support import eventually, run_program
+from tests.support.notebook import OPEN, Notebook
+from tests.support.patient_head import PatientCluster
 
 
 @pytest.fixture(scope="module")

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.notebook import OPEN, STOP_S, STOPPED, Notebook
+from tests.support.notebook import OPEN, STOP_S, STOPPED, Notebook
 
 FOLDER = Path(sys.prefix) / "ipykernel-6.29"
 """`./install.sh test all` installs it."""

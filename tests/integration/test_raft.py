@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.raft_cluster import RETRIED, Head, HeadUnavailable, RaftCluster, free_addresses
-from tests.raft_head import FAST
-from tests.raft_network import RaftNetwork
 from tests.support import eventually
+from tests.support.raft_cluster import RETRIED, Head, HeadUnavailable, RaftCluster, free_addresses
+from tests.support.raft_head import FAST
+from tests.support.raft_network import RaftNetwork
 
 
 def wait_for_commands(cluster: RaftCluster, count: int = 30) -> None:

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from tests.raft_cluster import RETRIED, Head, RaftCluster
 from tests.support import eventually, small_disk
+from tests.support.raft_cluster import RETRIED, Head, RaftCluster
 
 pytestmark = pytest.mark.slow
 

@@ -24,8 +24,8 @@ import pytest
 import rustray
 from rustray.testing import Cluster
 from rustray.util import state
-from tests.notebook import Notebook
 from tests.support import Gate, eventually
+from tests.support.notebook import Notebook
 
 pytestmark = pytest.mark.slow
 

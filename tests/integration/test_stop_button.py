@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.notebook import STOP_S, STOPPED, Notebook
 from tests.support import eventually, ticks
+from tests.support.notebook import STOP_S, STOPPED, Notebook
 
 
 def test_stop_ends_the_cell_and_nothing_else(notebook: Notebook, tmp_path: Path) -> None:

@@ -15,8 +15,8 @@ from rustray.clusters.kubernetes import Kubernetes
 from rustray.clusters.launchers import Membership, Target
 from rustray.errors import ClusterStartError, OptionError
 from tests.launchers.kubernetes_cluster import IMAGE, KubernetesCluster, missing_programs
-from tests.network import NotPermitted
 from tests.support import eventually, ticks
+from tests.support.network import NotPermitted
 
 pytest.importorskip("kubernetes")
 pytestmark = pytest.mark.timeout(600)  # the first test also starts the Kubernetes cluster

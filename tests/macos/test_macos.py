@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.notebook import Notebook
 from tests.support import ROOT, WAIT_S, rustray_command, small_disk
+from tests.support.notebook import Notebook
 
 pytestmark = pytest.mark.slow
 

@@ -13,8 +13,8 @@ from rustray.head.control_plane import Head
 from rustray.model import ids
 from rustray.scheduler import events
 from rustray.wire.frames import Message
-from tests import invariants
 from tests.simulation.clients import error_text
+from tests.support import invariants
 
 if TYPE_CHECKING:
     from tests.simulation.clients import Session

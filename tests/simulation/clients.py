@@ -11,12 +11,11 @@ import threading
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
-from rustray import error_packing
 from rustray.client.actors import ActorChannel, Actors
 from rustray.client.functions import Code
 from rustray.client.leases import LeaseManager
 from rustray.client.records import ERROR, VALUE, Entry, Task, WorkerHooks
-from rustray.errors import RustRayError, SessionError
+from rustray.errors import RustRayError, SessionError, error_packing
 from rustray.wire.frames import ConnectionClosed, Message
 from rustray.wire.messages import NODE_TO_CLIENT, NODE_TO_WORKER
 from rustray.wire.schema import check_message

@@ -7,8 +7,8 @@ from collections import deque
 from typing import TYPE_CHECKING, Any
 
 from rustray.client.records import ERROR
-from rustray.error_packing import pack_system_error
 from rustray.errors import TaskCancelledError
+from rustray.errors.error_packing import pack_system_error
 from rustray.wire.frames import Message
 from rustray.wire.page import LeasePage
 from tests.simulation.clients import Session, value

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from rustray.errors import OptionError
-from rustray.model.command_line import Parser, parse_line
+from rustray.text.command_line import Parser, parse_line
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rustray.server import must_end
+from rustray.node.embedded import must_end
 
 
 @pytest.mark.parametrize("detached", [False, True])

@@ -20,17 +20,15 @@ PACKAGE = Path(__file__).resolve().parents[2] / "rustray"
 # "rustray" is only rustray/__init__.py.
 LAYERS: tuple[tuple[str, ...], ...] = (
     ("rustray.system",),
-    ("rustray.exception_state",),
-    ("rustray.task_error",),
     ("rustray.errors",),
     ("rustray.exceptions",),
     ("rustray.model", "rustray.metrics"),
-    ("rustray.runtime_env_files",),
+    ("rustray.text",),
     ("rustray.runtime_env",),
     ("rustray.serialization.hooks",),
     ("rustray.integrations",),
     ("rustray.serialization",),
-    ("rustray.error_packing",),
+    ("rustray.errors.error_packing",),
     ("rustray.cloudpickle",),
     ("rustray.wire",),
     ("rustray.store", "rustray.scheduler", "rustray.consensus", "rustray.durable"),
@@ -39,7 +37,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
     ("rustray.head.versions",),
     ("rustray.head.version_commands",),
     ("rustray.head.state",),
-    ("rustray.clusters.registry",),
+    ("rustray.clusters.certificates", "rustray.clusters.registry"),
     ("rustray.clusters.processes",),
     ("rustray.clusters.discovery",),
     ("rustray.client",),
@@ -55,7 +53,6 @@ LAYERS: tuple[tuple[str, ...], ...] = (
     ("rustray.grpc_api",),
     ("rustray.head",),
     ("rustray.node",),
-    ("rustray.server",),
     ("rustray.testing",),
     ("rustray.dashboard",),
     ("rustray.notebook",),
@@ -65,7 +62,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
 
 # The only imports from a higher layer, with the reason.
 UPWARD = {
-    ("rustray.task_error", "rustray.error_packing"): "pickle asks the error how to pack it",
+    ("rustray.errors.task_error", "rustray.errors.error_packing"): "pickle asks the error how to pack it",
     ("rustray.head.commands", "rustray.head.state"): "the type of the state that commands change",
     ("rustray.head.version_commands", "rustray.head.state"): "the type of the state that commands change",
 }
@@ -85,7 +82,7 @@ PURE = (
 PURE_MAY_IMPORT = (
     "rustray.system",  # for the segments of the store
     "rustray.model",
-    "rustray.task_error",
+    "rustray.text",
     "rustray.errors",
     "rustray.head.records",
     "rustray.head.commands",

@@ -20,7 +20,7 @@ from rustray.runtime_env import (
     set_warning_filters,
     warning_filters,
 )
-from rustray.runtime_env_files import copy_once
+from rustray.runtime_env.files import copy_once
 
 
 @pytest.fixture

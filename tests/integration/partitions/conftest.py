@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.network import Network, NotPermitted
+from tests.support.network import Network, NotPermitted
 
 
 @pytest.fixture(scope="package")

@@ -12,9 +12,9 @@ import pytest
 import rustray
 from rustray.testing import Cluster, Node
 from tests.integration.partitions.work import BOUND_S, Counter, Writer, index, on, once
-from tests.late_head import LateCluster
-from tests.patient_head import PatientCluster
 from tests.support import eventually
+from tests.support.late_head import LateCluster
+from tests.support.patient_head import PatientCluster
 
 pytestmark = pytest.mark.slow
 

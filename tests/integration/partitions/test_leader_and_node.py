@@ -7,11 +7,11 @@ import time
 import pytest
 
 import rustray
+from rustray.clusters import certificates
 from rustray.testing import Cluster
-from rustray.wire import certificates
 from tests.integration.partitions.work import BOUND_S, Counter, OtherDriver, Writer, alive, index, on, once
-from tests.patient_head import PatientCluster
 from tests.support import Gate, eventually
+from tests.support.patient_head import PatientCluster
 
 pytestmark = pytest.mark.slow
 

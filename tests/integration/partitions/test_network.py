@@ -7,7 +7,7 @@ import socket
 
 import pytest
 
-from tests.network import Network
+from tests.support.network import Network
 
 pytestmark = pytest.mark.slow
 

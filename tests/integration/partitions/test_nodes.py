@@ -14,9 +14,9 @@ from rustray.head.nodes import NODE_TIMEOUT_S
 from rustray.node.neighbours import UNREACHABLE_S
 from rustray.testing import Cluster
 from tests.integration.partitions.work import BOUND_S, Counter, Writer, alive, on, once
-from tests.network import Network
-from tests.patient_head import PatientCluster
 from tests.support import Gate, eventually
+from tests.support.network import Network
+from tests.support.patient_head import PatientCluster
 
 pytestmark = pytest.mark.slow
 

@@ -8,10 +8,9 @@ from pathlib import Path
 import pytest
 
 import rustray
-from rustray.clusters import processes
+from rustray.clusters import certificates, processes
 from rustray.errors import AuthenticationError, ClusterStartError
 from rustray.testing import Cluster
-from rustray.wire import certificates
 from tests.integration.processes.functions import names, node_settings, where
 from tests.support import Gate
 

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from rustray.api.explain import Explanation
-from rustray.model.text import byte_size, duration, short_duration
-from tests.unit.helpers.explained_facts import (
+from rustray.text import byte_size, duration, short_duration
+from tests.support.explained_facts import (
     CALL,
     COUNTER,
     LEASE,

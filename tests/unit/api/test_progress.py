@@ -14,13 +14,14 @@ from rustray.api.progress import Count, TaskCounter, _refs, bar, seconds_left, w
 from rustray.client.losses import cancelled
 from rustray.client.records import ERROR, VALUE, Entry, Task
 from rustray.console import bars, output
-from rustray.console.bars import CANCELLED, DONE, FAILED, RUNNING, Bar, draw_bar
+from rustray.console.bars import Bar, draw_bar
 from rustray.console.output import Output, Terminal
-from rustray.error_packing import pack_error
 from rustray.errors import OptionError
-from rustray.model.text import rate_text, time_left
+from rustray.errors.error_packing import pack_error
+from rustray.text import rate_text, time_left
+from rustray.text.colours import CANCELLED, DONE, FAILED, RUNNING
 from rustray.util.tqdm import tqdm, trange
-from tests.unit.helpers.leases import scheduling_class
+from tests.support.leases import scheduling_class
 
 # -- estimates -----------------------------------------------------------------------------------------------
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from rustray.api.status import cluster_status
-from tests.unit.helpers.dashboard_rows import GIB, sample
+from tests.support.dashboard_rows import GIB, sample
 
 NODE = {
     "name": "node-1",

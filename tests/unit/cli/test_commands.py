@@ -10,7 +10,7 @@ import pytest
 from rustray.cli import main, shell_parser, status
 from rustray.errors import OptionError
 from rustray.head.commands import NODE_LEFT
-from tests.unit.helpers.registry import register
+from tests.support.registry import register
 
 pytestmark = pytest.mark.usefixtures("runtime_folder")
 

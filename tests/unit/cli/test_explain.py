@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from rustray.cli.status import describe, not_waiting, waiting_lines
-from tests.unit.helpers.explained_facts import KEY, SPEC
-from tests.unit.helpers.head import DRIVER, Bench
+from tests.support.explained_facts import KEY, SPEC
+from tests.support.head import DRIVER, Bench
 
 ROW: dict[str, Any] = {"class": "f", "job": 1, "state": "waiting", "held": 0, "wanted": 2, "promised": 0}
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from rustray.client.cancellation import Stop, Stopped
 from rustray.client.records import ERROR, Entry, Task
-from tests.unit.helpers.leases import Bench
+from tests.support.leases import Bench
 
 
 class Lease:

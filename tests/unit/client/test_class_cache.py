@@ -17,7 +17,7 @@ from rustray.client.leases import UNUSED_S
 from rustray.metrics.functions import Owned
 from rustray.serialization import serialize_code
 from rustray.worker import function_cache
-from tests.unit.helpers.leases import KEY, Bench, numbers
+from tests.support.leases import KEY, Bench, numbers
 
 
 @pytest.fixture

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from rustray.api.explain import Explanation, explain
-from tests.unit.helpers.head import DRIVER
-from tests.unit.helpers.leases import Bench
+from tests.support.head import DRIVER
+from tests.support.leases import Bench
 
 
 @pytest.fixture

@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from rustray import error_packing
 from rustray.client.functions import Code
 from rustray.client.leases import OFFER_AFTER_S, RETURN_AFTER_S
 from rustray.client.records import ERROR, PENDING, VALUE
@@ -17,8 +16,9 @@ from rustray.client.task_queue import BUSY_TASKS
 from rustray.errors import (
     InfeasibleError,
     TaskCancelledError,
+    error_packing,
 )
-from tests.unit.helpers.leases import CODE, KEY, Bench, Worker, error_of, nothing, numbers, prefetched
+from tests.support.leases import CODE, KEY, Bench, Worker, error_of, nothing, numbers, prefetched
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from rustray.errors import (
     WorkerCrashedError,
     WorkerExitedError,
 )
-from tests.unit.helpers.leases import Bench, error_of, numbers, prefetched
+from tests.support.leases import Bench, error_of, numbers, prefetched
 
 
 @pytest.fixture

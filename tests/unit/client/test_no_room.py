@@ -5,11 +5,10 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from rustray import error_packing
 from rustray.client.objects import ObjectTable
 from rustray.client.records import BLOCK, Entry
 from rustray.client.values import Reader
-from rustray.errors import ObjectStoreFullError
+from rustray.errors import ObjectStoreFullError, error_packing
 
 
 def test_an_object_without_room_can_be_requested_again() -> None:

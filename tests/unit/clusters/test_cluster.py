@@ -7,7 +7,7 @@ import pytest
 from rustray.clusters import find, registry
 from rustray.clusters.cluster import Cluster, health
 from rustray.errors import ClusterStartError
-from tests.unit.helpers.registry import register
+from tests.support.registry import register
 
 pytestmark = pytest.mark.usefixtures("runtime_folder")
 

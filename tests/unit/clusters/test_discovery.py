@@ -9,7 +9,7 @@ import pytest
 from rustray.clusters import discovery
 from rustray.errors import ClusterStartError, OptionError
 from rustray.wire.builds import PYTHON
-from tests.unit.helpers.registry import register
+from tests.support.registry import register
 
 pytestmark = pytest.mark.usefixtures("runtime_folder")
 

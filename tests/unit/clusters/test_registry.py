@@ -14,7 +14,7 @@ from rustray.clusters.registry import NameTakenError, check_name, is_name
 from rustray.errors import ClusterStartError, OptionError
 from rustray.system.processes import create_time, this_place
 from tests.support import eventually, is_running
-from tests.unit.helpers.registry import UNUSED_PID, register
+from tests.support.registry import UNUSED_PID, register
 
 pytestmark = pytest.mark.usefixtures("runtime_folder")
 

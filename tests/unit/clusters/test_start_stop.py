@@ -8,7 +8,7 @@ import pytest
 
 from rustray.clusters import cluster
 from rustray.clusters.cluster import PARALLEL_STARTS, add_nodes
-from tests.unit.helpers.registry import register
+from tests.support.registry import register
 
 pytestmark = pytest.mark.usefixtures("runtime_folder")
 

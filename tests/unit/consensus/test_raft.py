@@ -15,8 +15,8 @@ import pytest
 from rustray.consensus import links, replica
 from rustray.consensus.replica import Replica
 from rustray.errors import ClusterStartError, OptionError
-from tests.raft_cluster import free_addresses
-from tests.raft_head import Tape
+from tests.support.raft_cluster import free_addresses
+from tests.support.raft_head import Tape
 
 
 def run(test: Awaitable[None]) -> None:

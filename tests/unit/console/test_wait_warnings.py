@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from rustray.console.wait_warnings import HEAD_LOST_S, HELD_S, INFEASIBLE_S, WaitWarnings, needs_warning
-from tests.unit.helpers.explained_facts import COUNTER, JOB, LEASE, OTHERS, WAITING, WAITING_CALL
-from tests.unit.helpers.head import DRIVER
-from tests.unit.helpers.leases import Bench
+from tests.support.explained_facts import COUNTER, JOB, LEASE, OTHERS, WAITING, WAITING_CALL
+from tests.support.head import DRIVER
+from tests.support.leases import Bench
 
 
 @pytest.fixture

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from rustray.console.bars import FUNCTIONS, Colours
 from rustray.dashboard.feed import PANELS, Feed, new_readers
 from rustray.dashboard.readers import (
     BARS_PER_WORKER,
@@ -17,8 +16,9 @@ from rustray.dashboard.readers import (
     Row,
     TaskStream,
 )
+from rustray.text.colours import FUNCTIONS, Colours
 from rustray.wire.messages import QUESTIONS
-from tests.unit.helpers.dashboard_rows import ANSWERS, NOW, function
+from tests.support.dashboard_rows import ANSWERS, NOW, function
 
 
 def test_history_requests_only_new_samples() -> None:

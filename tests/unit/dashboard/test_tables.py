@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from rustray import dashboard
-from rustray.console.bars import FAILED, FUNCTIONS, GREEN
 from rustray.dashboard.cluster_tables import (
     BUSY,
     CONNECTIONS,
@@ -22,7 +21,8 @@ from rustray.dashboard.columns import BYTES, COUNTS, NODE_LINES, axis, number, s
 from rustray.dashboard.feed import PANELS, Feed, empty_table
 from rustray.dashboard.task_tables import FUNCTIONS_SHOWN, RUNNING_ALPHA
 from rustray.errors import OptionError
-from tests.unit.helpers.dashboard_rows import ANSWERS, GIB, NOW, function, node_sample
+from rustray.text.colours import FAILED, FUNCTIONS, GREEN
+from tests.support.dashboard_rows import ANSWERS, GIB, NOW, function, node_sample
 
 
 def tables(*panels: str, **answers: Any) -> dict[str, dict[str, Any]]:

@@ -13,7 +13,7 @@ import pytest
 
 from rustray.errors import NotCommittedError, UnsupportedError
 from tests.support import eventually
-from tests.unit.helpers.dashboard_rows import ANSWERS
+from tests.support.dashboard_rows import ANSWERS
 
 pytest.importorskip("anywidget")
 

@@ -7,7 +7,7 @@ import pytest
 from rustray.head import commands
 from rustray.head.commands import Command
 from rustray.head.records import ALIVE, DEAD, PENDING, RESTARTING, TRANSITIONS
-from tests.unit.helpers.commands import A, B, C, alive, cluster, error, failed, register
+from tests.support.commands import A, B, C, alive, cluster, error, failed, register
 
 
 def test_the_actors_of_a_lost_node_restart_or_die() -> None:

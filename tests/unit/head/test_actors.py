@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from rustray import error_packing
-from rustray.errors import ActorAlreadyExistsError, ActorNotFoundError, InfeasibleError
+from rustray.errors import ActorAlreadyExistsError, ActorNotFoundError, InfeasibleError, error_packing
 from rustray.head.actors import UNKNOWN_FOR_S
-from tests.unit.helpers.head import DRIVER, OTHER, Bench, dead_causes
+from tests.support.head import DRIVER, OTHER, Bench, dead_causes
 
 
 @pytest.fixture

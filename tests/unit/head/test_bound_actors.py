@@ -6,9 +6,8 @@ from typing import Any
 
 import pytest
 
-from rustray import error_packing
-from rustray.errors import InfeasibleError
-from tests.unit.helpers.head import DRIVER, Bench, dead_causes
+from rustray.errors import InfeasibleError, error_packing
+from tests.support.head import DRIVER, Bench, dead_causes
 
 G = b"g" * 16
 EVICTED = "was stopped because its placement group was removed"

@@ -7,13 +7,12 @@ from typing import Any
 
 import pytest
 
-from rustray import error_packing
-from rustray.errors import NotCommittedError
+from rustray.errors import NotCommittedError, error_packing
 from rustray.head.commits import LocalLog
 from rustray.head.control_plane import Head
 from rustray.head.nodes import NODE_TIMEOUT_S, SETTLE_S
-from tests import invariants
-from tests.unit.helpers.head import DRIVER, OTHER, Bench
+from tests.support import invariants
+from tests.support.head import DRIVER, OTHER, Bench
 
 
 @pytest.fixture

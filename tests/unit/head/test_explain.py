@@ -6,19 +6,18 @@ from typing import Any
 
 import pytest
 
-from rustray import error_packing
 from rustray.api.explain import Explanation
-from rustray.errors import OptionError, SessionError
+from rustray.errors import OptionError, SessionError, error_packing
 from rustray.head.queries import OWNER_ANSWERS_S
 from rustray.model import ids
-from tests.unit.helpers.explained_facts import (
+from tests.support.explained_facts import (
     KEY,
     ON_WORKER,
     QUEUED,
     SPEC,
     WAITING,
 )
-from tests.unit.helpers.head import DRIVER, OTHER, Bench
+from tests.support.head import DRIVER, OTHER, Bench
 
 
 @pytest.fixture

@@ -6,13 +6,12 @@ from typing import Any
 
 import pytest
 
-from rustray import error_packing
-from rustray.errors import OptionError, PlacementGroupNotFoundError, SessionError
+from rustray.errors import OptionError, PlacementGroupNotFoundError, SessionError, error_packing
 from rustray.head import records
 from rustray.head.commits import LocalLog
 from rustray.head.control_plane import Head
 from rustray.model import ids
-from tests import invariants
+from tests.support import invariants
 
 DRIVER = ids.node_client(1) + 1
 G, H = b"g" * 16, b"h" * 16

@@ -12,7 +12,7 @@ from rustray.head.commands import Command
 from rustray.head.records import ALIVE, CREATED, DEAD, REMOVED, RESCHEDULING, TRANSITIONS
 from rustray.head.state import ClusterState
 from tests.support import seeds
-from tests.unit.helpers.commands import alive, cluster, failed, register, start
+from tests.support.commands import alive, cluster, failed, register, start
 
 
 def random_log(seed: int, length: int) -> list[Command]:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.unit.helpers.head import DRIVER, Bench, dead_causes
+from tests.support.head import DRIVER, Bench, dead_causes
 
 
 @pytest.fixture

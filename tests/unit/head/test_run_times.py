@@ -9,7 +9,7 @@ import pytest
 from rustray.head.jobs import Estimate
 from rustray.model import ids
 from rustray.scheduler import events
-from tests.unit.helpers.head import DRIVER, Bench
+from tests.support.head import DRIVER, Bench
 
 KEY, OTHER_KEY, F = b"class", b"other class", b"f" * 16
 SPEC = {"name": "f", "function": F, "resources": {"CPU": 1.0}, "runtime_env": None, "env_key": b""}

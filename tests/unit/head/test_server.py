@@ -15,7 +15,7 @@ from rustray.clusters import registry
 from rustray.head import server
 from rustray.head.server import HeadProcess
 from rustray.head.state import ClusterState
-from tests.unit.helpers.registry import register
+from tests.support.registry import register
 
 
 class FullLog:

@@ -11,7 +11,7 @@ from rustray.head import state as state_module
 from rustray.head.commands import Command
 from rustray.head.records import DEAD, PENDING
 from rustray.head.state import ClusterState
-from tests.unit.helpers.commands import DRIVER, A, B, C, alive, cluster, error, failed, register, start
+from tests.support.commands import DRIVER, A, B, C, alive, cluster, error, failed, register, start
 
 
 def test_a_repeated_command_starts_no_second_job() -> None:

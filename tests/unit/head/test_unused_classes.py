@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.unit.helpers.head import DRIVER, Bench
+from tests.support.head import DRIVER, Bench
 
 SPEC = {"name": "f", "resources": {"CPU": 1.0}}
 

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from rustray import error_packing
-from rustray.errors import OptionError
+from rustray.errors import OptionError, error_packing
 from rustray.head.metrics import NODE_COLUMNS, Samples
 from rustray.head.queries import NODES_ANSWER_S
-from tests.unit.helpers.head import DRIVER, GIB, Bench
+from tests.support.head import DRIVER, GIB, Bench
 from tests.unit.metrics.test_functions import owned, ran
 
 

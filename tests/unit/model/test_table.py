@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from rustray.model.table import MAX_SHOWN_ROWS, Column, Table
-from rustray.model.text import byte_size
+from rustray.text import byte_size
+from rustray.text.table import MAX_SHOWN_ROWS, Column, Table
 
 COLUMNS = {"name": Column("name"), "size": Column("bytes", lambda size: f"{size:,}")}
 
@@ -45,17 +45,17 @@ def test_numbers_are_right_aligned() -> None:
 
 
 def test_a_table_fits_into_the_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rustray.model.table._terminal_width", lambda: 24)
+    monkeypatch.setattr("rustray.text.table._terminal_width", lambda: 24)
     ids = [f"0000100000010000000000000{n:03d}0000" for n in (1, 2)]
     lines = repr(Table([{"name": one, "size": 1} for one in ids], COLUMNS)).splitlines()
     assert max(map(len, lines)) == 24
     assert lines[1] != lines[2] and "…" in lines[1]
-    monkeypatch.setattr("rustray.model.table._terminal_width", lambda: 9)
+    monkeypatch.setattr("rustray.text.table._terminal_width", lambda: 9)
     lines = repr(Table([{"name": one, "size": 1} for one in ids], COLUMNS)).splitlines()
     assert len({line.split()[0] for line in lines}) == 3, (
         "different cells stay different, even if the table is too wide"
     )
-    monkeypatch.setattr("rustray.model.table._terminal_width", lambda: 0)
+    monkeypatch.setattr("rustray.text.table._terminal_width", lambda: 0)
     assert ids[0] in repr(Table([{"name": ids[0], "size": 1}], COLUMNS))
 
 

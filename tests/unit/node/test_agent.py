@@ -9,8 +9,7 @@ from typing import Any
 
 import pytest
 
-from rustray import error_packing
-from rustray.errors import OptionError, SessionError
+from rustray.errors import OptionError, SessionError, error_packing
 from rustray.model.ids import make_object_id, node_client
 from rustray.node.agent import NodeAgent
 from rustray.node.clients import Client, WorkerProcess

@@ -16,7 +16,7 @@ import pytest
 from rustray.clusters import registry
 from rustray.node.server import NodeHost, NodeProcess
 from rustray.wire.security import Security
-from tests.unit.helpers.registry import register
+from tests.support.registry import register
 
 
 @pytest.fixture

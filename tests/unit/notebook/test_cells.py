@@ -11,7 +11,6 @@ import pytest
 from rustray.client.cancellation import Stopped
 from rustray.client.losses import grouped_failures
 from rustray.errors import OptionError
-from rustray.model.command_line import parse_line
 from rustray.notebook import worker_cell
 from rustray.notebook.attach import labels
 from rustray.notebook.cell_card import (
@@ -30,6 +29,7 @@ from rustray.notebook.cell_source import read_cell
 from rustray.notebook.cell_task import CellRequest, content_hash
 from rustray.notebook.worker_cell import PickledValue
 from rustray.serialization import serialize
+from rustray.text.command_line import parse_line
 
 
 @pytest.mark.parametrize(

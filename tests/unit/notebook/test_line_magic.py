@@ -16,13 +16,13 @@ from rustray.client import session
 from rustray.client.session import auto_init, set_current
 from rustray.clusters.registry import is_name
 from rustray.errors import ClusterStartError, OptionError, SessionError
-from rustray.model.command_line import parse_line
 from rustray.notebook import commands, connect
 from rustray.notebook.attach import Attached
 from rustray.notebook.cell_magics import REMOTE, CellMagics
 from rustray.notebook.extension import complete, magic_at
 from rustray.notebook.line_magic import RUSTRAY, ConsoleMagics, evaluator
-from tests.unit.helpers.registry import register
+from rustray.text.command_line import parse_line
+from tests.support.registry import register
 
 
 @pytest.fixture

@@ -14,9 +14,9 @@ import rustray
 import rustray.clusters
 import rustray.dashboard
 import rustray.notebook.attach
-from rustray.model.command_line import Parser
 from rustray.notebook.cell_magics import ACTOR, REMOTE
 from rustray.notebook.line_magic import RUSTRAY
+from rustray.text.command_line import Parser
 from rustray.util import state
 
 DOCS = (Path(__file__).parents[3] / "docs" / "magics.md").read_text(encoding="utf-8")

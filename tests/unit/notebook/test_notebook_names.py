@@ -6,9 +6,9 @@ import pytest
 from IPython.core.interactiveshell import InteractiveShell
 
 import rustray
+from rustray.errors.task_error import TaskError
 from rustray.notebook import cell_magics, extension
 from rustray.notebook.cell_run import KEPT, NamedCells, named_cells
-from rustray.task_error import TaskError
 
 
 def test_loading_keeps_existing_variables() -> None:

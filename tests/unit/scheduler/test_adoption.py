@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from rustray.model.resources import Resources
 from rustray.scheduler.events import LeaseAdopted, NodeAdded, Recovered
-from tests.unit.helpers.scheduler import Env
+from tests.support.scheduler import Env
 
 
 def test_leases_of_an_earlier_leader_are_adopted() -> None:

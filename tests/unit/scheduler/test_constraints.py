@@ -25,7 +25,7 @@ from rustray.scheduler.events import (
     Revoke,
     Tick,
 )
-from tests import invariants
+from tests.support import invariants
 
 CPU = Resources.of(CPU=1)
 

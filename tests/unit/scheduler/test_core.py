@@ -1,4 +1,4 @@
-"""Scenarios of the scheduler. See `tests.unit.helpers.scheduler` for the notation."""
+"""Scenarios of the scheduler. See `tests.support.scheduler` for the notation."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from rustray.scheduler.events import (
     JobEnded,
     NodeRemoved,
 )
-from tests.unit.helpers.scheduler import Env
+from tests.support.scheduler import Env
 
 
 def test_demand_is_granted_until_no_slot_is_free() -> None:

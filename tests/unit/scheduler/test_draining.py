@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from rustray.scheduler.events import NodeDraining, NodeRemoved
-from tests.unit.helpers.scheduler import Env, at_wake, behind_long
+from tests.support.scheduler import Env, at_wake, behind_long
 
 
 def test_leases_of_a_draining_node_are_revoked() -> None:

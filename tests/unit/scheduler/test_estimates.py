@@ -9,7 +9,7 @@ import pytest
 from rustray.scheduler.events import EstimateChanged
 from rustray.scheduler.fairness import SLICES
 from rustray.scheduler.preemption import GRACE_S
-from tests.unit.helpers.scheduler import Env
+from tests.support.scheduler import Env
 
 
 def explain(env: Env, key: str) -> dict[str, Any]:

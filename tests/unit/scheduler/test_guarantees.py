@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from rustray.scheduler.events import JobAdded
 from rustray.scheduler.preemption import GRACE_S
-from tests.unit.helpers.scheduler import Env
+from tests.support.scheduler import Env
 
 
 def test_guaranteed_cpus_are_granted_to_the_least_urgent_class() -> None:

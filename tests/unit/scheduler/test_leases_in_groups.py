@@ -16,7 +16,7 @@ from rustray.scheduler.events import (
     NodeAdded,
 )
 from tests.support import seeds
-from tests.unit.helpers.placement_groups import Env
+from tests.support.placement_groups import Env
 
 
 def test_leases_of_a_group_are_only_in_its_bundles() -> None:

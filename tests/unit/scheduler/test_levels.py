@@ -6,7 +6,7 @@ import pytest
 
 from rustray.model.resources import Resources
 from rustray.scheduler.events import ClassAdded, Constraint, EstimateChanged, JobAdded
-from tests.unit.helpers.scheduler import Env
+from tests.support.scheduler import Env
 
 
 def level(env: Env, key: str) -> int:

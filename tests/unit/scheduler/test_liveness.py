@@ -10,7 +10,7 @@ import random
 import pytest
 
 from tests.support import seeds
-from tests.unit.helpers.scheduler_world import SchedulerWorld
+from tests.support.scheduler_world import SchedulerWorld
 
 QUICK, MEDIUM, LONG = 0.002, 0.15, 4.0
 

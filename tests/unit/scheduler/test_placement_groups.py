@@ -16,7 +16,7 @@ from rustray.scheduler.events import (
     Recovered,
     Tick,
 )
-from tests.unit.helpers.placement_groups import CPU, Env
+from tests.support.placement_groups import CPU, Env
 
 
 def test_group_that_fits_is_placed_at_once() -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from rustray.scheduler.events import ClientGone, JobEnded, LeaseMemory, NodeMemory, NodeRemoved, Suspend
 from rustray.scheduler.preemption import GRACE_S
-from tests.unit.helpers.scheduler import Env, at_wake, behind_long
+from tests.support.scheduler import Env, at_wake, behind_long
 
 
 def test_lease_is_revoked_first_and_suspended_later() -> None:

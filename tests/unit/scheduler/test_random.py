@@ -24,8 +24,7 @@ from rustray.scheduler.events import (
     Revoke,
     Tick,
 )
-from tests import invariants
-from tests.support import seeds
+from tests.support import invariants, seeds
 
 REQUESTS = [
     *[Resources.of(CPU=1)] * 4,

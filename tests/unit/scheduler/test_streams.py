@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.unit.helpers.scheduler_world import SchedulerWorld
+from tests.support.scheduler_world import SchedulerWorld
 
 LONG = 600.0
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from rustray.model.resources import CPU, UNIT
-from tests.unit.helpers.scheduler_world import SchedulerWorld
+from tests.support.scheduler_world import SchedulerWorld
 
 
 def world(cpus: int, *weights: float, nodes: int = 1) -> SchedulerWorld:

@@ -15,8 +15,6 @@ import pytest
 
 import rustray.errors
 import rustray.exceptions
-from rustray import error_packing
-from rustray.error_packing import pack_error, pack_system_error, unpack_error
 from rustray.errors import (
     GetTimeoutError,
     ObjectLostError,
@@ -25,10 +23,12 @@ from rustray.errors import (
     TaskError,
     WorkerCrashedError,
     WorkerExitedError,
+    error_packing,
     exit_advice,
     exit_text,
 )
-from rustray.task_error import plain_error, traceback_text
+from rustray.errors.error_packing import pack_error, pack_system_error, unpack_error
+from rustray.errors.task_error import plain_error, traceback_text
 
 
 def raised(error: BaseException) -> BaseException:

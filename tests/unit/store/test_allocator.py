@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from rustray.store.allocator import MIB, PAGE, Allocator, Block
-from tests.unit.helpers.ledger_checks import check_allocator
+from tests.support.ledger_checks import check_allocator
 
 
 def block(allocator: Allocator, size: int, client: int = 1) -> Block:

@@ -7,7 +7,7 @@ import pytest
 from rustray.model.ids import make_object_id
 from rustray.store.allocator import MIB
 from rustray.store.records import IN_BLOCK, Deliver
-from tests.unit.helpers.federation_bench import A1, B1, B2, C1, Nodes, X, Y, hold
+from tests.support.federation_bench import A1, B1, B2, C1, Nodes, X, Y, hold
 
 W = make_object_id(C1, 1, 0)
 

@@ -19,7 +19,7 @@ from rustray.store.records import (
     InvalidRequest,
     Recover,
 )
-from tests.unit.helpers.ledger_checks import check_ledger
+from tests.support.ledger_checks import check_ledger
 
 A, B, C = 1, 2, 3
 

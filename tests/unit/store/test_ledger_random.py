@@ -31,7 +31,7 @@ from rustray.store.records import (
     Spill,
 )
 from tests.support import seeds
-from tests.unit.helpers.ledger_checks import check_ledger, ledger_stats
+from tests.support.ledger_checks import check_ledger, ledger_stats
 
 
 class Node:

@@ -8,7 +8,7 @@ from rustray.model.ids import node_client
 from rustray.store.allocator import MIB
 from rustray.store.ledger import Ledger
 from rustray.store.records import IN_BLOCK, OWNER_DIED, Deliver, Freed, Recover, SendToNode
-from tests.unit.helpers.federation_bench import A1, A2, B1, B2, C1, Nodes, X, Z, hold
+from tests.support.federation_bench import A1, A2, B1, B2, C1, Nodes, X, Z, hold
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from rustray.model.ids import make_object_id, node_client
 from rustray.store.allocator import MIB
 from rustray.store.lifecycle import MAX_PREFETCHES
 from rustray.store.records import IN_BLOCK, Action, Deliver, Freed, Spill
-from tests.unit.helpers.federation_bench import Nodes
+from tests.support.federation_bench import Nodes
 
 A1, B1 = node_client(1) + 1, node_client(2) + 1
 OBJECTS = [make_object_id(A1, number, 0) for number in range(1, 6)]

@@ -9,7 +9,7 @@ import pytest
 from rustray.model.ids import make_object_id, node_client
 from rustray.store.allocator import MIB
 from rustray.store.records import IN_BLOCK, STORE_FULL, Delayed, Deliver, Freed, Pull, Recover, Spill
-from tests.unit.helpers.federation_bench import A1, A2, B1, B2, C1, Nodes, X, Y, Z, hold
+from tests.support.federation_bench import A1, A2, B1, B2, C1, Nodes, X, Y, Z, hold
 
 
 @pytest.fixture

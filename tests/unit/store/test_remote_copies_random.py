@@ -1,4 +1,4 @@
-"""Random events in a simulated cluster (`tests/unit/helpers/federation_world.py`).
+"""Random events in a simulated cluster (`tests/support/federation_world.py`).
 
 No object is lost while a process holds it, every waiting client gets an answer, and finally all objects are freed.
 """
@@ -10,8 +10,8 @@ from random import Random
 
 import pytest
 
-from tests.unit.helpers.federation_world import Process, World
-from tests.unit.helpers.ledger_checks import check_ledger, ledger_stats
+from tests.support.federation_world import Process, World
+from tests.support.ledger_checks import check_ledger, ledger_stats
 
 MESSAGES = {
     "hold", "release", "hold_for", "take_over", "taken", "want", "value", "at", "source", "pull", "unread", "copy",

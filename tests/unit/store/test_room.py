@@ -18,7 +18,7 @@ from rustray.store.records import (
     Refused,
     Spill,
 )
-from tests.unit.helpers.ledger_checks import check_ledger, ledger_stats
+from tests.support.ledger_checks import check_ledger, ledger_stats
 
 A, B = 1, 2
 SIZE = 10 * MIB

@@ -9,10 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from rustray.clusters import registry
+from rustray.clusters import certificates, registry
 from rustray.errors import ClusterStartError
 from rustray.system.files import check_private_folder, file_lock, write_private
-from rustray.wire import certificates
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ import pytest
 from rustray.errors import OptionError, SessionError
 from rustray.util import list_named_actors, state
 from rustray.util.state import ended_rows
-from tests.unit.helpers.dashboard_rows import OBJECT
+from tests.support.dashboard_rows import OBJECT
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.unit.helpers.channel_ends import RUNNER
+from tests.support.channel_ends import RUNNER
 
 
 @pytest.fixture(scope="session", autouse=True)

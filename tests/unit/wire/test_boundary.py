@@ -8,13 +8,12 @@ from typing import Any
 
 import pytest
 
-from rustray import error_packing
-from rustray.errors import OptionError, SessionError
+from rustray.errors import OptionError, SessionError, error_packing
 from rustray.head.commits import LocalLog
 from rustray.head.control_plane import Head
 from rustray.wire.schema import ErrorBoundary, FieldError
-from tests import invariants
-from tests.unit.helpers.head import DRIVER, OTHER, Bench
+from tests.support import invariants
+from tests.support.head import DRIVER, OTHER, Bench
 
 
 class LateLog(LocalLog):

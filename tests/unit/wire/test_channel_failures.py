@@ -11,8 +11,8 @@ import pytest
 from rustray.wire import channels
 from rustray.wire.channels import ChannelUnavailable, dial
 from rustray.wire.frames import Message, encode_parts
-from tests.unit.helpers.channel_ends import HELLO, SECURITY, TIMEOUT_S, End, Server, pair, run, until
-from tests.unit.helpers.channel_processes import DIALLER, other_process, start
+from tests.support.channel_ends import HELLO, SECURITY, TIMEOUT_S, End, Server, pair, run, until
+from tests.support.channel_processes import DIALLER, other_process, start
 
 
 def test_dial_fails_without_an_answer(caplog: pytest.LogCaptureFixture) -> None:

@@ -14,8 +14,8 @@ from rustray.wire import channels
 from rustray.wire.channels import LOW_WATER, dial
 from rustray.wire.frames import Message
 from rustray.wire.security import split_address
-from tests.unit.helpers.channel_ends import HELLO, SECURITY, TIMEOUT_S, End, Server, pair, run, until
-from tests.unit.helpers.channel_processes import other_process
+from tests.support.channel_ends import HELLO, SECURITY, TIMEOUT_S, End, Server, pair, run, until
+from tests.support.channel_processes import other_process
 
 
 def test_messages_arrive_in_order_in_both_directions(caplog: pytest.LogCaptureFixture) -> None:

@@ -7,11 +7,11 @@ from pathlib import Path
 import grpc.aio
 import pytest
 
+from rustray.clusters import certificates
 from rustray.errors import ClusterStartError
-from rustray.wire import certificates
 from rustray.wire.channels import ChannelRefused, dial
 from rustray.wire.security import Security, check_bind, read_token
-from tests.unit.helpers.channel_ends import HELLO, SECURITY, TIMEOUT_S, Server, run, until
+from tests.support.channel_ends import HELLO, SECURITY, TIMEOUT_S, Server, run, until
 
 
 @pytest.fixture(scope="module")

@@ -16,8 +16,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from rustray.error_packing import unpack_error
 from rustray.errors import SessionError, TooManyOpenFilesError
+from rustray.errors.error_packing import unpack_error
 from rustray.node.clients import Peer
 from rustray.system.sockets import peer_is_me
 from rustray.wire.frames import (

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from rustray.error_packing import pack_error, pack_system_error
 from rustray.errors import OptionError, SessionError
+from rustray.errors.error_packing import pack_error, pack_system_error
 from rustray.wire import messages, schema
 from rustray.wire.schema import DictOf, FieldError, Fields, ListOf, Maybe, Record, Row, check_message
 from tests.fuzz.values import JUNK, Values

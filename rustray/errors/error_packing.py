@@ -18,8 +18,8 @@ from io import BytesIO
 from typing import Any, NamedTuple
 
 from rustray.errors import ObjectLostError, OwnerDiedError, TaskCancelledError
-from rustray.exception_state import ExceptionState, create_exception, read_state
-from rustray.task_error import (
+from rustray.errors.exception_state import ExceptionState, create_exception, read_state
+from rustray.errors.task_error import (
     Caller,
     RustRayError,
     TaskError,

@@ -31,7 +31,7 @@ from rustray.scheduler.events import (
     Suspend,
     Tick,
 )
-from tests import invariants
+from tests.support import invariants
 
 
 class Env:

@@ -9,8 +9,8 @@ from rustray.model.ids import make_object_id
 from rustray.store.records import IN_BLOCK, STORE_FULL, Deliver
 
 if TYPE_CHECKING:
-    from tests.unit.helpers.federation_node import NodeSim
-    from tests.unit.helpers.federation_process import Task
+    from tests.support.federation_node import NodeSim
+    from tests.support.federation_process import Task
 
 
 class Client:

@@ -78,7 +78,7 @@ def prepare(env: RuntimeEnv, session_dir: str) -> PreparedEnv:
     """
     if not env:
         return {}
-    from rustray.runtime_env_files import copy_once
+    from rustray.runtime_env.files import copy_once
 
     folder = os.path.join(session_dir, "runtime_envs")
     excludes = env.get("excludes", ())
@@ -129,7 +129,7 @@ def apply(env: PreparedEnv, folder: str = "", report: Callable[[str], None] = la
         return
     installed = []
     if "packages" in env:
-        from rustray.runtime_env_files import install_once, packages_folder
+        from rustray.runtime_env.files import install_once, packages_folder
 
         environment = install_once(env["packages"], folder, report)
         installed.append(packages_folder(environment))

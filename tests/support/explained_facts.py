@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.unit.helpers.head import DRIVER, OTHER
+from tests.support.head import DRIVER, OTHER
 
 KEY, F = b"class", b"f" * 16
 SPEC = {"name": "f", "function": F, "resources": {"CPU": 2.0}, "runtime_env": None, "env_key": b""}

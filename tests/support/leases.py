@@ -7,12 +7,12 @@ import threading
 from types import SimpleNamespace
 from typing import Any
 
-from rustray import error_packing
 from rustray.client.functions import Code
 from rustray.client.reactor import NEVER
 from rustray.client.records import ERROR, VALUE
 from rustray.client.session import Session
 from rustray.client.task_queue import SchedulingClass
+from rustray.errors import error_packing
 from rustray.wire.frames import Connection
 from rustray.wire.page import LeasePage, new_page
 

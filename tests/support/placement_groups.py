@@ -24,7 +24,7 @@ from rustray.scheduler.events import (
     Revoke,
     Tick,
 )
-from tests import invariants
+from tests.support import invariants
 
 CPU = Resources.of(CPU=1)
 SOON = 40

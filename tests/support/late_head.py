@@ -11,12 +11,12 @@ from typing import ClassVar
 from rustray.clusters.processes import HeadSettings
 from rustray.consensus import replica
 from rustray.head import server
-from tests.patient_head import PatientCluster
+from tests.support.patient_head import PatientCluster
 
 
 @dataclass(slots=True)
 class LateHead(HeadSettings):
-    module: ClassVar[str] = "tests.late_head"
+    module: ClassVar[str] = "tests.support.late_head"
 
 
 class LateCluster(PatientCluster):

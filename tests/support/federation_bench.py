@@ -9,7 +9,7 @@ from rustray.model.ids import make_object_id, node_client
 from rustray.store.allocator import MIB
 from rustray.store.ledger import Ledger
 from rustray.store.records import Action, CreateSegment, DropSegment, Granted, Pull, SendToNode
-from tests.unit.helpers.ledger_checks import check_ledger
+from tests.support.ledger_checks import check_ledger
 
 A1, A2 = node_client(1) + 1, node_client(1) + 2
 B1, B2 = node_client(2) + 1, node_client(2) + 2

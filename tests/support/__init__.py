@@ -21,7 +21,7 @@ T = TypeVar("T")
 WAIT_S = 60.0
 """Timeout for conditions that usually become true at once. The machine may be busy."""
 
-ROOT = Path(__file__).resolve().parents[1]
+ROOT = Path(__file__).resolve().parents[2]
 
 
 def eventually(condition: Callable[[], T], timeout: float = WAIT_S, pause: float = 0.02) -> T:

@@ -7,7 +7,7 @@ from typing import Any
 from rustray.head.commits import LocalLog, Then
 from rustray.head.control_plane import Head
 from rustray.model import ids
-from tests import invariants
+from tests.support import invariants
 
 DRIVER, OTHER = ids.node_client(1) + 1, ids.node_client(1) + 2
 GIB = float(2**30)

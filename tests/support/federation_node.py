@@ -24,11 +24,11 @@ from rustray.store.records import (
     SendToNode,
     Spill,
 )
-from tests.unit.helpers.federation_process import Process
-from tests.unit.helpers.ledger_checks import check_ledger
+from tests.support.federation_process import Process
+from tests.support.ledger_checks import check_ledger
 
 if TYPE_CHECKING:
-    from tests.unit.helpers.federation_world import World
+    from tests.support.federation_world import World
 
 Tag = tuple[bytes, int]
 """An object and the number of its value. A repeated task creates another value."""

@@ -7,7 +7,7 @@ import sys
 import textwrap
 
 from tests.support import ROOT
-from tests.unit.helpers.channel_ends import SECURITY
+from tests.support.channel_ends import SECURITY
 
 PRELUDE = f"""
 import asyncio, sys

@@ -17,7 +17,7 @@ import types
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from rustray.exception_state import create_exception, read_state
+from rustray.errors.exception_state import create_exception, read_state
 
 if TYPE_CHECKING:
     from traceback import FrameSummary, StackSummary, TracebackException
@@ -67,7 +67,7 @@ class TaskError(RustRayError):
 
     def __reduce__(self) -> tuple[Any, ...]:
         # The default of pickle fails if the cause cannot be pickled or restored.
-        from rustray.error_packing import pack_task_error, unpack_task_error
+        from rustray.errors.error_packing import pack_task_error, unpack_task_error
 
         return unpack_task_error, (pack_task_error(self),)
 

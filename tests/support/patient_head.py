@@ -17,7 +17,7 @@ NODE_TIMEOUT_S = 30.0
 
 @dataclass(slots=True)
 class PatientHead(HeadSettings):
-    module: ClassVar[str] = "tests.patient_head"
+    module: ClassVar[str] = "tests.support.patient_head"
 
 
 class PatientCluster(Cluster):

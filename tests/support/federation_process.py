@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any
 
 from rustray.store.allocator import PAGE
 from rustray.store.records import Granted
-from tests.unit.helpers.federation_client import Client
+from tests.support.federation_client import Client
 
 if TYPE_CHECKING:
-    from tests.unit.helpers.federation_node import NodeSim
+    from tests.support.federation_node import NodeSim
 
 
 class Task:

@@ -33,7 +33,7 @@ from rustray.scheduler.events import (
     Suspend,
     Tick,
 )
-from tests import invariants
+from tests.support import invariants
 
 TICK = 0.1
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import signal
 
-from rustray.task_error import RustRayError, TaskError
+from rustray.errors.task_error import RustRayError, TaskError
 
 __all__ = [
     "ActorAlreadyExistsError",

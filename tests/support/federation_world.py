@@ -13,8 +13,8 @@ from random import Random
 from typing import Any
 
 from rustray.model.ids import node_of, owner_node_of
-from tests.unit.helpers.federation_node import NodeSim, Tag
-from tests.unit.helpers.federation_process import Process
+from tests.support.federation_node import NodeSim, Tag
+from tests.support.federation_process import Process
 
 MAX_EVACUATIONS = 500
 """After so many attempts, a node leaves although other nodes have not taken over all of its objects."""

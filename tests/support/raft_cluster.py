@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from rustray.clusters.processes import free_ports
-from tests.raft_head import FAST, receive, send
-from tests.raft_network import RaftNetwork
 from tests.support import ROOT, WAIT_S, eventually
+from tests.support.raft_head import FAST, receive, send
+from tests.support.raft_network import RaftNetwork
 
 TOKEN = "a token for tests only"
 RETRIED = ("not_leader", "unknown_outcome", "busy")
@@ -37,7 +37,7 @@ class Head:
         self.address: str = settings["address"]
         environment = {**os.environ, "PYTHONPATH": str(ROOT)}
         self.process = subprocess.Popen(
-            [sys.executable, "-m", "tests.raft_head", json.dumps(settings)],
+            [sys.executable, "-m", "tests.support.raft_head", json.dumps(settings)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             env=environment,

@@ -1,0 +1,32 @@
+"""The colours of progress bars, cards and the dashboard."""
+
+from __future__ import annotations
+
+# People with colour blindness can distinguish these colours, on light and on dark pages. The colours follow Okabe and
+# Ito, "Color Universal Design", 2008. A colour means the same in every panel. A name, a number or a mark always shows
+# the same information as the colour.
+
+BLUE, SKY, GREEN, ORANGE = "#2b83c6", "#6fb9e8", "#14976f", "#e09a14"
+VERMILION, PURPLE, GREY = "#d55e2e", "#b779a6", "#8f959b"
+OLIVE, BROWN = "#a3a13c", "#9a7454"
+
+DONE, RUNNING, WAITING, FAILED, SUSPENDED, CANCELLED = GREEN, BLUE, GREY, VERMILION, PURPLE, BROWN
+
+LEVELS = ("#eab93a", "#62b77c", "#3390a0", "#5a5597")
+"""The colours of the queues, from the most to the least urgent."""
+
+FUNCTIONS = (BLUE, ORANGE, GREEN, PURPLE, SKY, OLIVE, "#6c6fb5")
+"""The colours of functions and nodes. They do not include the colours of failed and cancelled tasks."""
+
+TRACK = "#8f959b4d"
+"""The colour of the empty part of a bar."""
+DASHED = f"repeating-linear-gradient(90deg, {GREY} 0 4px, transparent 4px 7px) center / 100% 2px no-repeat"
+"""The CSS background that stands for a dashed line in a legend."""
+
+
+class Colours(dict[str, str]):
+    """The colour of each name. New names get the colours in turn."""
+
+    def __missing__(self, name: str) -> str:
+        colour = self[name] = FUNCTIONS[len(self) % len(FUNCTIONS)]
+        return colour
