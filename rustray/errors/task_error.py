@@ -152,7 +152,7 @@ TaskError.__module__ = RustRayError.__module__ = "rustray.errors"  # the public 
 # Tracebacks contain only the frames of the user's code. The worker turns a traceback into text. A traceback object
 # cannot be pickled, and only the worker and the kernel have the source of a notebook cell.
 
-_RUSTRAY = os.path.dirname(os.path.abspath(__file__)) + os.sep
+_RUSTRAY = os.path.dirname(os.path.dirname(os.path.abspath(__file__))) + os.sep
 """The start of the path of each source file of RustRay."""
 _STANDARD_LIBRARY = os.path.dirname(os.path.abspath(os.__file__)) + os.sep
 _FIRST_FRAMES, _LAST_FRAMES = 20, 30  # of a longer stack, only these frames are shown
