@@ -24,7 +24,7 @@ from rustray.model import ids
 from rustray.scheduler.events import Event
 from rustray.scheduler.status import Status
 from rustray.wire.frames import Message
-from rustray.wire.messages import NEED_NOT_WAIT, ORDERED_BY_LOG
+from rustray.wire.messages.tables import NEED_NOT_WAIT, ORDERED_BY_LOG
 
 log = logging.getLogger(__name__)
 

@@ -30,7 +30,7 @@ from rustray.head.control_plane import Head
 from rustray.head.metrics import History
 from rustray.wire.builds import version_mismatch
 from rustray.wire.frames import Message
-from rustray.wire.messages import JOIN, LINK_TO_HEAD, NODE_TO_HEAD
+from rustray.wire.messages.tables import JOIN, LINK_TO_HEAD, NODE_TO_HEAD
 from rustray.wire.schema import FieldError, check_message
 from rustray.wire.security import split_address
 

@@ -19,7 +19,7 @@ from rustray.model import ids
 from rustray.model.ids import is_internal_name
 from rustray.scheduler.fairness import ALLOTMENTS
 from rustray.scheduler.records import visible
-from rustray.wire.messages import QUESTIONS
+from rustray.wire.messages.tables import QUESTIONS
 from rustray.wire.schema import ErrorBoundary, check_message
 
 logger = logging.getLogger(__name__)

@@ -14,7 +14,14 @@ node. Both start at 1. A client number with 0 in the lower bits stands for the n
 from __future__ import annotations
 
 import os
-from typing import Self
+from typing import Annotated, NewType, Self
+
+from rustray.model.structs import Count, Meta
+
+ClientNumber = NewType("ClientNumber", Annotated[int, Meta(ge=0, lt=1 << 48)])
+NodeNumber = NewType("NodeNumber", Annotated[int, Meta(ge=0, lt=1 << 20)])
+JobNumber = NewType("JobNumber", Count)
+LeaseNumber = NewType("LeaseNumber", Count)
 
 OBJECT_ID_BYTES = 16
 NODE_SHIFT = 28

@@ -19,7 +19,7 @@ from rustray.store.records import InvalidRequest
 from rustray.system.sockets import peer_is_me
 from rustray.wire.builds import version_mismatch
 from rustray.wire.frames import Connection, Message
-from rustray.wire.messages import CLIENT_TO_NODE, HELLOS, READ_NAMES
+from rustray.wire.messages.tables import CLIENT_TO_NODE, HELLOS, READ_NAMES
 from rustray.wire.schema import ERROR, ErrorBoundary, FieldError, check_message
 
 log = logging.getLogger(__name__)

@@ -20,7 +20,7 @@ from enum import StrEnum
 from math import inf
 
 from rustray.wire.frames import Message
-from rustray.wire.messages import REPORTED
+from rustray.wire.messages.tables import REPORTED
 
 BEAT_S = 1.25
 """The node sends a heartbeat after this time, unless it has answered a heartbeat of the head."""

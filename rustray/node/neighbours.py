@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from rustray.errors import RustRayError
 from rustray.wire.frames import Message
-from rustray.wire.messages import NODE_TO_NODE
+from rustray.wire.messages.tables import NODE_TO_NODE
 from rustray.wire.schema import check_message
 
 if TYPE_CHECKING:

@@ -1,8 +1,6 @@
 """Frames: the encoding of messages between processes.
 
-A frame is a 4-byte little-endian length and a list of messages in the format of `marshal`, version 4. A message is a
-tuple ``(name, *fields)`` of plain values. `marshal` is as fast as pickle, and it creates only plain values. So reading
-a frame never runs code from the sender.
+A frame is a 4-byte little-endian length and a list of messages (`wire.codec`).
 
 A `Connection` sends frames over a local stream socket. File descriptors travel with the frame whose messages mention
 them. The receiver takes them from `Connection.fds` in the same order. On macOS, it answers each descriptor with
@@ -25,6 +23,8 @@ from typing import Any
 
 from rustray.errors import TooManyOpenFilesError
 from rustray.system.sockets import enlarge_buffers, needs_receipts
+from rustray.wire import codec
+from rustray.wire import messages as typed
 
 Message = tuple[Any, ...]
 
@@ -54,9 +54,10 @@ class InvalidFrame(ConnectionClosed):
     """The peer sent invalid data or a frame that is too long. The connection must be closed."""
 
 
-def encode_parts(messages: Sequence[Message]) -> tuple[bytes, bytes]:
+def encode_parts(messages: Sequence[Any]) -> tuple[bytes, bytes]:
     """Encode messages as one frame in two parts, for callers that join many frames."""
-    body = marshal.dumps(messages, _MARSHAL_VERSION)  # type: ignore[arg-type]
+    is_untyped = bool(messages) and type(messages[0]) is tuple
+    body = marshal.dumps(messages, _MARSHAL_VERSION) if is_untyped else codec.encode(messages)  # type: ignore[arg-type]
     return _LENGTH.pack(len(body)), body
 
 
@@ -66,14 +67,15 @@ class FrameReader:
     The buffer grows only with the bytes that have arrived, not with the size that the peer announces.
     """
 
-    __slots__ = ("_buffer", "_needed", "receipts")
+    __slots__ = ("_buffer", "_decode", "_needed", "receipts")
 
-    def __init__(self) -> None:
+    def __init__(self, accepts: type[typed.Message] | None = None) -> None:
+        self._decode = marshal.loads if accepts is None else codec.decoder_of(accepts).decode
         self.receipts = 0  # how many have arrived
         self._buffer = bytearray()
         self._needed = 0  # length of the buffer that completes the current frame
 
-    def feed(self, piece: bytes | bytearray | memoryview) -> list[Message]:
+    def feed(self, piece: bytes | bytearray | memoryview) -> list[Any]:
         """Return the messages of all frames that `piece` completes. Raises InvalidFrame."""
         if self._buffer:
             self._buffer += piece
@@ -81,7 +83,7 @@ class FrameReader:
                 return []
             piece, self._buffer = self._buffer, bytearray()
         view = memoryview(piece)
-        messages: list[Message] = []
+        messages: list[Any] = []
         start, end = 0, len(view)
         needed = 4
         while end - start >= 4:
@@ -94,7 +96,7 @@ class FrameReader:
             if end - start < needed:
                 break
             try:
-                messages += marshal.loads(view[start + 4 : start + needed])
+                messages += self._decode(view[start + 4 : start + needed])
             except (ValueError, EOFError, TypeError, MemoryError) as error:
                 if size or not needs_receipts():
                     raise InvalidFrame(f"the peer sent bytes that are not a frame: {error}") from error
@@ -113,6 +115,8 @@ class Connection:
     Any thread may send. Only one thread at a time may receive. `send` never blocks, even if the peer is suspended: the
     connection keeps the data that the socket does not accept. It then calls `on_backlog(connection)`, and the event
     loop calls `flush` when the socket is writable.
+
+    `accepts` is the direction of the received messages: see `wire.messages`. Without it, they are plain tuples.
 
     Attributes
     ----------
@@ -138,7 +142,9 @@ class Connection:
         "sock",
     )
 
-    def __init__(self, sock: socket.socket, takes_fds: bool = False) -> None:
+    def __init__(
+        self, sock: socket.socket, accepts: type[typed.Message] | None = None, takes_fds: bool = False
+    ) -> None:
         sock.setblocking(False)
         enlarge_buffers(sock)
         self.sock = sock
@@ -152,16 +158,16 @@ class Connection:
         self._backlog_bytes = 0
         self._lock = threading.Lock()
         self._takes_fds = takes_fds
-        self._reader = FrameReader()
+        self._reader = FrameReader(accepts)
         self._passed: deque[int] = deque()  # duplicates of sent descriptors without a receipt
 
-    def send(self, messages: Sequence[Message], fds: Sequence[int] = ()) -> None:
+    def send(self, messages: Sequence[Any], fds: Sequence[int] = ()) -> None:
         """Send messages as one frame. The peer receives duplicates of `fds`, and the caller closes its own.
 
         A closed connection discards the frame. `receive` reports the end.
         """
-        body = marshal.dumps(messages, _MARSHAL_VERSION)  # type: ignore[arg-type]
-        self._send(_LENGTH.pack(len(body)) + body, fds)
+        length, body = encode_parts(messages)
+        self._send(length + body, fds)
 
     def _send(self, data: bytes, fds: Sequence[int]) -> None:
         with self._lock:
@@ -234,7 +240,7 @@ class Connection:
                 self._backlog.popleft()
         return True
 
-    def receive(self) -> list[Message]:
+    def receive(self) -> list[Any]:
         """Read once, and return the messages that are complete now. Raises ConnectionClosed at the end of the stream.
 
         A long frame takes many calls, so the caller can serve other connections between them. The list may be empty
@@ -246,9 +252,9 @@ class Connection:
             self._close_received()
         return messages
 
-    def receive_rest(self) -> list[Message]:
+    def receive_rest(self) -> list[Any]:
         """Return all messages that have arrived. The peer may have closed the connection after them."""
-        messages: list[Message] = []
+        messages: list[Any] = []
         with contextlib.suppress(ConnectionClosed):
             while data := self._read():
                 messages += self._reader.feed(data)

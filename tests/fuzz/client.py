@@ -13,9 +13,10 @@ from typing import Any
 
 from rustray.errors import error_packing
 from rustray.model.ids import make_object_id, node_of
-from rustray.wire import messages, schema
+from rustray.wire import schema
 from rustray.wire.builds import VERSIONS
 from rustray.wire.frames import Connection, ConnectionClosed
+from rustray.wire.messages import tables as messages
 from tests.fuzz.reports import Report, kind_of
 from tests.fuzz.values import Values
 

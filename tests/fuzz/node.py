@@ -16,10 +16,11 @@ from typing import Any
 
 from rustray.errors import RustRayError
 from rustray.model.ids import make_object_id, node_client
-from rustray.wire import messages, schema
+from rustray.wire import schema
 from rustray.wire.builds import VERSIONS
 from rustray.wire.channels import Channel, dial
 from rustray.wire.frames import Message
+from rustray.wire.messages import tables as messages
 from rustray.wire.security import Security
 from tests.fuzz.reports import Report
 from tests.fuzz.values import Values

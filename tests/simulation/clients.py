@@ -17,7 +17,7 @@ from rustray.client.leases import LeaseManager
 from rustray.client.records import ERROR, VALUE, Entry, Task, WorkerHooks
 from rustray.errors import RustRayError, SessionError, error_packing
 from rustray.wire.frames import ConnectionClosed, Message
-from rustray.wire.messages import NODE_TO_CLIENT, NODE_TO_WORKER
+from rustray.wire.messages.tables import NODE_TO_CLIENT, NODE_TO_WORKER
 from rustray.wire.schema import check_message
 from tests.simulation.clock import VirtualLoop
 from tests.simulation.machine import Connection

@@ -9,7 +9,7 @@ from rustray.node.head_link import HeadLink
 from rustray.node.neighbours import Neighbours
 from rustray.node.server import DRAIN_S, NodeProcess
 from rustray.wire.frames import Message
-from rustray.wire.messages import HEAD_TO_NODE
+from rustray.wire.messages.tables import HEAD_TO_NODE
 from rustray.wire.schema import check_message
 from tests.simulation.clock import VirtualLoop
 from tests.simulation.heads import VirtualDaemon

@@ -17,7 +17,7 @@ from rustray.dashboard.readers import (
     TaskStream,
 )
 from rustray.text.colours import FUNCTIONS, Colours
-from rustray.wire.messages import QUESTIONS
+from rustray.wire.messages.tables import QUESTIONS
 from tests.support.dashboard_rows import ANSWERS, NOW, function
 
 

@@ -14,7 +14,7 @@ from rustray.model.ids import make_object_id, node_client
 from rustray.node.agent import NodeAgent
 from rustray.node.clients import Client, WorkerProcess
 from rustray.node.neighbours import Neighbours
-from rustray.wire.messages import CLIENT_TO_NODE, HEAD_TO_NODE, NODE_TO_NODE, STORE_TO_STORE
+from rustray.wire.messages.tables import CLIENT_TO_NODE, HEAD_TO_NODE, NODE_TO_NODE, STORE_TO_STORE
 
 INFO = {"env": {}, "cwd": "/", "sys_path": [], "prestart": False}
 SPEC = {"name": "f", "resources": {"CPU": 1.0}, "env_key": b"", "runtime_env": None}

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from rustray.wire import messages, schema
+from rustray.wire import schema
+from rustray.wire.messages import tables as messages
 from rustray.wire.schema import DictOf, Fields, ListOf, Maybe, MessageOf, Record, Row, Type
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "protocol.md"

@@ -10,7 +10,8 @@ import pytest
 
 from rustray.errors import OptionError, SessionError
 from rustray.errors.error_packing import pack_error, pack_system_error
-from rustray.wire import messages, schema
+from rustray.wire import schema
+from rustray.wire.messages import tables as messages
 from rustray.wire.schema import DictOf, FieldError, Fields, ListOf, Maybe, Record, Row, check_message
 from tests.fuzz.values import JUNK, Values
 

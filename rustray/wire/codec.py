@@ -1,0 +1,104 @@
+"""Encodes and decodes the body of a frame: a list of messages.
+
+The usual format is MessagePack. It has no room for surrogates in texts, which file names can contain, or for integers
+beyond 64 bits. A list with such a value is encoded with `marshal` instead. The first byte shows the format. Both
+formats create only plain values, so reading a frame never runs code from the sender.
+
+Both formats are checked against the annotations of the message's class. So a handler never receives a value of a wrong
+type, with which it could fail after it has changed half of its state. A tuple in a field of the type `object` may
+arrive as a list.
+"""
+
+from __future__ import annotations
+
+import functools
+import marshal
+from collections.abc import Sequence
+from types import GenericAlias
+from typing import TYPE_CHECKING, TypeVar, Union
+
+from rustray.model.structs import HAS_MSGSPEC, UTF_8
+from rustray.wire.messages import Invalid, Message, messages_of
+
+if TYPE_CHECKING or HAS_MSGSPEC:  # workers of Ray and Dask import this module, but do not use it
+    import msgspec
+
+T = TypeVar("T")
+
+_BINARY = (bytes, bytearray, memoryview)
+_MARSHAL_VERSION = 4
+_MARSHAL_LISTS = frozenset(b"[()\xdb\xa8\xa9")
+"""The first bytes of lists and tuples in `marshal`. No array of MessagePack begins with one of them."""
+
+
+def encode(messages: Sequence[Message]) -> bytes:
+    try:
+        return msgspec.msgpack.encode(messages)
+    except (UnicodeEncodeError, OverflowError):
+        return marshal.dumps(to_plain(messages), _MARSHAL_VERSION)  # type: ignore[arg-type]
+
+
+def to_plain(value: object) -> object:
+    """Return a copy of a value in which dicts and lists replace the structs."""
+    return msgspec.to_builtins(value, builtin_types=_BINARY)
+
+
+def from_plain(plain: object, kind: type[T]) -> T:
+    """Undo `to_plain`. Raises ValueError if the value does not have this type."""
+    try:
+        return msgspec.convert(plain, kind, builtin_types=_BINARY)
+    except msgspec.ValidationError as error:
+        text = str(error).replace(f"matching regex {UTF_8!r}", "that UTF-8 can encode")
+        raise ValueError(text.replace("`$.", "`")) from None
+
+
+class Decoder:
+    """Decodes the messages of one direction. Create it with `decoder_of`."""
+
+    def __init__(self, direction: type[Message]) -> None:
+        kinds = messages_of(direction)
+        self._kinds = {kind.__struct_config__.tag: kind for kind in kinds}
+        self._typed: msgspec.msgpack.Decoder[list[Message]]
+        self._typed = msgspec.msgpack.Decoder(GenericAlias(list, Union[kinds]))  # noqa: UP007
+
+    def decode(self, body: bytes | memoryview) -> list[Message]:
+        """Return the messages of a frame. Some may be `Invalid`. Raises ValueError if the bytes are not a list."""
+        try:
+            if body and body[0] in _MARSHAL_LISTS:
+                return list(map(self.check, marshal.loads(body)))
+            try:
+                return self._typed.decode(body)
+            except msgspec.ValidationError:
+                return list(map(self.check, msgspec.msgpack.decode(body, type=list)))
+        except (
+            msgspec.DecodeError,
+            EOFError,
+            TypeError,
+            OverflowError,
+            MemoryError,
+            RecursionError,
+        ) as error:
+            raise ValueError(str(error)) from error
+
+    def check(self, plain: object) -> Message:
+        """Return the message for its plain values, or `Invalid`."""
+        match plain:
+            case {"type": str(name)} | [str(name), *_]:
+                kind = self._kinds.get(name)
+            case _:
+                return Invalid("?", "a message must have a name")
+        if kind is None:
+            return Invalid(name, f"there is no message {name[:40]!r} here")
+        fields = (
+            dict(zip(kind.__struct_fields__, plain[1:], strict=False))
+            if isinstance(plain, list | tuple)
+            else plain
+        )
+        assert isinstance(fields, dict)
+        try:
+            return from_plain(plain if kind.__struct_config__.array_like else fields, kind)
+        except ValueError as error:
+            return Invalid(name, str(error), kind(*map(fields.get, kind.__struct_fields__)))
+
+
+decoder_of = functools.cache(Decoder)
