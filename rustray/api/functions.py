@@ -266,7 +266,7 @@ def changed_surroundings(session: Session) -> Changes:
 
 def class_environment(
     session: Session, env: Mapping[str, Any] | None, changes: ModuleEdits | None = None
-) -> tuple[dict[str, Any] | None, bytes]:
+) -> tuple[runtime_envs.PreparedEnv | None, bytes]:
     """Return the prepared runtime environment of a task or actor and its key.
 
     (None, b"") is the environment of the job. Tasks and actors that a worker submits inherit the worker's environment.
@@ -276,7 +276,8 @@ def class_environment(
         key = session.info.get("env_key", b"")
         return (session.info["runtime_env"], key) if key else (None, b"")
     prepared = runtime_envs.prepare(runtime_envs.RuntimeEnv(env), session.info["folder"])
-    merged = runtime_envs.merge(session.info.get("runtime_env") or {}, prepared)
+    inherited: runtime_envs.PreparedEnv | None = session.info.get("runtime_env")
+    merged = runtime_envs.merge(inherited or {}, prepared)
     merged = merged or {"env_vars": {}, "cwd": "", "sys_path": []}
     merged = {**merged, "sys_path": [*merged["sys_path"], *folders]}
     return merged, runtime_envs.key(merged, edited)

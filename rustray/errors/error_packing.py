@@ -15,7 +15,7 @@ from __future__ import annotations
 import marshal
 import pickle
 from io import BytesIO
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from rustray.errors import ObjectLostError, OwnerDiedError, TaskCancelledError
 from rustray.errors.exception_state import ExceptionState, create_exception, read_state
@@ -98,7 +98,7 @@ def pack_system_error(error: RustRayError, cause: bytes = b"") -> bytes:
     return marshal.dumps((None, cause, out.getvalue(), _summary(error)))
 
 
-def is_packed_error(data: Any) -> bool:
+def is_packed_error(data: bytes) -> bool:
     """Return whether `data` has the outer format of a packed error."""
     try:
         fields, callers, cause, summary = marshal.loads(data)
@@ -151,7 +151,11 @@ def _summary(error: BaseException | None) -> tuple[str, str]:
         return name, ""
 
 
-def _task_error(fields: tuple[Any, ...], callers: tuple[Any, ...], packed_cause: bytes) -> TaskError:
+def _task_error(
+    fields: tuple[str, str, int | None, bytes | None],
+    callers: tuple[tuple[str, int | None, str], ...],
+    packed_cause: bytes,
+) -> TaskError:
     function_name, traceback_str, pid, task_id = fields
     try:
         cause = pickle.loads(packed_cause) if packed_cause else None
@@ -189,7 +193,7 @@ def _pack_cause(error: BaseException) -> bytes:
         return b""  # only the text arrives
 
 
-def _dumps(value: Any) -> bytes:
+def _dumps(value: object) -> bytes:
     from rustray.serialization.pickler import ErrorPickler, dumps
 
     return dumps(value, pickler=ErrorPickler)
@@ -208,7 +212,7 @@ class _PartialException:
     def __init__(self, error: BaseException) -> None:
         self.error = error
 
-    def __reduce__(self) -> tuple[Any, ...]:
+    def __reduce__(self) -> tuple[object, ...]:
         args, members, attributes = read_state(self.error)
         state = ExceptionState(
             tuple(_picklable(item) for item in args),
@@ -218,7 +222,7 @@ class _PartialException:
         return create_exception, (type(self.error), state)
 
 
-def _picklable(value: Any) -> Any:
+def _picklable(value: object) -> object:
     """Return `value`, or a replacement if it cannot be pickled."""
     try:
         pickle.loads(_dumps(value))
@@ -226,7 +230,7 @@ def _picklable(value: Any) -> Any:
     except Exception:  # pickle raises exceptions of any class
         if isinstance(value, BaseException):
             return _PartialException(value)
-        if type(value) in (list, tuple):  # the exceptions of an ExceptionGroup
+        if type(value) is list or type(value) is tuple:  # the exceptions of an ExceptionGroup
             return type(value)(_picklable(item) for item in value)
         try:
             return repr(value)

@@ -10,33 +10,34 @@ from typing import Any, NamedTuple, TypeVar
 
 E = TypeVar("E", bound=BaseException)
 
+_Member = types.MemberDescriptorType | types.GetSetDescriptorType
 _HEAP_TYPE = 1 << 9  # Py_TPFLAGS_HEAPTYPE: the class was created by a class statement
 
 
 class ExceptionState(NamedTuple):
     """The data of an exception, without traceback, cause and context."""
 
-    args: tuple[Any, ...]
-    members: dict[str, Any]  # such as `OSError.errno`, and the `__slots__` of the user's class
-    attributes: dict[str, Any]  # the `__dict__`
+    args: tuple[object, ...]
+    members: dict[str, object]  # such as `OSError.errno`, and the `__slots__` of the user's class
+    attributes: dict[str, object]  # the `__dict__`
 
 
 def read_state(error: BaseException) -> ExceptionState:
     """Return the data of `error`."""
-    members: dict[str, Any] = {}
+    members: dict[str, object] = {}
     for name, member in _members(type(error)).items():
         try:
             members[name] = member.__get__(error)
         except AttributeError:
             continue  # a slot without a value
-    args: tuple[Any, ...] = BaseException.args.__get__(error)  # type: ignore[attr-defined]
+    args: tuple[object, ...] = BaseException.args.__get__(error)  # type: ignore[attr-defined]
     return ExceptionState(args, members, dict(getattr(error, "__dict__", ())))
 
 
 def create_exception(kind: type[E], state: ExceptionState) -> E:
     """Return an instance of `kind` with this data. Raises TypeError if its built-in base class rejects the args."""
     # The nearest class written in C decides the layout in memory, and only its __new__ can create an instance.
-    base_class = next(base for base in kind.__mro__ if not base.__flags__ & _HEAP_TYPE)
+    base_class: Any = next(base for base in kind.__mro__ if not base.__flags__ & _HEAP_TYPE)
     error: E = base_class.__new__(kind, *state.args)
     BaseException.args.__set__(error, state.args)  # type: ignore[attr-defined]
     members = _members(kind)
@@ -49,11 +50,10 @@ def create_exception(kind: type[E], state: ExceptionState) -> E:
     return error
 
 
-def _members(kind: type) -> dict[str, Any]:
-    members: dict[str, Any] = {}
+def _members(kind: type) -> dict[str, _Member]:
+    members: dict[str, _Member] = {}
     for base in kind.__mro__:
         for name, member in vars(base).items():
-            is_descriptor = isinstance(member, (types.MemberDescriptorType, types.GetSetDescriptorType))
-            if is_descriptor and name != "args" and not name.startswith("__"):
+            if isinstance(member, _Member) and name != "args" and not name.startswith("__"):
                 members.setdefault(name, member)
     return members

@@ -15,7 +15,7 @@ from __future__ import annotations
 import os
 import types
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from rustray.errors.exception_state import create_exception, read_state
 
@@ -65,7 +65,7 @@ class TaskError(RustRayError):
         self.task_id = task_id
         self.callers = tuple(callers)
 
-    def __reduce__(self) -> tuple[Any, ...]:
+    def __reduce__(self) -> tuple[object, ...]:
         # The default of pickle fails if the cause cannot be pickled or restored.
         from rustray.errors.error_packing import pack_task_error, unpack_task_error
 
@@ -122,7 +122,7 @@ def _create_dual(error: TaskError, cause: BaseException) -> TaskError:
 
 
 def _create_dual_class(kind: type[BaseException]) -> type[TaskError]:
-    def fill(namespace: dict[str, Any]) -> None:
+    def fill(namespace: dict[str, object]) -> None:
         namespace.update(
             __module__=TaskError.__module__,
             __qualname__=f"TaskError({kind.__name__})",
@@ -138,7 +138,7 @@ def _create_dual_class(kind: type[BaseException]) -> type[TaskError]:
     return dual_class
 
 
-def _attribute_of_cause(dual: TaskError, name: str) -> Any:
+def _attribute_of_cause(dual: TaskError, name: str) -> object:
     error = dual.__dict__.get("_task_error")
     if error is None or name.startswith("__"):
         raise AttributeError(name)

@@ -16,7 +16,7 @@ A reducer must never be worse than the library's own pickle. If it cannot be fai
 from __future__ import annotations
 
 import importlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from types import ModuleType
 from typing import Any, NamedTuple
 
@@ -40,8 +40,9 @@ WITH_WORKER_SETUP = ("comm", "cvxpy", "joblib.parallel", "matplotlib", "tqdm.not
 _FILES = {"_ctypes": "ctypes", "jaxlib": "jax"}
 """The files for packages that are a part of another library."""
 
-Reducer = Callable[[Any], Any]
-"""Takes a value, and returns the same as `__reduce__`."""
+Reduced = tuple[object, ...] | str
+"""The result of `__reduce__`."""
+Reducer = Callable[[Any], Reduced]
 Settings = dict[str, Any]
 Publish = Callable[..., None]
 """Called with the type and the content of a Jupyter message."""
@@ -121,6 +122,6 @@ def pickles_like(kind: type, base: type) -> bool:
     return all(getattr(kind, name, None) is getattr(base, name, None) for name in methods)
 
 
-def set_attributes(value: object, attributes: dict[str, Any]) -> None:
+def set_attributes(value: object, attributes: Mapping[str, object]) -> None:
     """Restore attributes without the `__setstate__` of the class. It is the sixth item of a reducer's result."""
     value.__dict__.update(attributes)

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import sys
-from typing import Any
+from typing import TYPE_CHECKING
 
 import numpy as np
 
-from rustray.integrations import Reducer, class_name, pickles_like, set_attributes
+from rustray.integrations import Reduced, Reducer, class_name, pickles_like, set_attributes
 from rustray.integrations.numpy import reduce_subclass
+
+if TYPE_CHECKING:
+    from astropy.table import Column
 
 
 def find_reducer(kind: type) -> Reducer | None:
@@ -20,7 +23,7 @@ def find_reducer(kind: type) -> Reducer | None:
     return None
 
 
-def _reduce_column(column: Any) -> tuple[Any, ...]:
+def _reduce_column(column: Column) -> Reduced:
     """Reduce a column of an astropy table."""
     options = {name: getattr(column, name) for name in ("name", "unit", "format", "description", "meta")}
     data = column
@@ -35,5 +38,5 @@ def _reduce_column(column: Any) -> tuple[Any, ...]:
     return _column, arguments, {"indices": column.indices}, None, None, set_attributes
 
 
-def _column(kind: Any, data: np.ndarray, options: dict[str, Any]) -> Any:
+def _column(kind: type[Column], data: np.ndarray, options: dict[str, object]) -> Column:
     return kind(data, **options, copy=False)

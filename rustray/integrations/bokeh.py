@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import sys
-from typing import Any
+from typing import TYPE_CHECKING
 
-from rustray.integrations import Reducer, Settings, SettingsAccess
+from rustray.integrations import Reduced, Reducer, Settings, SettingsAccess
+
+if TYPE_CHECKING:
+    from bokeh.core.serialization import Serialized
+    from bokeh.io.state import State
+    from bokeh.model import Model
 
 
 def find_reducer(kind: type) -> Reducer | None:
@@ -15,21 +20,22 @@ def find_reducer(kind: type) -> Reducer | None:
     return _reduce_drawing if is_model and not has_own_reduce else None
 
 
-def _reduce_drawing(model: Any) -> Any:
+def _reduce_drawing(model: Model) -> Reduced:
     """Reduce a model of Bokeh, such as a figure, with everything that it refers to."""
     from bokeh.core.serialization import Serializer
 
     return _drawing, (Serializer().serialize(model),)
 
 
-def _drawing(serialized: Any) -> Any:
+def _drawing(serialized: Serialized[object]) -> object:
     from bokeh.core.serialization import Deserializer
 
     return Deserializer().deserialize(serialized)
 
 
-def _state() -> Any:
-    return sys.modules["bokeh.io.state"].curstate()
+def _state() -> State:
+    state: State = sys.modules["bokeh.io.state"].curstate()
+    return state
 
 
 def _apply_settings(settings: Settings) -> None:

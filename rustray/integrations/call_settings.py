@@ -12,7 +12,8 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import repeat, starmap
 from operator import attrgetter
-from typing import Any, NamedTuple
+from types import ModuleType
+from typing import NamedTuple
 
 from rustray.integrations import Settings
 
@@ -26,7 +27,7 @@ class Access(NamedTuple):
     """Returns another value after a change of the settings."""
 
 
-def _decimal(decimal: Any) -> Access:
+def _decimal(decimal: ModuleType) -> Access:
     get = decimal.getcontext
 
     def apply(prec: int, rounding: str) -> None:
@@ -40,13 +41,13 @@ def _decimal(decimal: Any) -> Access:
     )
 
 
-def _mpmath(mpmath: Any) -> Access:
+def _mpmath(mpmath: ModuleType) -> Access:
     mp = mpmath.mp
     mark = partial(getattr, mp, "prec")
     return Access({"prec": 53}, lambda: {"prec": mp.prec}, lambda prec: setattr(mp, "prec", prec), mark)
 
 
-def _numpy(np: Any) -> Access:
+def _numpy(np: ModuleType) -> Access:
     state = getattr(sys.modules.get("numpy._core.umath"), "_extobj_contextvar", None)  # since NumPy 2
     return Access(
         {"divide": "warn", "over": "warn", "under": "ignore", "invalid": "warn"},
@@ -57,11 +58,11 @@ def _numpy(np: Any) -> Access:
     )
 
 
-def _sklearn(sklearn: Any) -> Access:
+def _sklearn(sklearn: ModuleType) -> Access:
     return Access(sklearn._config._global_config, sklearn.get_config, sklearn.set_config, sklearn.get_config)
 
 
-def _torch(torch: Any) -> Access:
+def _torch(torch: ModuleType) -> Access:
     get = torch.get_default_dtype
     return Access(
         {"dtype": "float32"},

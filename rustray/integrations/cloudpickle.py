@@ -11,19 +11,21 @@ from typing import Any, TypeVar
 
 from cloudpickle import cloudpickle
 
+from rustray.integrations import Reduced, Reducer
+
 T = TypeVar("T")
 
-REDUCERS: dict[type, Callable[[Any], Any]] = cloudpickle.Pickler._dispatch_table
+REDUCERS: dict[type, Reducer] = cloudpickle.Pickler._dispatch_table
 """The reducers of cloudpickle by exact type."""
 
 
-def is_importable(value: Any, name: str | None = None) -> bool:
+def is_importable(value: object, name: str | None = None) -> bool:
     """Return whether a worker can import the object. `name` is its name in the module, by default `__qualname__`."""
     place = cloudpickle._lookup_module_and_qualname(value, name)  # the module and the name in it
     return place is not None and not cloudpickle._is_registered_pickle_by_value(place[0])
 
 
-travels_by_name: Callable[[Any], bool] = cloudpickle._should_pickle_by_reference
+travels_by_name: Callable[[object], bool] = cloudpickle._should_pickle_by_reference
 """Returns whether the pickle of a function, class or module contains only its name."""
 
 
@@ -32,7 +34,7 @@ travels_by_name: Callable[[Any], bool] = cloudpickle._should_pickle_by_reference
 by_identity: MutableMapping[str, Any] = cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID
 """The objects that this process has sent or received with their code. It does not keep them alive."""
 
-identity_of: Callable[[Any], str] = cloudpickle._get_or_create_tracker_id
+identity_of: Callable[[object], str] = cloudpickle._get_or_create_tracker_id
 """Returns the identity of an object in all processes. The first call creates it."""
 
 
@@ -44,8 +46,8 @@ def known_identity(value: object) -> str | None:
 
 def track(identity: str, value: T) -> T:
     """Return the object with this identity. If there is none, `value` gets the identity."""
-    kept: T = cloudpickle._lookup_class_or_track(identity, value)
-    return kept
+    first: T = cloudpickle._lookup_class_or_track(identity, value)
+    return first
 
 
 # -- functions -----------------------------------------------------------------------------------------------
@@ -54,7 +56,7 @@ _FILE_NAME = 10
 """The position of the file name in the arguments of `CodeType`."""
 
 
-def reduce_code(code: CodeType) -> tuple[Any, ...]:
+def reduce_code(code: CodeType) -> Reduced:
     """Reduce code with its file name, which tracebacks need. cloudpickle 3.1.3 replaces the name."""
     make, arguments = cloudpickle._code_reduce(code)
     return make, (*arguments[:_FILE_NAME], code.co_filename, *arguments[_FILE_NAME + 1 :])
@@ -65,7 +67,8 @@ def function_slots(reduced: tuple[Any, ...]) -> dict[str, Any]:
 
     "__globals__" has the global variables that are sent.
     """
-    slots: dict[str, Any] = reduced[2][1]
+    _make, _arguments, (_attributes, slots), *_rest = reduced
+    assert isinstance(slots, dict)
     return slots
 
 
@@ -73,7 +76,7 @@ SUBMODULES = "_cloudpickle_submodules"
 """The key in `function_slots` with a list of modules that the receiver imports."""
 
 
-def with_cells(reduced: tuple[Any, ...], cells: tuple[CellType, ...]) -> tuple[Any, ...]:
+def with_cells(reduced: tuple[Any, ...], cells: tuple[CellType, ...]) -> tuple[object, ...]:
     """Replace the empty cells from which the receiver creates the closure of a function."""
     make, arguments, *state = reduced
     return make, (*arguments[:-1], cells), *state
@@ -88,18 +91,18 @@ def names_in_instructions(code: CodeType) -> Collection[str]:
 # -- classes -------------------------------------------------------------------------------------------------
 
 
-def class_arguments(cls: type) -> tuple[type, str, tuple[type, ...], dict[str, Any]]:
+def class_arguments(cls: type) -> tuple[type, str, tuple[type, ...], dict[str, object]]:
     """Return the metaclass, the name, the bases and the namespace for an empty copy of a class."""
     kind, name, bases, namespace, *_tracking = cloudpickle._class_getnewargs(cls)
     return kind, name, bases, namespace
 
 
-def class_attributes(cls: type) -> dict[str, Any]:
+def class_attributes(cls: type) -> dict[str, object]:
     """Return the attributes of a class, sorted by name. An attribute is missing if a base has the same object."""
-    attributes: dict[str, Any] = cloudpickle._class_getstate(cls)[0]
+    attributes: dict[str, object] = cloudpickle._class_getstate(cls)[0]
     return attributes
 
 
-def set_class_attributes(cls: type, attributes: dict[str, Any]) -> None:
+def set_class_attributes(cls: type, attributes: dict[str, object]) -> None:
     """Set attributes from `class_attributes`. They include the classes that are registered with an abstract class."""
     cloudpickle._class_setstate(cls, (attributes, {}))

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import comm
 from comm.base_comm import BaseComm
 
@@ -13,7 +11,12 @@ from rustray.integrations import Publish
 def set_up_worker(publish: Publish) -> None:
     class TaskComm(BaseComm):
         def publish_msg(
-            self, msg_type: str, data: Any = None, metadata: Any = None, buffers: Any = None, **others: Any
+            self,
+            msg_type: str,
+            data: object = None,
+            metadata: object = None,
+            buffers: object = None,
+            **others: object,
         ) -> None:
             content = {"comm_id": self.comm_id, "data": data or {}, "metadata": metadata or {}}
             publish(msg_type, {**content, "buffers": buffers or [], **others})

@@ -19,9 +19,13 @@ import secrets
 import threading
 import weakref
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING
 
-from rustray.integrations import Publish, Reducer, pickles_like, set_attributes
+from rustray.integrations import Publish, Reduced, Reducer, pickles_like, set_attributes
+
+if TYPE_CHECKING:
+    from cvxpy import Problem
+    from cvxpy.utilities.canonical import Canonical
 
 _FIRST_NUMBERS = range(1 << 24, 1 << 30)
 
@@ -103,7 +107,7 @@ def find_reducer(kind: type) -> Reducer | None:
     return _reduce_problem if issubclass(kind, Problem) else _reduce_node
 
 
-def _reduce_node(node: Any) -> tuple[Any, ...]:
+def _reduce_node(node: Canonical) -> tuple[object, object, dict[str, object], None, None, object]:
     """Reduce an expression or a constraint without its caches, which contain numbers."""
     state = {
         name: value
@@ -122,7 +126,7 @@ def _node(kind: type, origins: dict[str, Origin]) -> object:
     return node
 
 
-def _reduce_problem(problem: Any) -> tuple[Any, ...]:
+def _reduce_problem(problem: Problem) -> Reduced:
     """Reduce a problem without its compiled form. The values in its solution are stored by number."""
     make, arguments, state, *_rest = _reduce_node(problem)
     state |= {"_cache": type(problem._cache)(), "_solver_cache": {}}
@@ -130,7 +134,7 @@ def _reduce_problem(problem: Any) -> tuple[Any, ...]:
     return make, arguments, (state, parts), None, None, _fill_problem
 
 
-def _fill_problem(problem: Any, arrived: tuple[dict[str, Any], dict[int, Any]]) -> None:
+def _fill_problem(problem: Problem, arrived: tuple[dict[str, object], dict[int, Canonical]]) -> None:
     state, parts = arrived
     set_attributes(problem, state)
     if problem._solution is not None and any(number != part.id for number, part in parts.items()):

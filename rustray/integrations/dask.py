@@ -9,18 +9,17 @@ from __future__ import annotations
 
 import sys
 import uuid
-from typing import Any
 
 from dask._task_spec import Alias, DataNode, GraphNode, Task, TaskRef
+from dask.typing import Key
 from dask.utils import key_split
 
-Graph = dict[Any, Any]
-
+Graph = dict[Key, GraphNode]
 _SHARED_PROTOCOLS = frozenset({"abfs", "file", "gcs", "gs", "s3"})
 """File systems of fsspec that are outside the process."""
 
 
-def separate_writes(graph: Graph) -> tuple[Graph, set[Any]]:
+def separate_writes(graph: Graph) -> tuple[Graph, set[Key]]:
     """Return a graph with the same results, and the keys of its tasks that must run in the program.
 
     Dask fuses each write with the tasks that compute the block. In the new graph, they are separate tasks again.
@@ -28,7 +27,7 @@ def separate_writes(graph: Graph) -> tuple[Graph, set[Any]]:
     if "dask.array.core" not in sys.modules:
         return graph, set()
     separated: Graph = {}
-    writes: set[Any] = set()
+    writes: set[Key] = set()
     for key, node in graph.items():
         parts = _unfuse(key, node)
         if own := {name for name, part in parts.items() if _needs_program(part, graph)}:
@@ -39,24 +38,24 @@ def separate_writes(graph: Graph) -> tuple[Graph, set[Any]]:
     return separated, writes
 
 
-def _uses_target(node: Any) -> bool:
+def _uses_target(node: GraphNode) -> bool:
     """Return whether a task, or a task that is fused into it, uses the target of `store`."""
     if not isinstance(node, Task):
         return False
     if node.has_subgraph():
-        inner: Any = node.args[0]
+        inner: Graph = node.args[0]
         return any(map(_uses_target, inner.values()))
     arrays = sys.modules["dask.array.core"]
     return node.func is arrays.load_store_chunk or node.func is arrays.load_chunk
 
 
-def _unfuse(key: Any, node: Any) -> Graph:
+def _unfuse(key: Key, node: GraphNode) -> Graph:
     """Return tasks that compute `key`. No task that uses a target is fused with another task."""
     if not (_uses_target(node) and node.has_subgraph()):
         return {key: node}
     inner, result, parameters, *arguments = node.args
     # Other fused tasks have the same inner keys.
-    names: dict[Any, Any] = {name: f"{key_split(name)}-{uuid.uuid4().hex}" for name in inner}
+    names: dict[Key, Key] = {name: f"{key_split(name)}-{uuid.uuid4().hex}" for name in inner}
     replacements = names.copy()
     for name, argument in zip(parameters, arguments, strict=True):
         if isinstance(argument, TaskRef):
@@ -69,7 +68,7 @@ def _unfuse(key: Any, node: Any) -> Graph:
     return parts
 
 
-def _needs_program(node: Any, graph: Graph) -> bool:
+def _needs_program(node: GraphNode, graph: Graph) -> bool:
     if not _uses_target(node):
         return False
     is_write = node.func is sys.modules["dask.array.core"].load_store_chunk
@@ -80,7 +79,7 @@ def _needs_program(node: Any, graph: Graph) -> bool:
     return bool(has_lock) or not _is_zarr_in_files(target.value if isinstance(target, DataNode) else target)
 
 
-def _is_zarr_in_files(target: Any) -> bool:
+def _is_zarr_in_files(target: object) -> bool:
     zarr = sys.modules.get("zarr")
     if zarr is None or not isinstance(target, zarr.Array):
         return False

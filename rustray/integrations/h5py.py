@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import os
-from typing import Any
 
 import h5py
 
 from rustray.errors import DeserializationError
-from rustray.integrations import NotSendable, Reducer
+from rustray.integrations import NotSendable, Reduced, Reducer
 from rustray.serialization.hooks import opened_files
 
 _ADVICE = "Pass the path, and open the file in the task or in an actor."
@@ -18,7 +17,7 @@ def find_reducer(kind: type) -> Reducer | None:
     return _reduce_item if kind in (h5py.File, h5py.Group, h5py.Dataset) else None
 
 
-def _reduce_item(item: Any) -> tuple[Any, ...]:
+def _reduce_item(item: h5py.HLObject) -> Reduced:
     if not item:
         raise _refusal("its file is closed")
     file = item.file
@@ -42,7 +41,7 @@ def _version(status: os.stat_result) -> tuple[int, int]:
     return status.st_size, status.st_mtime_ns
 
 
-def _open_item(path: str, version: tuple[int, int], locks: bool, name: str | None) -> Any:
+def _open_item(path: str, version: tuple[int, int], locks: bool, name: str | None) -> h5py.HLObject:
     try:
         problem = (
             "" if _version(os.stat(path)) == version else "has changed, or is another file on this machine"

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from ipywidgets import Widget
 
-from rustray.integrations import Reducer
+from rustray.integrations import Reduced, Reducer
 
 
 def find_reducer(kind: type) -> Reducer | None:
@@ -14,10 +12,10 @@ def find_reducer(kind: type) -> Reducer | None:
     return _reduce_widget if issubclass(kind, Widget) and not has_own_reduce else None
 
 
-def _reduce_widget(widget: Any) -> Any:
+def _reduce_widget(widget: Widget) -> Reduced:
     """Reduce a widget of ipywidgets to the values that its page shows. The receiver creates a new, working widget."""
     return _widget, (type(widget), {name: getattr(widget, name) for name in widget.keys if name[0] != "_"})
 
 
-def _widget(kind: Any, values: dict[str, Any]) -> Any:
+def _widget(kind: type[Widget], values: dict[str, object]) -> Widget:
     return kind(**values)

@@ -2,26 +2,24 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import jax
 import numpy as np
 
 from rustray.errors import DeserializationError
-from rustray.integrations import Reducer, class_name
+from rustray.integrations import Reduced, Reducer, class_name
 
 
 def find_reducer(kind: type) -> Reducer | None:
     return _reduce_jax if class_name(kind) == "jaxlib._jax.ArrayImpl" else None
 
 
-def _reduce_jax(array: Any) -> Any:
+def _reduce_jax(array: jax.Array) -> Reduced:
     if array.weak_type or not array.is_fully_addressable:
         return array.__reduce_ex__(5)
     return _jax, (np.asarray(array),)
 
 
-def _jax(array: np.ndarray) -> Any:
+def _jax(array: np.ndarray) -> jax.Array:
     restored = jax.device_put(array)
     if restored.dtype != array.dtype:  # JAX's own pickle rounds the values without a warning
         reason = f"JAX would convert an array of {array.dtype} to {restored.dtype}"

@@ -11,7 +11,7 @@ import logging
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import NamedTuple, TextIO
 
 from rustray.errors import OptionError
 from rustray.integrations import SettingsAccess
@@ -80,14 +80,14 @@ class _JsonFormatter(logging.Formatter):
         self._names = ("levelname", "filename", "lineno", "process", *names)
 
     def format(self, record: logging.LogRecord) -> str:
-        line: dict[str, Any] = {"asctime": self.formatTime(record), "message": record.getMessage()}
+        line: dict[str, object] = {"asctime": self.formatTime(record), "message": record.getMessage()}
         line |= {name: getattr(record, name, None) for name in self._names}
         if record.exc_info:
             line["exc_text"] = self.formatException(record.exc_info)
         return json.dumps(line, default=str)
 
 
-class _Printer(logging.StreamHandler[Any]):
+class _Printer(logging.StreamHandler[TextIO]):
     """Writes to the current `sys.stderr`, which may be replaced at any time."""
 
     def __init__(self) -> None:

@@ -12,6 +12,7 @@ from numpy.lib.stride_tricks import as_strided
 
 from rustray.integrations import (
     NotSendable,
+    Reduced,
     Reducer,
     Settings,
     SettingsAccess,
@@ -31,7 +32,7 @@ def find_reducer(kind: type) -> Reducer | None:
     return reduce_subclass if pickles_like(kind, np.ndarray) else _reduce_with_own_methods
 
 
-def _reduce_with_own_methods(array: np.ndarray) -> Any:
+def _reduce_with_own_methods(array: np.ndarray) -> Reduced:
     if writable_map(array) is not None:
         raise NotSendable(
             f"a writable memory map has the class {type(array).__name__}, whose own pickle methods may copy it. Then "
@@ -40,7 +41,7 @@ def _reduce_with_own_methods(array: np.ndarray) -> Any:
     return array.__reduce_ex__(5)
 
 
-def reduce_array(array: np.ndarray) -> Any:
+def reduce_array(array: np.ndarray) -> Reduced:
     """Reduce an array that `reduce_common` does not support. NumPy might copy its data into the pickle."""
     if (whole := writable_map(array)) is not None:
         return reduce_view(array, whole)
@@ -57,7 +58,7 @@ def reduce_array(array: np.ndarray) -> Any:
     return array.__reduce_ex__(5)
 
 
-def _reduce_repeating(array: np.ndarray) -> tuple[Any, ...]:
+def _reduce_repeating(array: np.ndarray) -> Reduced:
     """Reduce a view that repeats its memory. The memory is sent once, with the shape and strides of the view."""
     steps = ((length - 1) * abs(stride) for length, stride in zip(array.shape, array.strides, strict=True))
     length = sum(steps) // array.itemsize + 1
@@ -77,11 +78,11 @@ def _repeat(
     return _ascending(view, strides)
 
 
-def _view(array: np.ndarray, kind: Any) -> np.ndarray:
+def _view(array: np.ndarray, kind: np.dtype) -> np.ndarray:
     return array.view(kind)
 
 
-def reduce_subclass(array: np.ndarray) -> tuple[Any, ...]:
+def reduce_subclass(array: np.ndarray) -> Reduced:
     """Reduce an instance of a subclass with its attributes. NumPy itself would lose them."""
     skipped = FILE_ATTRIBUTES if isinstance(array, np.memmap) else ()
     attributes = {
@@ -105,14 +106,14 @@ def _subclass(kind: type[np.ndarray], data: np.ndarray) -> np.ndarray:
     return array
 
 
-def _is_picklable(value: Any) -> bool:
+def _is_picklable(value: object) -> bool:
     with collecting(), contextlib.suppress(Exception):
         cloudpickle.Pickler(io.BytesIO(), 5, buffer_callback=lambda buffer: None).dump(value)
         return True
     return False
 
 
-def _reduce_masked(array: Any) -> Any:
+def _reduce_masked(array: Any) -> Reduced:
     if array.dtype.hasobject and not array.hardmask:
         return array.__reduce_ex__(5)
     mask = None if array.mask is np.ma.nomask else array.mask
@@ -120,7 +121,7 @@ def _reduce_masked(array: Any) -> Any:
     return _masked, (array.data, mask, array._fill_value, array.hardmask)
 
 
-def _masked(data: np.ndarray, mask: np.ndarray | None, fill_value: Any, is_hard: bool) -> Any:
+def _masked(data: np.ndarray, mask: np.ndarray | None, fill_value: object, is_hard: bool) -> object:
     array: Any = np.ma.MaskedArray(data, np.ma.nomask if mask is None else mask, hard_mask=is_hard)
     array._fill_value = fill_value
     return array

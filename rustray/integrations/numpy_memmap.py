@@ -31,18 +31,18 @@ class _Region(NamedTuple):
     place: Place
     identity: FileIdentity
     offset: int
-    dtype: np.dtype[Any]
+    dtype: np.dtype
     shape: tuple[int, ...]
     order: Literal["C", "F"]
 
 
 _checked: WeakKeyDictionary[mmap.mmap, FileIdentity] = WeakKeyDictionary()
 """The file of each mapping that this process has sent. Finding it takes about a millisecond."""
-_opened: WeakValueDictionary[_Region, np.memmap[Any, Any]] = WeakValueDictionary()
+_opened: WeakValueDictionary[_Region, np.memmap] = WeakValueDictionary()
 """The regions that this process has received. Their views share a mapping, because each mapping needs a descriptor."""
 
 
-def reduce_view(array: np.ndarray, whole: Any) -> tuple[Any, ...]:
+def reduce_view(array: np.ndarray, whole: Any) -> tuple[object, ...]:
     """Reduce `array`, whose memory belongs to the memory map `whole`."""
     identity = _identity(whole)
     order: Literal["C", "F"] = "C" if whole.flags.c_contiguous else "F"
@@ -80,7 +80,7 @@ def _view(
     region: _Region,
     kind: type[np.ndarray],
     shape: tuple[int, ...],
-    dtype: np.dtype[Any],
+    dtype: np.dtype,
     start: int,
     strides: tuple[int, ...],
 ) -> np.ndarray:
@@ -91,12 +91,12 @@ def _view(
     return view
 
 
-def _open(region: _Region) -> np.memmap[Any, Any]:
+def _open(region: _Region) -> np.memmap:
     if region.place.machine != this_place().machine:
         raise _error(region, f"was opened on another machine ({region.place.host}), or before a reboot")
-    whole: Any = _opened.get(region)
-    if whole is not None and not whole.base.closed:
-        return whole  # type: ignore[no-any-return]
+    whole = _opened.get(region)
+    if whole is not None and isinstance(whole.base, mmap.mmap) and not whole.base.closed:
+        return whole
     try:
         file = open(region.path, "r+b")
     except OSError as error:

@@ -13,7 +13,7 @@ from weakref import WeakKeyDictionary
 
 import pint
 
-from rustray.integrations import NotSendable, Reducer, class_name
+from rustray.integrations import NotSendable, Reduced, Reducer, class_name
 from rustray.integrations.cloudpickle import by_identity, identity_of, track
 
 
@@ -23,7 +23,7 @@ def find_reducer(kind: type) -> Reducer | None:
     return _reduce_units if kind in (pint.ApplicationRegistry, pint.LazyRegistry, pint.UnitRegistry) else None
 
 
-def reduce_class(cls: Any) -> tuple[Any, ...]:
+def reduce_class(cls: type[pint.Quantity]) -> Reduced:
     """Reduce a class that a registry has created, such as `registry.Quantity`."""
     return getattr, (cls._REGISTRY, cls.__name__)
 
@@ -31,11 +31,13 @@ def reduce_class(cls: Any) -> tuple[Any, ...]:
 _received_units: dict[str, set[str]] = {}
 """The definitions that this process has added for each registry of another process."""
 
-_defined_units: WeakKeyDictionary[Any, tuple[tuple[Any, ...], frozenset[Any]]] = WeakKeyDictionary()
+_defined_units: WeakKeyDictionary[pint.UnitRegistry, tuple[tuple[object, ...], frozenset[object]]] = (
+    WeakKeyDictionary()
+)
 """The entries of each registry when it was last pickled, and which of them the user has defined."""
 
 
-def _reduce_units(registry: Any) -> tuple[Any, ...]:
+def _reduce_units(registry: pint.UnitRegistry) -> Reduced:
     if type(registry).__name__ == "ApplicationRegistry":
         registry = registry.get()
     if changed := _changed_options(registry):
@@ -52,7 +54,7 @@ def _reduce_units(registry: Any) -> tuple[Any, ...]:
     return _units, (identity, definitions, registry.formatter.default_format)
 
 
-def _changed_options(registry: Any) -> str:
+def _changed_options(registry: pint.UnitRegistry) -> str:
     """Return the name of a setting that changes results and does not travel, or ""."""
     changed = {
         "system of units": registry.default_system != "mks",
@@ -73,7 +75,7 @@ def _units_of_pint() -> frozenset[str | None]:
     return frozenset([None, *(line.partition("#")[0].strip() for line in lines)])
 
 
-def _units(identity: str, definitions: frozenset[str], number_format: str) -> Any:
+def _units(identity: str, definitions: frozenset[str], number_format: str) -> pint.UnitRegistry:
     registry = by_identity.get(identity)
     if registry is not None and identity not in _received_units:
         return registry
@@ -87,7 +89,7 @@ def _units(identity: str, definitions: frozenset[str], number_format: str) -> An
     return registry
 
 
-def _reduce_measured(value: Any) -> Any:
+def _reduce_measured(value: pint.Quantity | pint.Unit) -> Reduced:
     """Reduce a quantity, unit or measurement with its registry, if the registry can be sent."""
     if _changed_options(value._REGISTRY):
         return value.__reduce_ex__(5)  # as pint documents, it belongs to the receiver's application registry
@@ -95,7 +97,7 @@ def _reduce_measured(value: Any) -> Any:
     return _measured, (value._REGISTRY, type(value).__name__, *arguments)
 
 
-def _measured(registry: Any, kind: str, *arguments: Any) -> Any:
+def _measured(registry: pint.UnitRegistry, kind: str, *arguments: Any) -> object:
     for argument in arguments:
         if type(argument).__name__ == "UnitsContainer":
             for name in argument:

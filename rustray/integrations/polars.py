@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import contextlib
-from typing import Any
+from typing import TYPE_CHECKING
 
 import polars
 
-from rustray.integrations import SMALL_BYTES, Reducer
+from rustray.integrations import SMALL_BYTES, Reduced, Reducer
+
+if TYPE_CHECKING:
+    import pyarrow
 
 
 def find_reducer(kind: type) -> Reducer | None:
     return _reduce_polars if kind in (polars.DataFrame, polars.Series) else None
 
 
-def _reduce_polars(frame: Any) -> Any:
+def _reduce_polars(frame: polars.DataFrame | polars.Series) -> Reduced:
     """Reduce a large Polars data frame or series to an Arrow table with the same memory. Polars would copy the data."""
     if frame.estimated_size() > SMALL_BYTES:
         with contextlib.suppress(Exception):  # pyarrow is missing, or has no such type
@@ -25,8 +28,10 @@ def _reduce_polars(frame: Any) -> Any:
     return frame.__reduce_ex__(5)
 
 
-def _polars(table: Any, is_series: bool, flags: dict[str, dict[str, bool]]) -> Any:
-    frame: Any = polars.from_arrow(table, rechunk=False)
+def _polars(
+    table: pyarrow.Table, is_series: bool, flags: dict[str, dict[str, bool]]
+) -> polars.DataFrame | polars.Series:
+    frame = polars.from_arrow(table, rechunk=False)
     for name, known in flags.items():
         if known["SORTED_ASC"] or known["SORTED_DESC"]:
             frame = frame.with_columns(frame[name].set_sorted(descending=known["SORTED_DESC"]))

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pyarrow
 
-from rustray.integrations import SMALL_BYTES, Reducer
+from rustray.integrations import SMALL_BYTES, Reduced, Reducer
 
 
 def find_reducer(kind: type) -> Reducer | None:
@@ -14,7 +12,7 @@ def find_reducer(kind: type) -> Reducer | None:
     return _reduce_array if kind.__module__ == "pyarrow.lib" and issubclass(kind, pyarrow.Array) else None
 
 
-def _reduce_array(array: Any) -> Any:
+def _reduce_array(array: pyarrow.Array) -> Reduced:
     try:
         if array.get_total_buffer_size() > max(2 * array.nbytes, SMALL_BYTES):
             array = pyarrow.concat_arrays([array])  # copies the rows of the slice

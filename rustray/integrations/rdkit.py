@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import sys
-from typing import Any
+from typing import TYPE_CHECKING
 
-from rustray.integrations import Reducer, Settings, SettingsAccess, class_name
+from rustray.integrations import Reduced, Reducer, Settings, SettingsAccess, class_name
+
+if TYPE_CHECKING:
+    from rdkit.Chem import Mol
 
 
 def find_reducer(kind: type) -> Reducer | None:
@@ -14,7 +17,7 @@ def find_reducer(kind: type) -> Reducer | None:
     )
 
 
-def _reduce_molecule(molecule: Any) -> Any:
+def _reduce_molecule(molecule: Mol) -> Reduced:
     """Reduce a molecule of RDKit. By default, RDKit omits the properties and rounds the coordinates."""
     from rdkit.Chem import PropertyPickleOptions
 

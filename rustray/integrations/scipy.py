@@ -10,7 +10,7 @@ import functools
 import sys
 from typing import Any
 
-from rustray.integrations import Reducer, pickles_like, set_attributes
+from rustray.integrations import Reduced, Reducer, pickles_like, set_attributes
 
 
 def find_reducer(kind: type) -> Reducer | None:
@@ -21,7 +21,7 @@ def find_reducer(kind: type) -> Reducer | None:
     return _reduce_distribution if is_distribution and pickles_like(kind, object) else None
 
 
-def _reduce_distribution(distribution: Any) -> tuple[Any, ...]:
+def _reduce_distribution(distribution: object) -> Reduced:
     arguments = type(distribution), tuple(getattr(distribution, "_parameters", ()))
     return _distribution, arguments, vars(distribution), None, None, set_attributes
 
@@ -33,5 +33,5 @@ def _distribution(kind: type, parameters: tuple[str, ...]) -> object:
     return object.__new__(kind)
 
 
-def _parameter(name: str, distribution: Any) -> Any:
+def _parameter(name: str, distribution: Any) -> object:
     return distribution._parameters[name].copy()[()]

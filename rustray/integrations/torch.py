@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 import torch
 
-from rustray.integrations import SMALL_BYTES, Reducer, Settings, SettingsAccess
+from rustray.integrations import SMALL_BYTES, Reduced, Reducer, Settings, SettingsAccess
 
 if TYPE_CHECKING:
     import numpy as np
@@ -16,7 +17,7 @@ def find_reducer(kind: type) -> Reducer | None:
     return _reduce_with_gradient if kind in (torch.Tensor, torch.nn.Parameter) else None
 
 
-def _reduce_with_gradient(tensor: Any) -> Any:
+def _reduce_with_gradient(tensor: torch.Tensor) -> Reduced:
     """Reduce a tensor or parameter of PyTorch with its `grad`, which PyTorch's own pickle methods leave out."""
     is_tensor = type(tensor).__name__ == "Tensor"
     reduced = _reduce_tensor(tensor) if is_tensor else tensor.__reduce_ex__(5)
@@ -25,13 +26,15 @@ def _reduce_with_gradient(tensor: Any) -> Any:
     return _with_gradient, (*reduced[:2], tensor.grad)
 
 
-def _with_gradient(make: Any, arguments: tuple[Any, ...], gradient: Any) -> Any:
+def _with_gradient(
+    make: Callable[..., torch.Tensor], arguments: tuple[object, ...], gradient: torch.Tensor
+) -> torch.Tensor:
     tensor = make(*arguments)
     tensor.grad = gradient
     return tensor
 
 
-def _reduce_tensor(tensor: Any) -> Any:
+def _reduce_tensor(tensor: torch.Tensor) -> Reduced:
     plain = (
         tensor.device.type == "cpu"
         and tensor.layout is torch.strided
@@ -55,7 +58,7 @@ def _reduce_tensor(tensor: Any) -> Any:
     return _tensor, (array, axes, is_bfloat16, tensor.requires_grad)
 
 
-def _as_array(values: Any) -> Any:
+def _as_array(values: torch.Tensor) -> object:
     """Return an array with the same memory. After `values.numpy()`, the sender could no longer resize its tensor."""
     import numpy as np
 
@@ -63,7 +66,9 @@ def _as_array(values: Any) -> Any:
     return array if array.flags.writeable else values.numpy()  # old versions of NumPy make it read-only
 
 
-def _tensor(array: np.ndarray, axes: list[int] | None, is_bfloat16: bool, requires_grad: bool) -> Any:
+def _tensor(
+    array: np.ndarray, axes: list[int] | None, is_bfloat16: bool, requires_grad: bool
+) -> torch.Tensor:
     tensor = torch.from_numpy(array)
     if array.nbytes <= SMALL_BYTES:
         tensor = tensor.clone()  # only a tensor with its own memory can grow, as `out=` needs

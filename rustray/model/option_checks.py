@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any
+from typing import Any, TypeGuard
 
 from rustray.errors import OptionError
 
@@ -75,20 +75,18 @@ def _with_article(what: str) -> str:
     return f"{'an' if what[:1] in 'aeioAEIO' else 'a'} {what}"
 
 
-def amount(name: str, value: Any) -> float:
+def amount(name: str, value: object) -> float:
     value = plain(value)
-    is_number = isinstance(value, (int, float)) and not isinstance(value, bool)
-    if not is_number or not math.isfinite(value) or value < 0:
+    if not is_number(value) or not math.isfinite(value) or value < 0:
         raise refused(name, value, "a number >= 0")
     if 0 < value < MIN_AMOUNT:
         raise refused(name, value, f"0 or a number >= {MIN_AMOUNT}")
     if value > MAX_AMOUNT:
         raise refused(name, value, f"a number <= {MAX_AMOUNT:.0e}")
-    checked: float = value
-    return checked
+    return value
 
 
-def gpus(name: str, value: Any) -> float:
+def gpus(name: str, value: object) -> float:
     """Check a number of GPUs: a fraction of one GPU, or a whole number."""
     number = amount(name, value)
     if number > 1 and number % 1:
@@ -98,10 +96,10 @@ def gpus(name: str, value: Any) -> float:
     return number
 
 
-def count(*, least: int) -> Callable[[str, Any], int]:
+def count(*, least: int) -> Callable[[str, object], int]:
     """Return the check of a whole number that is at least `least`. -1 means no limit."""
 
-    def check(name: str, value: Any) -> int:
+    def check(name: str, value: object) -> int:
         value = plain(value)
         if not _is_whole(value) or value < least:
             limit = "0, or -1 for no limit" if least < 0 else least
@@ -111,15 +109,15 @@ def count(*, least: int) -> Callable[[str, Any], int]:
     return check
 
 
-def values_ahead(name: str, value: Any) -> int:
+def values_ahead(name: str, value: object) -> int:
     value = plain(value)
     if not _is_whole(value) or value == 0 or value < -1:
         raise refused(name, value, "a whole number >= 1, or -1 for no limit")
     return int(value)
 
 
-def one_of(*allowed: str | None) -> Callable[[str, Any], str | None]:
-    def check(name: str, value: Any) -> str | None:
+def one_of(*allowed: str | None) -> Callable[[str, object], str | None]:
+    def check(name: str, value: object) -> str | None:
         value = plain(value)
         if value is not None and not isinstance(value, str) or value not in allowed:
             raise refused(name, value, " or ".join(map(repr, allowed)))
@@ -128,14 +126,14 @@ def one_of(*allowed: str | None) -> Callable[[str, Any], str | None]:
     return check
 
 
-def priority(name: str, value: Any) -> int:
+def priority(name: str, value: object) -> int:
     value = plain(value)
     if not _is_whole(value) or not -MOST_URGENT <= value <= MOST_URGENT:
         raise refused(name, value, f"a whole number from -{MOST_URGENT} to {MOST_URGENT}")
     return int(value)
 
 
-def resources(name: str, value: Any) -> dict[str, float]:
+def resources(name: str, value: object) -> dict[str, float]:
     if not isinstance(value, Mapping) or not all(isinstance(key, str) for key in value):
         raise refused(name, value, "a dict of {name: amount}")
     if "" in value:
@@ -147,16 +145,15 @@ def resources(name: str, value: Any) -> dict[str, float]:
     return {key: amount(f"{name}[{key!r}]", number) for key, number in value.items()}
 
 
-def byte_count(name: str, value: Any) -> int:
+def byte_count(name: str, value: object) -> int:
     """Check a number of bytes. As in Ray, a float such as 1.5e9 is rounded down."""
     value = plain(value)
-    is_number = isinstance(value, (int, float)) and not isinstance(value, bool)
-    if not is_number or not 0 <= value <= MAX_AMOUNT:
+    if not is_number(value) or not 0 <= value <= MAX_AMOUNT:
         raise refused(name, value, "a number of bytes >= 0, such as 500 * 2**20")
     return int(value)
 
 
-def text(name: str, value: Any) -> str:
+def text(name: str, value: object) -> str:
     """Check a string that must not be empty, and that UTF-8 can encode."""
     if not isinstance(value, str) or not value:
         raise refused(name, value, "a string that is not empty")
@@ -174,31 +171,31 @@ def text(name: str, value: Any) -> str:
     return str(plain(value))
 
 
-def text_or_none(name: str, value: Any) -> str | None:
+def text_or_none(name: str, value: object) -> str | None:
     return None if value is None else text(name, value)
 
 
-def flag(name: str, value: Any) -> bool:
+def flag(name: str, value: object) -> bool:
     value = plain(value)
     if not isinstance(value, bool):
         raise refused(name, value, "True or False")
     return value
 
 
-def mapping_or_none(name: str, value: Any) -> Mapping[str, Any] | None:
+def mapping_or_none(name: str, value: object) -> Mapping[str, Any] | None:
     if value is not None and not isinstance(value, Mapping):
         raise refused(name, value, "a dict or None")
     return value
 
 
-def num_returns(name: str, value: Any) -> int | str:
+def num_returns(name: str, value: object) -> int | str:
     number: int | str = plain(value)
     if number in ("streaming", "dynamic") or (_is_whole(number) and 0 <= int(number) <= 65_535):
         return number
     raise refused(name, value, "a whole number from 0 to 65535, 'streaming', 'dynamic' or None")
 
 
-def exceptions(name: str, value: Any) -> bool | tuple[type[BaseException], ...]:
+def exceptions(name: str, value: object) -> bool | tuple[type[BaseException], ...]:
     if isinstance(value, bool):
         return value
     if isinstance(value, (list, tuple)):
@@ -207,13 +204,13 @@ def exceptions(name: str, value: Any) -> bool | tuple[type[BaseException], ...]:
     raise refused(name, value, "True, False or a list of exception classes")
 
 
-def lifetime(name: str, value: Any) -> str | None:
+def lifetime(name: str, value: object) -> str | None:
     """Check "detached" or None. As in Ray, "non_detached" means None."""
     checked = one_of(None, "detached", "non_detached")(name, value)
     return None if checked == "non_detached" else checked
 
 
-def concurrency_groups(name: str, value: Any) -> dict[str, int]:
+def concurrency_groups(name: str, value: object) -> dict[str, int]:
     """Check {group: number of concurrent calls}. As in Ray, [{"name": ..., "max_concurrency": ...}] is allowed too."""
     allowed = "a dict of {group: number of concurrent calls >= 1}"
     if isinstance(value, list) and all(isinstance(item, dict) and "name" in item for item in value):
@@ -227,11 +224,15 @@ def concurrency_groups(name: str, value: Any) -> dict[str, int]:
     return groups
 
 
-def _is_whole(value: Any) -> bool:
+def is_number(value: object) -> TypeGuard[float]:
+    return isinstance(value, int | float) and not isinstance(value, bool)
+
+
+def _is_whole(value: object) -> TypeGuard[int]:
     return isinstance(value, int) and not isinstance(value, bool)
 
 
-def refused(name: str, value: Any, allowed: str) -> OptionError:
+def refused(name: str, value: object, allowed: str) -> OptionError:
     shown = repr(value)
     if len(shown) > MAX_SHOWN_CHARACTERS:
         shown = f"{shown[:MAX_SHOWN_CHARACTERS]}..."

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields, replace
 from functools import cache
-from typing import Any, Literal, Self
+from typing import Any, Literal, NamedTuple, Self
 
 from rustray.errors import OptionError
 from rustray.model import option_checks as check
@@ -36,33 +36,38 @@ IGNORED = frozenset(
     }
 )
 
-Check = Callable[[str, Any], Any]
+Check = Callable[[str, object], object]
 
 
-def _option(default: Any, check: Check) -> Any:
+def _option(default: object, check: Check) -> Any:
     """Declare an option. The user can also pass None for the default."""
     if default == {}:
         return field(default_factory=dict, metadata={"check": check})
     return field(default=default, metadata={"check": check})
 
 
-def _read_options(cls: Any) -> dict[str, tuple[Check, Any]]:
+class _Declared(NamedTuple):
+    check: Check
+    default: object
+
+
+def _read_options(cls: type) -> dict[str, _Declared]:
     defaults = cls()
-    return {option.name: (option.metadata["check"], getattr(defaults, option.name)) for option in fields(cls)}
+    return {one.name: _Declared(one.metadata["check"], getattr(defaults, one.name)) for one in fields(cls)}
 
 
-_options: Callable[[Any], dict[str, tuple[Check, Any]]] = cache(_read_options)
+_options: Callable[[type], dict[str, _Declared]] = cache(_read_options)
 
 
 class _Options:
     _kind = ""
 
     @classmethod
-    def build(cls, given: Mapping[str, Any]) -> Self:
+    def build(cls, given: Mapping[str, object]) -> Self:
         """Create options from the `given` values and the defaults. Raises OptionError if one is not allowed."""
         return cls().updated(given)
 
-    def updated(self, given: Mapping[str, Any]) -> Self:
+    def updated(self, given: Mapping[str, object]) -> Self:
         options, checked = _options(type(self)), {}
         for name, value in given.items():
             if name in options:
@@ -121,7 +126,7 @@ class _PlacementOptions(_Options):
     memory: int = _option(0, check.byte_count)
     accelerator_type: str | None = _option(None, check.text)
     name: str | None = _option(None, check.text)
-    runtime_env: Mapping[str, Any] | None = _option(None, check.mapping_or_none)
+    runtime_env: Mapping[str, object] | None = _option(None, check.mapping_or_none)
     scheduling_strategy: Strategy = _option(None, check_strategy)
     label_selector: Mapping[str, str] = _option({}, check_label_selector)
     fallback_strategy: tuple[Mapping[str, str], ...] = _option((), check_fallbacks)
@@ -135,7 +140,7 @@ class _PlacementOptions(_Options):
             request[f"accelerator_type:{self.accelerator_type}"] = 0.001
         return {name: amount for name, amount in request.items() if amount}
 
-    def updated(self, given: Mapping[str, Any]) -> Self:
+    def updated(self, given: Mapping[str, object]) -> Self:
         return _Options.updated(self, _with_group_strategy(given))
 
     def _check_together(self) -> None:
@@ -146,7 +151,7 @@ class _PlacementOptions(_Options):
             )
 
 
-def _with_group_strategy(given: Mapping[str, Any]) -> Mapping[str, Any]:
+def _with_group_strategy(given: Mapping[str, Any]) -> Mapping[str, object]:
     """Replace Ray's old options of placement groups by the equivalent `scheduling_strategy`."""
     names = ("placement_group", "placement_group_bundle_index", "placement_group_capture_child_tasks")
     if not any(name in given for name in names):
@@ -285,9 +290,8 @@ def job_options(
     return options
 
 
-def _weight(value: Any) -> float:
+def _weight(value: object) -> float:
     value = plain(value)
-    is_number = isinstance(value, int | float) and not isinstance(value, bool)
-    if not is_number or not MIN_WEIGHT <= value <= MAX_WEIGHT:
+    if not check.is_number(value) or not MIN_WEIGHT <= value <= MAX_WEIGHT:
         raise check.refused("weight", value, f"a number from {MIN_WEIGHT} to {MAX_WEIGHT:g}")
     return float(value)

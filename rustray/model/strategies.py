@@ -182,7 +182,7 @@ Strategy = (
 _CLASSES = (PlacementGroupSchedulingStrategy, NodeAffinitySchedulingStrategy, NodeLabelSchedulingStrategy)
 
 
-def check_strategy(name: str, value: Any) -> Any:
+def check_strategy(name: str, value: object) -> Strategy:
     """Check the value of `scheduling_strategy=`, as the functions of `option_checks` do."""
     if isinstance(value, _CLASSES):
         return value
@@ -192,7 +192,7 @@ def check_strategy(name: str, value: Any) -> Any:
     raise refused(name, value, "'DEFAULT', 'SPREAD' or an object from rustray.util.scheduling_strategies")
 
 
-def check_label_selector(name: str, value: Any) -> dict[str, str]:
+def check_label_selector(name: str, value: object) -> dict[str, str]:
     if value is None:
         return {}
     if not isinstance(value, Mapping):
@@ -205,11 +205,12 @@ def check_label_selector(name: str, value: Any) -> dict[str, str]:
     return selector
 
 
-def check_fallbacks(name: str, value: Any) -> tuple[dict[str, str], ...]:
+def check_fallbacks(name: str, value: object) -> tuple[dict[str, str], ...]:
     """Check the value of `fallback_strategy=`. Return its label selectors."""
-    is_list = isinstance(value, Sequence) and not isinstance(value, str)
-    if not is_list or not all(
-        isinstance(choice, Mapping) and choice.keys() == {"label_selector"} for choice in value
+    if (
+        not isinstance(value, Sequence)
+        or isinstance(value, str)
+        or not all(isinstance(choice, Mapping) and choice.keys() == {"label_selector"} for choice in value)
     ):
         raise refused(name, value, "a list such as [{'label_selector': {'zone': 'b'}}]")
     return tuple(check_label_selector(name, choice["label_selector"]) for choice in value)

@@ -17,7 +17,7 @@ import warnings
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from types import ModuleType
-from typing import Any
+from typing import Any, TypedDict, TypeGuard, cast
 
 from rustray.errors import OptionError, RuntimeEnvSetupError
 from rustray.model.option_checks import plain, refused, unknown_name
@@ -30,11 +30,14 @@ UNSUPPORTED = frozenset(
 )
 """Options of Ray that change what tasks see. They raise an error, because tasks would run in the wrong environment."""
 
-PreparedEnv = dict[str, Any]
-"""{"env_vars": {name: value}, "cwd": path or "", "sys_path": [path, ...]}, or {} for an empty environment.
 
-With packages to install, there is also "packages": see `runtime_env_files.install_once`.
-"""
+class PreparedEnv(TypedDict, total=False):
+    """An environment whose files are copied. An empty environment has no keys."""
+
+    env_vars: dict[str, str]
+    cwd: str  # "" without a working_dir
+    sys_path: list[str]
+    packages: list[str]  # only if there are some: see `files.install_once`
 
 
 class RuntimeEnv(dict[str, Any]):
@@ -53,7 +56,7 @@ class RuntimeEnv(dict[str, Any]):
     not exist.
     """
 
-    def __init__(self, options: Mapping[str, Any] | None = None, /, **more: Any) -> None:
+    def __init__(self, options: Mapping[str, object] | None = None, /, **more: object) -> None:
         super().__init__()
         for name, value in {**(options or {}), **more}.items():
             if name in UNSUPPORTED:
@@ -83,13 +86,14 @@ def prepare(env: RuntimeEnv, session_dir: str) -> PreparedEnv:
     folder = os.path.join(session_dir, "runtime_envs")
     excludes = env.get("excludes", ())
     working_dir = env.get("working_dir")
-    packages = [[tool, *env[tool]["packages"]] for tool in ("pip", "uv") if tool in env]
-    return {
-        **({"packages": packages[0]} if packages else {}),
+    prepared: PreparedEnv = {
         "env_vars": dict(env.get("env_vars", {})),
         "cwd": copy_once(working_dir, excludes, folder, keep_name=False) if working_dir else "",
         "sys_path": [copy_once(path, excludes, folder, keep_name=True) for path in env.get("py_modules", ())],
     }
+    for tool in env.keys() & {"pip", "uv"}:
+        prepared["packages"] = [tool, *env[tool]["packages"]]
+    return prepared
 
 
 def merge(job: PreparedEnv, task: PreparedEnv) -> PreparedEnv:
@@ -97,10 +101,11 @@ def merge(job: PreparedEnv, task: PreparedEnv) -> PreparedEnv:
     if not job or not task:
         return task or job
     return {
+        **job,
+        **task,
         "env_vars": {**job["env_vars"], **task["env_vars"]},
         "cwd": task["cwd"] or job["cwd"],
         "sys_path": task["sys_path"] or job["sys_path"],
-        **{name: value for env in (job, task) for name, value in env.items() if name == "packages"},
     }
 
 
@@ -154,7 +159,7 @@ def apply(env: PreparedEnv, folder: str = "", report: Callable[[str], None] = la
     sys.path[:0] = [path for path in paths if path not in sys.path]
 
 
-def _env_vars(value: Any) -> dict[str, str]:
+def _env_vars(value: object) -> dict[str, str]:
     if not isinstance(value, Mapping):
         raise refused("runtime_env['env_vars']", value, "a dict of {name: value}")
     variables = {plain(name): plain(text) for name, text in value.items()}
@@ -166,20 +171,20 @@ def _env_vars(value: Any) -> dict[str, str]:
     return variables
 
 
-def _working_dir(value: Any) -> str:
+def _working_dir(value: object) -> str:
     path = _path("working_dir", value)
     if not os.path.isdir(path) and not path.endswith(".zip"):
         raise refused("runtime_env['working_dir']", value, "a folder or a .zip file")
     return path
 
 
-def _py_modules(value: Any) -> list[str]:
+def _py_modules(value: object) -> list[str]:
     if isinstance(value, (str, bytes)) or not isinstance(value, Sequence):
         raise refused("runtime_env['py_modules']", value, "a list of paths or modules")
     return [_module_path(module) for module in value]
 
 
-def _module_path(value: Any) -> str:
+def _module_path(value: object) -> str:
     if isinstance(value, ModuleType):
         paths = list(getattr(value, "__path__", ())) or [getattr(value, "__file__", None)]
         if paths[0] is None:
@@ -191,14 +196,13 @@ def _module_path(value: Any) -> str:
     return path
 
 
-def _excludes(value: Any) -> list[str]:
-    is_list = isinstance(value, Sequence) and not isinstance(value, (str, bytes))
-    if not is_list or not all(isinstance(pattern, str) for pattern in value):
+def _excludes(value: object) -> list[str]:
+    if not _is_list_of_strings(value):
         raise refused("runtime_env['excludes']", value, "a list of strings")
     return [plain(pattern) for pattern in value]
 
 
-def _packages(tool: str, value: Any) -> dict[str, list[str]]:
+def _packages(tool: str, value: object) -> dict[str, list[str]]:
     """Check the packages for pip or uv. Return them in Ray's form {"packages": [...]}."""
     if isinstance(value, Mapping):
         entries = (
@@ -212,15 +216,20 @@ def _packages(tool: str, value: Any) -> dict[str, list[str]]:
     if isinstance(value, (str, os.PathLike)):
         with open(_path(tool, value)) as file:
             value = [line.strip() for line in file if line.strip() and not line.startswith("#")]
-    is_list = isinstance(value, Sequence) and not isinstance(value, bytes)
-    if not is_list or not all(isinstance(package, str) for package in value):
+    if not _is_list_of_strings(value):
         raise refused(
             f"runtime_env[{tool!r}]", value, "a list of packages or the path of a requirements file"
         )
     return {"packages": list(map(plain, value))}
 
 
-def _path(name: str, value: Any) -> str:
+def _is_list_of_strings(value: object) -> TypeGuard[Sequence[str]]:
+    if not isinstance(value, Sequence) or isinstance(value, (str, bytes)):
+        return False
+    return all(isinstance(item, str) for item in value)
+
+
+def _path(name: str, value: object) -> str:
     if not isinstance(value, (str, os.PathLike)):
         raise refused(f"runtime_env[{name!r}]", value, "a path")
     text = os.fspath(value)
@@ -234,7 +243,7 @@ def _path(name: str, value: Any) -> str:
     return str(path)
 
 
-_CHECKS: dict[str, Callable[[Any], Any]] = {
+_CHECKS: dict[str, Callable[[object], object]] = {
     "env_vars": _env_vars,
     "excludes": _excludes,
     "pip": partial(_packages, "pip"),
@@ -252,15 +261,14 @@ Filter = tuple[str, str, str, str, int]
 
 def warning_filters() -> list[Filter]:
     """Return the filters of this process, in the order in which they are tried."""
-    filters: Any = warnings.filters
     return [
         (action, _text(message), f"{category.__module__}.{category.__qualname__}", _text(module), line)
-        for action, message, categories, module, line in filters
+        for action, message, categories, module, line in warnings.filters
         for category in (categories if isinstance(categories, tuple) else (categories,))
     ]
 
 
-def _text(pattern: Any) -> str:
+def _text(pattern: object) -> str:
     return str(getattr(pattern, "pattern", pattern or ""))
 
 
@@ -273,10 +281,8 @@ def set_warning_filters(filters: Sequence[Sequence[Any]]) -> None:
 
 def _category(path: str) -> type[Warning]:
     module, _dot, name = path.rpartition(".")
-    category: Any = getattr(builtins, name, None) if module == "builtins" else None
-    if category is None:
-        category = _CategoryByName(name, (Warning,), {"path": path})
-    return category  # type: ignore[no-any-return]
+    category = getattr(builtins, name, None) if module == "builtins" else None
+    return cast(type[Warning], category or _CategoryByName(name, (Warning,), {"path": path}))
 
 
 class _CategoryByName(type):

@@ -71,7 +71,7 @@ def preload() -> Callable[..., bytes]:
     return dumps
 
 
-def serialize(value: Any, name: str = "value") -> Packed:
+def serialize(value: object, name: str = "value") -> Packed:
     """Pickle `value`.
 
     Raises SerializationError with the path to the part that cannot be pickled. `name` describes the value in this
@@ -79,7 +79,7 @@ def serialize(value: Any, name: str = "value") -> Packed:
     """
     kind = type(value)
     if kind in _ATOMS:
-        if kind is bytes and len(value) >= _LONG_BYTES:
+        if type(value) is bytes and len(value) >= _LONG_BYTES:
             return Packed(_BYTES_OF_BUFFER, (memoryview(value),), ())
         return _new(Packed, (_dumps(value, 5), (), ()))
     if _is_plain(value, kind, 3):
@@ -91,13 +91,13 @@ def serialize(value: Any, name: str = "value") -> Packed:
     return _serialize(_by_value_dumps or preload(), value, name, [])
 
 
-def serialize_with(dumps: Callable[..., bytes], value: Any, name: str) -> Packed:
+def serialize_with(dumps: Callable[..., bytes], value: object, name: str) -> Packed:
     """Do the same as `serialize`, with another function in place of `pickler.dumps`."""
     return _serialize(dumps, value, name, [])
 
 
 def _serialize(
-    dumps: Callable[..., bytes], value: Any, name: str, buffers: list[pickle.PickleBuffer] | None
+    dumps: Callable[..., bytes], value: object, name: str, buffers: list[pickle.PickleBuffer] | None
 ) -> Packed:
     with collecting() as refs:
         try:
@@ -113,7 +113,7 @@ MAX_CODE = 95 << 20
 """The largest function or class, with the values that it captures, in bytes. Ray has the same limit."""
 
 
-def serialize_code(value: Any, name: str) -> Packed:
+def serialize_code(value: object, name: str) -> Packed:
     """Pickle a function or class with the values that it captures, without buffers. `name` is its name in errors.
 
     Raises SerializationError if a captured value cannot be pickled, or the pickle is too large.
@@ -128,7 +128,7 @@ def serialize_code(value: Any, name: str) -> Packed:
 
 
 def serialize_call(
-    args: tuple[Any, ...], kwargs: dict[str, Any], function: Callable[..., Any], name: str
+    args: tuple[object, ...], kwargs: Mapping[str, object], function: Callable[..., object], name: str
 ) -> Packed:
     """Pickle the arguments of a call. An error has the name of the argument that cannot be pickled.
 
@@ -152,7 +152,7 @@ ALIGNED_FROM = 4096
 """The smallest buffer that is copied to an aligned address, in bytes. Such a copy takes a microsecond longer."""
 
 
-def deserialize(data: bytes | memoryview, buffers: Iterable[Any] = ()) -> Any:
+def deserialize(data: bytes | memoryview, buffers: Iterable[bytes | bytearray | memoryview] = ()) -> Any:
     """Restore a value from its pickle and its buffers. Writable buffers are used directly, and others are copied.
 
     Raises DeserializationError if this is not possible in this process, for example because a module is missing.
@@ -177,7 +177,7 @@ def deserialize(data: bytes | memoryview, buffers: Iterable[Any] = ()) -> Any:
         raise _deserialization_error(error) from error
 
 
-def _aligned_copy(buffer: bytes | memoryview) -> memoryview:
+def _aligned_copy(buffer: bytes | bytearray | memoryview) -> memoryview:
     """Return a writable copy at an address that is a multiple of `ALIGNMENT`."""
     import ctypes
 
@@ -209,8 +209,8 @@ def _is_plain(value: Any, kind: type, depth: int) -> bool:
 
 
 def _by_parameter(
-    args: tuple[Any, ...], kwargs: Mapping[str, Any], function: Callable[..., Any]
-) -> Iterable[tuple[str, Any]]:
+    args: tuple[object, ...], kwargs: Mapping[str, object], function: Callable[..., object]
+) -> Iterable[tuple[str, object]]:
     from rustray.serialization.annotations import lazy_signature
 
     try:

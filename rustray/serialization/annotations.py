@@ -19,13 +19,14 @@ import uuid
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
+from rustray.integrations import Reduced, Reducer
 from rustray.integrations.cloudpickle import SUBMODULES, identity_of, is_importable, track
 
 if sys.version_info >= (3, 14):
     import annotationlib
     from annotationlib import Format
 
-Reduced = tuple[Any, ...] | str
+TypeParameter = typing.TypeVar | typing.TypeVarTuple | typing.ParamSpec
 
 
 class _Outcome(NamedTuple):
@@ -40,14 +41,14 @@ class _Outcome(NamedTuple):
         return self.value
 
 
-def _evaluate(expression: Callable[..., Any], *arguments: Any) -> _Outcome:
+def _evaluate(expression: Callable[..., object], *arguments: object) -> _Outcome:
     try:
         return _Outcome(expression(*arguments))
     except Exception as error:  # `_Outcome.get` raises it
         return _Outcome(None, copy.copy(error))
 
 
-def lazy_signature(function: Callable[..., Any], follow_wrapped: bool = True) -> inspect.Signature:
+def lazy_signature(function: Callable[..., object], follow_wrapped: bool = True) -> inspect.Signature:
     """Like `inspect.signature`, but annotations may use names that are not defined."""
     if sys.version_info >= (3, 14):
         return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
@@ -64,23 +65,23 @@ if sys.version_info >= (3, 14):
         def __init__(self, outcomes: dict[int, _Outcome]) -> None:
             self._outcomes = outcomes
 
-        def __call__(self, format: int, /) -> dict[str, Any]:
+        def __call__(self, format: int, /) -> dict[str, object]:
             if format in self._outcomes:
                 return dict(self._outcomes[format].get())
             values = self._outcomes[Format.VALUE].get()
             return annotationlib.annotations_to_string(values) if format == Format.STRING else dict(values)
 
-    def _outcomes(evaluate: Callable[[Format], dict[str, Any]]) -> dict[int, _Outcome]:
+    def _outcomes(evaluate: Callable[[Format], dict[str, object]]) -> dict[int, _Outcome]:
         """Evaluate annotations. The other formats are needed only if the values have an error."""
         values = _evaluate(evaluate, Format.VALUE)
         others = () if values.error is None else (Format.FORWARDREF, Format.STRING)
         return {Format.VALUE.value: values} | {format.value: _evaluate(evaluate, format) for format in others}
 
-    def _annotate_of(owner: Any) -> Annotate | None:
+    def _annotate_of(owner: type | types.FunctionType) -> Annotate | None:
         outcomes = _outcomes(lambda format: annotationlib.get_annotations(owner, format=format))
         return None if outcomes[Format.VALUE] == ({}, None) else Annotate(outcomes)
 
-    def _reduce_reference(reference: Any) -> Reduced:
+    def _reduce_reference(reference: annotationlib.ForwardRef) -> Reduced:
         """Reduce a ForwardRef without the global variables of its module, which may be a whole notebook."""
         make = functools.partial(
             annotationlib.ForwardRef,
@@ -106,7 +107,7 @@ CLASS_ANNOTATIONS = frozenset({"__annotate_func__", "__annotations_cache__"})
 """The keys under which Python 3.14 keeps annotations in the `__dict__` of a class."""
 
 
-def add_class_annotations(cls: type, state: dict[str, Any]) -> None:
+def add_class_annotations(cls: type, state: dict[str, object]) -> None:
     """Put the annotations of a class among the attributes that are sent."""
     if sys.version_info >= (3, 14):
         for name in CLASS_ANNOTATIONS:
@@ -149,7 +150,7 @@ def add_lazy_parts(function: types.FunctionType, slots: dict[str, Any]) -> None:
 
 if sys.version_info >= (3, 15):
 
-    def _resolve_imports(code: types.CodeType, variables: dict[str, Any]) -> Iterator[types.ModuleType]:
+    def _resolve_imports(code: types.CodeType, variables: dict[str, object]) -> Iterator[types.ModuleType]:
         """Resolve the lazy imports in `variables`. Yield the submodules that the code uses after `lazy import a.b`."""
         for name, value in variables.items():
             if type(value) is types.LazyImportType:
@@ -177,7 +178,7 @@ if sys.version_info >= (3, 15):
             if isinstance(constant, types.CodeType):
                 yield from _names(constant)
 
-    def _reduce_lazy_import(value: Any) -> Reduced:
+    def _reduce_lazy_import(value: types.LazyImportType) -> Reduced:
         return _Outcome.get, (_Outcome(value.resolve()),)
 
 
@@ -189,35 +190,32 @@ if sys.version_info >= (3, 15):
 
 _parts: dict[tuple[str, str], _Outcome] = {}
 """The values of lazy expressions, by the identity of their object and the name of the attribute."""
-_by_identity: dict[str, Any] = {}
-_identities: dict[Any, str] = {}
+_by_identity: dict[str, object] = {}
+_identities: dict[object, str] = {}
 """The aliases and sentinels that were sent or received. They stay here, because they allow no weak references."""
 
 _STARS = {typing.TypeVar: "", typing.TypeVarTuple: "*", typing.ParamSpec: "**"}
 
 
-def _identity(value: Any) -> str:
+def _identity(value: object) -> str:
     identity = _identities.setdefault(value, uuid.uuid4().hex)
     _by_identity[identity] = value
     return identity
 
 
-def _keep(identity: str, value: Any) -> Any:
-    kept = _by_identity.setdefault(identity, value)
-    _identities[kept] = identity
-    return kept
+def _intern(identity: str, value: object) -> Any:
+    """Return the object with this identity. If there is none, `value` gets the identity."""
+    first = _by_identity.setdefault(identity, value)
+    _identities[first] = identity
+    return first
 
 
-def _is_declared(parameter: Any) -> bool:
+def _is_declared(parameter: TypeParameter) -> bool:
     """Return whether a statement has created the type parameter, as in `def first[T]`."""
     return parameter.__module__ == "typing" and not is_importable(parameter, parameter.__name__)
 
 
-def _has_default(parameter: Any) -> bool:
-    return sys.version_info >= (3, 13) and parameter.has_default()
-
-
-def _declaration(parameter: Any) -> tuple[str, str, dict[tuple[str, str], _Outcome]]:
+def _declaration(parameter: TypeParameter) -> tuple[str, str, dict[tuple[str, str], _Outcome]]:
     """Return the identity of a type parameter, the source that declares it, and the parts that the source reads."""
     identity = identity_of(parameter)
     source, parts = _STARS[type(parameter)] + parameter.__name__, {}
@@ -231,7 +229,7 @@ def _declaration(parameter: Any) -> tuple[str, str, dict[tuple[str, str], _Outco
         elif constraints != ((), None):
             parts[identity, "constraints"] = constraints
             source += f": (*_parts[{identity!r}, 'constraints'].get(),)"
-    if _has_default(parameter):
+    if sys.version_info >= (3, 13) and parameter.has_default():
         parts[identity, "default"] = _evaluate(getattr, parameter, "__default__")
         source += f" = _parts[{identity!r}, 'default'].get()"
     return identity, source, parts
@@ -243,38 +241,40 @@ def _execute(name: str, statement: str, module: str | None = None) -> Any:
     return variables[name]
 
 
-def _set_parts(_owner: Any, parts: dict[tuple[str, str], _Outcome]) -> None:
+def _set_parts(_owner: object, parts: dict[tuple[str, str], _Outcome]) -> None:
     _parts.update(parts)
 
 
-def _reduce_parameter(value: Any) -> Reduced:
+def _reduce_parameter(value: TypeParameter) -> Reduced:
     if is_importable(value, value.__name__):
-        return str(value.__name__)
+        return value.__name__
     if _is_declared(value):
         identity, source, parts = _declaration(value)
         return _declared_parameter, (identity, source), parts or None, None, None, _set_parts
     names = ["bound", "covariant", "contravariant", *["infer_variance"] * (sys.version_info >= (3, 12))]
     options = {name: option for name in names if (option := getattr(value, f"__{name}__", None))}
-    if _has_default(value):
+    if sys.version_info >= (3, 13) and value.has_default():
         options["default"] = value.__default__
     arguments = value.__name__, *getattr(value, "__constraints__", ())
     return _parameter, (identity_of(value), type(value), arguments, options)
 
 
-def _parameter(identity: str, kind: Any, arguments: tuple[Any, ...], options: dict[str, Any]) -> Any:
+def _parameter(
+    identity: str, kind: type, arguments: tuple[object, ...], options: dict[str, object]
+) -> object:
     return track(identity, kind(*arguments, **options))
 
 
-def _declared_parameter(identity: str, source: str) -> Any:
+def _declared_parameter(identity: str, source: str) -> object:
     (parameter,) = _execute("generic", f"def generic[{source}](): pass").__type_params__
     return track(identity, parameter)
 
 
 if sys.version_info >= (3, 12):
 
-    def _reduce_alias(value: Any) -> Reduced:
+    def _reduce_alias(value: typing.TypeAliasType) -> Reduced:
         if is_importable(value, value.__name__):
-            return str(value.__name__)
+            return value.__name__
         identity, name, parameters = _identity(value), value.__name__, value.__type_params__
         if not name.isidentifier() or not all(map(_is_declared, parameters)):  # a call has created it
             return _called_alias, (identity, name, value.__value__, parameters)
@@ -284,13 +284,15 @@ if sys.version_info >= (3, 12):
             parts |= its_parts
         return _declared_alias, (identity, name, value.__module__, sources), parts, None, None, _set_parts
 
-    def _called_alias(identity: str, name: str, value: Any, parameters: tuple[Any, ...]) -> Any:
-        return _keep(identity, typing.TypeAliasType(name, value, type_params=parameters))
+    def _called_alias(
+        identity: str, name: str, value: object, parameters: tuple[TypeParameter, ...]
+    ) -> object:
+        return _intern(identity, typing.TypeAliasType(name, value, type_params=parameters))
 
-    def _declared_alias(identity: str, name: str, module: str | None, sources: dict[str, str]) -> Any:
+    def _declared_alias(identity: str, name: str, module: str | None, sources: dict[str, str]) -> object:
         brackets = f"[{', '.join(sources.values())}]" if sources else ""
         alias = _execute(name, f"type {name}{brackets} = _parts[{identity!r}, 'value'].get()", module)
-        alias = _keep(identity, alias)
+        alias = _intern(identity, alias)
         for its_identity, parameter in zip(sources, alias.__type_params__, strict=True):
             track(its_identity, parameter)
         return alias
@@ -298,18 +300,18 @@ if sys.version_info >= (3, 12):
 
 if sys.version_info >= (3, 15):
 
-    def _reduce_sentinel(value: Any) -> Reduced:
+    def _reduce_sentinel(value: sentinel) -> Reduced:  # noqa: F821
         if is_importable(value, value.__name__):
-            return str(value.__name__)
+            return value.__name__
         return _sentinel, (_identity(value), value.__name__, value.__module__, repr(value))
 
-    def _sentinel(identity: str, name: str, module: str | None, text: str) -> Any:
+    def _sentinel(identity: str, name: str, module: str | None, text: str) -> object:
         made = sentinel(name, repr=text)  # noqa: F821
         made.__module__ = module
-        return _keep(identity, made)
+        return _intern(identity, made)
 
 
-LAZY_REDUCERS: dict[type, Callable[[Any], Reduced]] = dict.fromkeys(_STARS, _reduce_parameter)
+LAZY_REDUCERS: dict[type, Reducer] = dict.fromkeys(_STARS, _reduce_parameter)
 if sys.version_info >= (3, 12):
     LAZY_REDUCERS[typing.TypeAliasType] = _reduce_alias
 if sys.version_info >= (3, 14):

@@ -15,9 +15,9 @@ import builtins
 import contextlib
 import functools
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sized
+from collections.abc import Callable, Iterable, Mapping
 from types import CellType, FunctionType, MemberDescriptorType, MethodType, ModuleType
-from typing import Any
+from typing import Any, Protocol
 
 from rustray.integrations.cloudpickle import travels_by_name
 from rustray.serialization.classes import travels_by_value
@@ -30,6 +30,11 @@ MAX_ENTRIES = 100
 
 _NAMESPACES = frozenset({"Namespace", "SimpleNamespace"})
 _UNSET = object()
+
+
+class _Container(Protocol):
+    def __getitem__(self, key: Any, /) -> object: ...
+    def __len__(self) -> int: ...
 
 
 class _Reader:
@@ -56,9 +61,9 @@ class Bindings:
     """The objects that the names in a function refer to now. It keeps these objects alive."""
 
     def __init__(self, function: object) -> None:
-        self._entries: list[tuple[Any, object, object]] = []
+        self._entries: list[tuple[_Container, object, object]] = []
         """Container, key and value."""
-        self._sizes: list[tuple[Sized, int]] = []
+        self._sizes: list[tuple[_Container, int]] = []
         self._cells: list[tuple[CellType, object]] = []
         self._room = MAX_ENTRIES
         self._variables: set[tuple[int, str]] = set()
@@ -175,7 +180,7 @@ class Bindings:
         self._watch_entries(vars(owner), own)
         return list(own.values())
 
-    def _watch_entries(self, container: Sized, entries: Mapping[Any, object]) -> list[object]:
+    def _watch_entries(self, container: _Container, entries: Mapping[Any, object]) -> list[object]:
         if len(entries) > SMALL or len(entries) >= self._room:
             return []
         self._room -= len(entries) + 1

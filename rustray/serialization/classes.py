@@ -24,12 +24,12 @@ import typing
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from enum import Enum
+from enum import Enum, FlagBoundary
 from hashlib import blake2b
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
-from rustray.integrations import check_class, integration
+from rustray.integrations import Reduced, check_class, integration
 from rustray.integrations.cloudpickle import (
     by_identity,
     class_arguments,
@@ -53,6 +53,15 @@ from rustray.serialization.snapshots import (
 
 Versions = dict[str, int]
 """How often the value of each attribute has changed in the process that has defined the class."""
+
+
+class _Copy(NamedTuple):
+    """The attributes of a class at one revision."""
+
+    revision: int
+    versions: Versions
+    state: dict[str, Any]
+
 
 _ENUM_INTERNALS = frozenset(
     {
@@ -139,7 +148,7 @@ def travels_by_value(cls: type) -> bool:
     return cls.__module__ != "builtins" and not travels_by_name(cls)
 
 
-def reduce_class(cls: type, complete: bool) -> tuple[Any, ...]:
+def reduce_class(cls: type, complete: bool) -> Reduced:
     """Return how to pickle a class by value, as `__reduce__` does. With `complete`, do not use its last pickle."""
     if cls.__module__ == "pint" and hasattr(cls, "_REGISTRY"):
         return tuple(integration("pint").reduce_class(cls))
@@ -169,15 +178,15 @@ def reduce_class(cls: type, complete: bool) -> tuple[Any, ...]:
             if methods != entry.methods or before != entry.attributes:
                 entry.revision, entry.methods = entry.revision + 1, methods
             revision = entry.revision
-    make: Any
+    make: Callable[..., type]
     if issubclass(cls, Enum):
         make, arguments = _make_enum, _enum_arguments(cls)
     else:
         make, arguments = _make_class, _class_arguments(cls)
-    return _find_or_make, (identity, make, arguments), (revision, versions, state), None, None, _update
+    return _find_or_make, (identity, make, arguments), _Copy(revision, versions, state), None, None, _update
 
 
-def _new_versions(entry: _Defined, state: dict[str, Any]) -> Versions:
+def _new_versions(entry: _Defined, state: dict[str, object]) -> Versions:
     digests = {name: _digest(value) for name, value in state.items() if method_code(value) is None}
     attributes = entry.attributes
     for name in attributes.keys() | digests.keys():
@@ -189,7 +198,7 @@ def _new_versions(entry: _Defined, state: dict[str, Any]) -> Versions:
     return {name: attributes[name][0] for name in (*names, *sorted(attributes.keys() - digests.keys()))}
 
 
-def _digest(value: Any) -> bytes:
+def _digest(value: object) -> bytes:
     """Return a hash of the value and of everything that it refers to, except classes, which have their own versions."""
     from rustray.serialization.pickler import DigestPickler
 
@@ -218,19 +227,19 @@ def _record(update: Callable[..., object], *arguments: object) -> None:
         updates.append(functools.partial(update, *arguments))
 
 
-def _find_or_make(identity: str, make: Any, arguments: tuple[Any, ...]) -> type:
+def _find_or_make(identity: str, make: Callable[..., type], arguments: tuple[object, ...]) -> type:
     cls: type | None = by_identity.get(identity)
     if cls is not None:
         return cls
-    made: type = make(*arguments)
+    made = make(*arguments)
     with _lock:
-        kept: type = track(identity, made)
-        if kept is made:
+        cls = track(identity, made)
+        if cls is made:
             _received[made] = _Received()
-    return kept
+    return cls
 
 
-def _update(cls: type, arrived: tuple[int, Versions, dict[str, Any]]) -> None:
+def _update(cls: type, arrived: _Copy) -> None:
     revision, versions, state = arrived
     received = _received.get(cls)
     if received is None:  # this process has defined the class
@@ -272,7 +281,7 @@ def _update(cls: type, arrived: tuple[int, Versions, dict[str, Any]]) -> None:
         received.revision = max(revision, received.revision)
 
 
-def _rewind(cls: type, received: _Received, arrived: tuple[int, Versions, dict[str, Any]]) -> None:
+def _rewind(cls: type, received: _Received, arrived: _Copy) -> None:
     """Forget the changes that the defining process has made after this copy."""
     received.revision, versions, state = arrived
     for name in [name for name, version in received.versions.items() if version != versions.get(name)]:
@@ -281,11 +290,11 @@ def _rewind(cls: type, received: _Received, arrived: tuple[int, Versions, dict[s
             delattr(cls, name)
 
 
-def _state(cls: type) -> dict[str, Any]:
+def _state(cls: type) -> dict[str, object]:
     return _enum_state(cls) if issubclass(cls, Enum) else _class_state(cls)
 
 
-def _class_arguments(cls: type) -> tuple[Any, ...]:
+def _class_arguments(cls: type) -> tuple[object, ...]:
     kind, name, bases, namespace = class_arguments(cls)
     if typing.NamedTuple in bases:  # this base would create a tuple without fields
         bases = cls.__bases__
@@ -296,7 +305,7 @@ def _class_arguments(cls: type) -> tuple[Any, ...]:
     return kind, name, bases, {**namespace, "__qualname__": cls.__qualname__}
 
 
-def _class_state(cls: type) -> dict[str, Any]:
+def _class_state(cls: type) -> dict[str, object]:
     found = class_attributes(cls)
     state = {  # in the order of the definition
         name: found[name] if name in found else _repeated(cls, name, value)
@@ -353,12 +362,12 @@ def _without_hooks(kind: type, bases: tuple[type, ...]) -> Iterator[None]:
             type.__setattr__(cls, name, hook)
 
 
-def _make_class(kind: type, name: str, bases: tuple[type, ...], namespace: dict[str, Any]) -> type:
+def _make_class(kind: type, name: str, bases: tuple[type, ...], namespace: dict[str, object]) -> type:
     with _lock, _without_hooks(kind, bases):
         return _new_class(kind, name, bases, namespace)
 
 
-def _new_class(kind: type, name: str, bases: tuple[type, ...], namespace: dict[str, Any]) -> type:
+def _new_class(kind: type, name: str, bases: tuple[type, ...], namespace: dict[str, object]) -> type:
     try:
         return types.new_class(name, bases, {"metaclass": kind}, lambda empty: empty.update(namespace))
     except TypeError:
@@ -376,7 +385,7 @@ def _new_class(kind: type, name: str, bases: tuple[type, ...], namespace: dict[s
         return cls
 
 
-def _enum_arguments(cls: type[Enum]) -> tuple[Any, ...]:
+def _enum_arguments(cls: type[Enum]) -> tuple[object, ...]:
     members = {name: member.value for name, member in cls.__members__.items()}
     boundary = getattr(cls, "_boundary_", None)  # only flags have one
     arguments = cls.__bases__, cls.__name__, cls.__qualname__, cls.__module__, members, boundary
@@ -386,7 +395,7 @@ def _enum_arguments(cls: type[Enum]) -> tuple[Any, ...]:
     return (*arguments, data) if data and data != members else arguments
 
 
-def _enum_state(cls: type[Enum]) -> dict[str, Any]:
+def _enum_state(cls: type[Enum]) -> dict[str, object]:
     state = _class_state(cls)
     for name in (*_ENUM_INTERNALS, *cls.__members__):
         state.pop(name, None)
@@ -397,7 +406,7 @@ def _enum_state(cls: type[Enum]) -> dict[str, Any]:
     return state
 
 
-def _new_member(cls: type[Enum], data: Any, value: object) -> Enum:
+def _new_member(cls: type[Enum], data: int | float | str | bytes, value: object) -> Enum:
     data_type: Any = type(data)
     member: Enum = data_type.__new__(cls, data)
     member._value_ = value
@@ -409,9 +418,9 @@ def _make_enum(
     name: str,
     qualname: str,
     module: str,
-    members: dict[str, Any],
-    boundary: Any,
-    data: dict[str, Any] | None = None,
+    members: dict[str, object],
+    boundary: FlagBoundary | None,
+    data: dict[str, object] | None = None,
 ) -> type:
     kind: Any = type(bases[-1])
     namespace = kind.__prepare__(name, bases)
@@ -477,7 +486,7 @@ def _class_digest(cls: type) -> bytes:
 def _without_place(code: types.CodeType) -> types.CodeType:
     """Return the code without its file and its lines."""
 
-    def plain(value: Any) -> Any:
+    def plain(value: object) -> object:
         if isinstance(value, frozenset):  # the order of its items differs between processes
             return sorted(map(repr, value))
         if isinstance(

@@ -13,18 +13,24 @@ import threading
 from collections.abc import Callable
 from pickle import PickleBuffer
 from types import TracebackType
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypeGuard, TypeVar
+
+if TYPE_CHECKING:
+    import numpy as np
+
+
+T = TypeVar("T")
 
 
 class _Thread(threading.local):
-    collector: list[Any] | None = None
+    collector: list[object] | None = None
 
 
 _thread = _Thread()
 _outside: Callable[[Any], None] | None = None
 
 
-def note_ref(ref: Any) -> None:
+def note_ref(ref: object) -> None:
     """Report that a ref or an actor handle is being pickled."""
     collector = _thread.collector
     if collector is not None:
@@ -45,9 +51,9 @@ class collecting:
     __slots__ = ("_before", "refs")
 
     def __init__(self) -> None:
-        self.refs: list[Any] = []
+        self.refs: list[object] = []
 
-    def __enter__(self) -> list[Any]:
+    def __enter__(self) -> list[object]:
         self._before = _thread.collector
         _thread.collector = self.refs
         return self.refs
@@ -84,7 +90,7 @@ class OpenedFiles:
 
 opened_files = OpenedFiles()
 
-reducers: dict[type, Callable[[Any], tuple[Any, ...]]] = {}
+reducers: dict[type, Callable[[object], tuple[object, ...]]] = {}
 """The registered serializers by class, as functions that return the same as `__reduce__`."""
 
 # pickle has its own code for these classes, and never calls a reducer.
@@ -93,7 +99,7 @@ _BUILTIN = frozenset(
 )
 
 
-def is_bare_array(value: Any, kind: type) -> bool:
+def is_bare_array(value: Any, kind: type) -> TypeGuard[np.ndarray]:
     """Return whether `value` is an ndarray without Python objects. `kind` is its class. NumPy is not imported."""
     return kind.__name__ == "ndarray" and kind.__module__ == "numpy" and not value.dtype.hasobject
 
@@ -101,7 +107,7 @@ def is_bare_array(value: Any, kind: type) -> bool:
 _COMMON_TYPES = frozenset("?bBhHiIlLqQefdgFDGSU")
 
 
-def is_common(array: Any) -> bool:
+def is_common(array: np.ndarray) -> bool:
     """Return whether `reduce_common` supports an array: contiguous numbers or text, without metadata."""
     dtype = array.dtype
     return (
@@ -112,9 +118,9 @@ def is_common(array: Any) -> bool:
     )
 
 
-def writable_map(array: Any) -> Any:
+def writable_map(array: np.ndarray) -> np.memmap | None:
     """Return the `numpy.memmap` that owns the memory of an array if writes to the array change a file, or None."""
-    owner = array
+    owner: Any = array
     while (base := owner.obj if type(owner) is memoryview else getattr(owner, "base", None)) is not None:
         if type(base) is mmap.mmap:
             is_shared = getattr(owner, "_mmap", None) is base and owner.mode in ("r+", "w+")
@@ -123,7 +129,7 @@ def writable_map(array: Any) -> Any:
     return None
 
 
-def reduce_common(array: Any) -> tuple[Any, ...]:
+def reduce_common(array: Any) -> tuple[object, ...]:
     """Do the same as `array.__reduce__`, but the receiver needs 2 instead of 5 microseconds."""
     order = "C" if array.flags.c_contiguous else "F"
     return type(array), (array.shape, array.dtype.str, PickleBuffer(array), 0, None, order)
@@ -134,14 +140,14 @@ class CommonArray:
 
     __slots__ = ("_array",)
 
-    def __init__(self, array: Any) -> None:
+    def __init__(self, array: np.ndarray) -> None:
         self._array = array
 
-    def __reduce__(self) -> tuple[Any, ...]:
+    def __reduce__(self) -> tuple[object, ...]:
         return reduce_common(self._array)
 
 
-def repeats_memory(array: Any) -> bool:
+def repeats_memory(array: np.ndarray) -> bool:
     """Return whether an array has more bytes than its memory, such as a broadcast array or sliding windows."""
     size = span = array.itemsize
     for length, stride in zip(array.shape, array.strides, strict=True):
@@ -152,7 +158,7 @@ def repeats_memory(array: Any) -> bool:
 
 
 def register_serializer(
-    cls: type, *, serializer: Callable[[Any], Any], deserializer: Callable[[Any], Any]
+    cls: type, *, serializer: Callable[[Any], T], deserializer: Callable[[T], object]
 ) -> None:
     """Set how this process pickles the instances of a class.
 

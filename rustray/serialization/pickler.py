@@ -18,13 +18,13 @@ import typing
 from collections.abc import Callable
 from io import BytesIO
 from types import CellType, CodeType, FunctionType, MethodType, SimpleNamespace
-from typing import Any
+from typing import Any, Protocol
 from weakref import WeakValueDictionary
 
 import cloudpickle
 
 from rustray.errors.exception_state import create_exception, read_state
-from rustray.integrations import find_reducer, integration, pickles_like, set_attributes
+from rustray.integrations import Reduced, Reducer, find_reducer, integration, pickles_like, set_attributes
 from rustray.integrations.cloudpickle import (
     REDUCERS,
     function_slots,
@@ -53,7 +53,7 @@ DISPATCHER = functools.singledispatch(lambda _value: None).__code__  # type: ign
 """The code of all functions that `functools.singledispatch` makes."""
 
 
-def reduce_dispatcher(function: FunctionType) -> tuple[Any, ...]:
+def reduce_dispatcher(function: FunctionType) -> Reduced:
     """Reduce a function that `functools.singledispatch` has made, as `__reduce__` does."""
     attributes = {
         name: value
@@ -65,14 +65,17 @@ def reduce_dispatcher(function: FunctionType) -> tuple[Any, ...]:
     return functools.singledispatch, (first,), (implementations, attributes), None, None, _fill_dispatcher
 
 
-def _fill_dispatcher(function: Any, state: tuple[dict[type, Callable[..., Any]], dict[str, Any]]) -> None:
+def _fill_dispatcher(
+    function: functools._SingleDispatchCallable[object],
+    state: tuple[dict[type, Callable[..., object]], dict[str, object]],
+) -> None:
     implementations, attributes = state
     for cls, run in implementations.items():
         function.register(cls, run)
     function.__dict__.update(attributes)
 
 
-def _reduce_cached(function: Any) -> Any:
+def _reduce_cached(function: functools._lru_cache_wrapper[object]) -> Reduced:
     if is_importable(function):
         return function.__qualname__
     parameters = function.cache_parameters()
@@ -80,11 +83,15 @@ def _reduce_cached(function: Any) -> Any:
     return _cached, (parameters["maxsize"], parameters["typed"], function.__wrapped__), attributes
 
 
-def _cached(maxsize: int | None, typed: bool, function: Callable[..., Any]) -> Any:
+def _cached(maxsize: int | None, typed: bool, function: Callable[..., object]) -> object:
     return functools.lru_cache(maxsize, typed)(function)
 
 
-def _reduce_descriptor(value: Any) -> tuple[Any, ...]:
+def _reduce_descriptor(
+    value: functools.cached_property[object]
+    | functools.partialmethod[object]
+    | functools.singledispatchmethod[object],
+) -> Reduced:
     """Reduce a descriptor of `functools` without the lock or cache that some Python versions add."""
     attributes = {
         name: item for name, item in value.__dict__.items() if name not in ("lock", "_method_cache")
@@ -92,19 +99,19 @@ def _reduce_descriptor(value: Any) -> tuple[Any, ...]:
     return type(value), (value.func,), attributes
 
 
-def _reduce_new_type(value: Any) -> Any:
+def _reduce_new_type(value: Any) -> Reduced:
     if is_importable(value):
-        return value.__qualname__
+        return str(value.__qualname__)
     return _new_type, (value.__qualname__, value.__supertype__, value.__module__)
 
 
-def _new_type(name: str, supertype: Any, module: str) -> Any:
+def _new_type(name: str, supertype: Any, module: str) -> object:
     made = typing.NewType(name, supertype)  # type: ignore[misc]
     made.__module__ = module
     return made
 
 
-def _reduce_method(method: MethodType) -> tuple[Any, ...]:
+def _reduce_method(method: MethodType) -> Reduced:
     """Reduce a method. Functions with magics refer to the method `get_ipython` of the notebook's shell."""
     if method.__name__ == "get_ipython" and type(method.__self__).__module__.startswith(_SHELLS):
         return _shell_of_receiver, ()
@@ -114,18 +121,18 @@ def _reduce_method(method: MethodType) -> tuple[Any, ...]:
 _SHELLS = ("ipykernel.", "IPython.", "rustray.worker.task_shell")
 
 
-def _shell_of_receiver() -> Any:
+def _shell_of_receiver() -> object:
     return importlib.import_module("rustray.worker.displays").get_ipython
 
 
-def _reduce_exception(error: BaseException) -> tuple[Any, ...]:
+def _reduce_exception(error: BaseException) -> Reduced:
     """Reduce an exception with its own `__init__`. pickle would call it with the finished message as its argument."""
     state = read_state(error)
     arguments = type(error), state._replace(attributes={})
     return create_exception, arguments, state.attributes, None, None, set_attributes
 
 
-_reducers: dict[type, Callable[[Any], Any]] = {
+_reducers: dict[type, Reducer] = {
     CodeType: reduce_code,
     MethodType: _reduce_method,
     object: reduce_marker,
@@ -142,10 +149,10 @@ _reducers: dict[type, Callable[[Any], Any]] = {
 }
 
 
-class _DispatchTable(dict[type, Callable[[Any], Any]]):
+class _DispatchTable(dict[type, Reducer]):
     """The reducers by exact type, including reducers that `copyreg.pickle` registers later."""
 
-    def __missing__(self, kind: type) -> Callable[[Any], Any]:
+    def __missing__(self, kind: type) -> Reducer:
         reducer = copyreg.dispatch_table.get(kind) or find_reducer(kind)
         if reducer is not None:
             return reducer
@@ -170,7 +177,7 @@ MAX_SOURCE = 64 * 1024
 class _Environ:
     """Becomes the receiver's `os.environ`, so that `from os import environ` means the same as `os.environ`."""
 
-    def __reduce__(self) -> tuple[Any, ...]:
+    def __reduce__(self) -> Reduced:
         return getattr, (os, "environ")
 
 
@@ -186,12 +193,12 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
     dump = pickle.Pickler.dump
     proto = 5
     dispatch_table = dispatch_table
-    globals_ref: dict[int, Any] | None = None
+    globals_ref: dict[int, dict[str, object]] | None = None
     complete: type | None = None
     _cells: dict[int, tuple[CellType, CellType]]
     """Each closure variable by its id, with the empty cell that stands for it."""
 
-    def reducer_override(self, value: Any) -> Any:
+    def reducer_override(self, value: Any) -> object:
         kind = type(value)
         if kind is FunctionType:
             if value.__code__ is DISPATCHER:
@@ -221,7 +228,7 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
             return reduce_common(value) if is_common(value) else integration("numpy").reduce_array(value)
         return reduce_generator(value) if kind.__name__ in GENERATORS else NotImplemented
 
-    def _add_globals(self, function: FunctionType, sent: dict[str, Any]) -> None:
+    def _add_globals(self, function: FunctionType, sent: dict[str, object]) -> None:
         """Add the global variables that cloudpickle does not find."""
         variables, names = function.__globals__, global_names(function)
         for name in (*names.used, *names.mentioned):
@@ -255,7 +262,7 @@ class ErrorPickler(ByValuePickler):
     That reducer loses attributes such as `SystemExit.code`, and only a process with tblib can read its result.
     """
 
-    def reducer_override(self, value: Any) -> Any:
+    def reducer_override(self, value: object) -> object:
         reduced = super().reducer_override(value)
         if reduced is NotImplemented and isinstance(value, BaseException):
             reducer = copyreg.dispatch_table.get(type(value))
@@ -264,18 +271,22 @@ class ErrorPickler(ByValuePickler):
         return reduced
 
 
+class _Hash(Protocol):
+    def update(self, data: bytes | memoryview, /) -> object: ...
+
+
 class DigestPickler(ByValuePickler):
     """Writes to a hash instead of a file. The hash of a value changes only if the value changes.
 
     A class that is pickled by value adds only its id, because each class has its own versions.
     """
 
-    def __init__(self, digest: Any) -> None:
+    def __init__(self, digest: _Hash) -> None:
         pickle.Pickler.__init__(
             self, _Feed(digest), 5, buffer_callback=lambda buffer: digest.update(buffer.raw())
         )
 
-    def reducer_override(self, value: Any) -> Any:
+    def reducer_override(self, value: Any) -> object:
         if issubclass(type(value), type):
             if travels_by_value(value):
                 return str, (identity_of(value),)
@@ -289,13 +300,13 @@ class _TrialPickler(DigestPickler):
 
 
 class _Feed:
-    def __init__(self, digest: Any) -> None:
+    def __init__(self, digest: _Hash) -> None:
         self.write = digest.update
 
 
 def dumps(
-    value: Any,
-    buffer_callback: Callable[[pickle.PickleBuffer], Any] | None = None,
+    value: object,
+    buffer_callback: Callable[[pickle.PickleBuffer], object] | None = None,
     pickler: type[ByValuePickler] = ByValuePickler,
 ) -> bytes:
     out = BytesIO()
@@ -303,7 +314,7 @@ def dumps(
     return out.getvalue()
 
 
-def _with_source(function: FunctionType, reduced: Any) -> Any:
+def _with_source(function: FunctionType, reduced: tuple[object, ...]) -> Reduced:
     filename = function.__code__.co_filename
     source = _source_without_file(filename)
     if source is None and function.__module__ != "__main__":
@@ -334,7 +345,9 @@ received_functions: WeakValueDictionary[int, FunctionType] = WeakValueDictionary
 """The functions of other processes' `__main__`, by their id, in the order of their arrival."""
 
 
-def _set_state_and_source(function: FunctionType, state: tuple[Any, ...]) -> None:
+def _set_state_and_source(
+    function: FunctionType, state: tuple[Callable[[FunctionType, object], None], object, str, str | None]
+) -> None:
     set_state, inner, filename, source = state
     set_state(function, inner)
     if function.__module__ == "__main__":

@@ -10,7 +10,6 @@ import importlib
 import sys
 from collections.abc import Callable
 from types import ModuleType
-from typing import Any
 
 GENERATORS: dict[str, tuple[str, Callable[[ModuleType], object]]] = {
     "Random": ("random", lambda random: random.getstate.__self__),
@@ -21,7 +20,7 @@ GENERATORS: dict[str, tuple[str, Callable[[ModuleType], object]]] = {
 """By the name of the generator's class: its module, and a function that finds the generator in the module."""
 
 
-def reduce_generator(value: object) -> Any:
+def reduce_generator(value: object) -> object:
     """Reduce a global generator. Return NotImplemented for other values whose class has a name in `GENERATORS`."""
     name = type(value).__name__
     module, find = GENERATORS[name]

@@ -17,7 +17,7 @@ from rustray.integrations.cloudpickle import (
 from rustray.serialization.annotations import CLASS_ANNOTATIONS, identify_annotations
 from rustray.serialization.global_names import global_names
 
-Snapshot = list[Any]
+Snapshot = list[object]
 """Objects and ids. Two snapshots of an unchanged class are equal."""
 
 _CONSTANTS = frozenset({int, float, complex, str, bytes, bool, type(None), type(Ellipsis), range})
@@ -40,7 +40,7 @@ GENERATED = frozenset(
 _writes: dict[int, tuple[types.CodeType, bool]] = {}
 
 
-def method_code(value: Any) -> types.CodeType | None:
+def method_code(value: object) -> types.CodeType | None:
     """Return the code of a method, or of a property's getter. Return None for any other value."""
     if isinstance(value, (classmethod, staticmethod)):
         value = value.__func__
@@ -49,7 +49,7 @@ def method_code(value: Any) -> types.CodeType | None:
     return value.__code__ if type(value) is types.FunctionType else None
 
 
-def identify_methods(attributes: dict[str, Any]) -> Snapshot:
+def identify_methods(attributes: dict[str, object]) -> Snapshot:
     """Return the code of all methods, and the ids of the global variables that they use."""
     items: Snapshot = []
     for name, value in attributes.items():
@@ -102,7 +102,7 @@ def _add_class(cls: type, items: Snapshot, seen: set[int]) -> bool:
     return True
 
 
-def _add_function(function: Any, items: Snapshot, seen: set[int]) -> bool:
+def _add_function(function: object, items: Snapshot, seen: set[int]) -> bool:
     if type(function) is not types.FunctionType:
         return False
     if id(function) in seen:
@@ -129,7 +129,7 @@ def _add_function(function: Any, items: Snapshot, seen: set[int]) -> bool:
     return True
 
 
-def _add_reference(value: Any, items: Snapshot, seen: set[int]) -> bool:
+def _add_reference(value: object, items: Snapshot, seen: set[int]) -> bool:
     """Add an object that a method uses. Return False if it is not code, because other code may replace its value."""
     if isinstance(value, types.ModuleType):
         items.append(id(value))
@@ -151,10 +151,10 @@ def is_constant(value: object) -> bool:
     return _add_constant(value, [])
 
 
-def _add_constant(value: Any, items: Snapshot) -> bool:
+def _add_constant(value: object, items: Snapshot) -> bool:
     kind = type(value)
     items.append(kind)  # 1 equals True
-    if kind in (tuple, frozenset):
+    if type(value) is tuple or type(value) is frozenset:
         items.append(len(value))
         return all(_add_constant(item, items) for item in value)
     items.append(value)

@@ -11,7 +11,7 @@ import functools
 import types
 from collections.abc import Iterator
 from itertools import islice
-from typing import Any
+from typing import NamedTuple
 
 from rustray.errors import SerializationError
 from rustray.errors.task_error import without_rustray
@@ -25,7 +25,16 @@ _MAX_TRIALS = 20_000
 _PICKLABLE = (int, float, complex, str, bytes, bytearray, bool, type(None))
 
 
-def serialization_error(value: Any, name: str, error: Exception) -> SerializationError:
+class Unpicklable(NamedTuple):
+    """The innermost part of a value that cannot be pickled."""
+
+    path: str  # such as "['db'].conn", or "" for the value itself
+    reason: str  # "" if the value can be pickled
+    part: object
+    parent: object
+
+
+def serialization_error(value: object, name: str, error: Exception) -> SerializationError:
     path, reason, _part, _parent = find_unpicklable(
         value, str(error) if isinstance(error, NotSendable) else ""
     )
@@ -48,10 +57,9 @@ def visible_cause(error: Exception) -> Exception | None:
     return None if without_rustray(error.__traceback__) is None else error
 
 
-def find_unpicklable(value: Any, only_reason: str = "") -> tuple[str, str, Any, Any]:
-    """Return the path to the innermost part that cannot be pickled, the reason, the part, and its parent.
+def find_unpicklable(value: object, only_reason: str = "") -> Unpicklable:
+    """Search the parts of a value.
 
-    The path looks like "['db'].conn", and is "" for the value itself. The reason is "" if the value can be pickled.
     With `only_reason`, the search ignores parts that fail for another reason, and ends at a class.
     """
     parent = None
@@ -64,7 +72,7 @@ def find_unpicklable(value: Any, only_reason: str = "") -> tuple[str, str, Any, 
             break
         for step, child in _children(value):
             if trials == _MAX_TRIALS:
-                return path, reason, value, parent
+                return Unpicklable(path, reason, value, parent)
             if isinstance(child, _PICKLABLE) or id(child) in seen:
                 continue
             trials += 1
@@ -75,10 +83,10 @@ def find_unpicklable(value: Any, only_reason: str = "") -> tuple[str, str, Any, 
                 break
         else:
             break
-    return path.lstrip(), reason, value, parent
+    return Unpicklable(path.lstrip(), reason, value, parent)
 
 
-def _failure(value: Any) -> str:
+def _failure(value: object) -> str:
     with collecting():
         try:
             dumps(value, lambda buffer: None)  # drop the buffers, to avoid copies of large arrays
@@ -94,13 +102,13 @@ def _reason(error: Exception) -> str:
     return text if isinstance(error, TypeError) and text else f"{type(error).__name__}: {text}"
 
 
-def _children(value: Any) -> Iterator[tuple[str, Any]]:
+def _children(value: object) -> Iterator[tuple[str, object]]:
     """Yield the parts of a value that pickle includes, each with its step in the path."""
     with contextlib.suppress(Exception):  # the user's code may raise any exception
         yield from _parts(value)
 
 
-def _parts(value: Any) -> Iterator[tuple[str, Any]]:
+def _parts(value: object) -> Iterator[tuple[str, object]]:
     if isinstance(value, types.FunctionType):
         yield from _function_children(value)
     elif isinstance(value, types.MethodType):
@@ -133,7 +141,7 @@ def _parts(value: Any) -> Iterator[tuple[str, Any]]:
             yield f" of class {type(value).__qualname__}", type(value)
 
 
-def _attributes(value: Any) -> Iterator[tuple[str, Any]]:
+def _attributes(value: object) -> Iterator[tuple[str, object]]:
     for name, item in (getattr(value, "__dict__", None) or {}).items():
         yield f".{name}", item
     for base in type(value).__mro__:
@@ -143,7 +151,7 @@ def _attributes(value: Any) -> Iterator[tuple[str, Any]]:
                 yield f".{name}", getattr(value, name)
 
 
-def _function_children(function: types.FunctionType) -> Iterator[tuple[str, Any]]:
+def _function_children(function: types.FunctionType) -> Iterator[tuple[str, object]]:
     function_name = f"{function.__name__}()"
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=False):
         try:
@@ -161,7 +169,7 @@ def _function_children(function: types.FunctionType) -> Iterator[tuple[str, Any]
     yield from ((f".{name}", item) for name, item in function.__dict__.items())
 
 
-def _short(value: Any) -> str:
+def _short(value: object) -> str:
     try:
         text = repr(value)
     except Exception:  # from the user's __repr__

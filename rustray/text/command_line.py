@@ -60,7 +60,7 @@ class Parser(argparse.ArgumentParser):
     def add_command(
         self,
         name: str,
-        run: Callable[..., Any],
+        run: Callable[..., object],
         help: str,
         details: str = "",
         python: str = "",
@@ -92,7 +92,7 @@ class Parser(argparse.ArgumentParser):
         return self._get_positional_actions()
 
     def parse_known_args(  # type: ignore[override]
-        self, args: Sequence[str] | None = None, namespace: Any = None
+        self, args: Sequence[str] | None = None, namespace: argparse.Namespace | None = None
     ) -> tuple[argparse.Namespace, list[str]]:
         """Report unknown names first, because argparse would report missing arguments instead."""
         words = list(args or ())

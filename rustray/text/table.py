@@ -43,7 +43,7 @@ class Table(list[Row]):
 
     def __init__(
         self,
-        rows: Iterable[Mapping[str, Any]],
+        rows: Iterable[Mapping[str, object]],
         columns: Mapping[str, Column],
         if_empty: str = "There are none.",
     ) -> None:
