@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any
 
-
-def _jupyter_server_extension_points() -> list[dict[str, Any]]:
+def _jupyter_server_extension_points() -> list[dict[str, object]]:
     from rustray_jupyter.extension import RustRayExtension
 
     return [{"module": "rustray_jupyter", "app": RustRayExtension}]

@@ -15,9 +15,9 @@ import urllib.error
 import urllib.parse
 import urllib.request
 import webbrowser
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import NoReturn
 
 from jupyter_core.application import JupyterApp
 from jupyter_core.paths import jupyter_runtime_dir
@@ -160,7 +160,7 @@ def dashboard_url(panel: str, cluster: str) -> str:
 class _NoRedirects(urllib.request.HTTPRedirectHandler):
     """Follows no redirects, because they could send the token to another server."""
 
-    def redirect_request(self, *_args: Any) -> None:
+    def redirect_request(self, *_args: object) -> None:
         return None
 
 
@@ -168,7 +168,7 @@ _DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}), _NoRedire
 """Uses no proxies, because they would see the tokens."""
 
 
-def _status(server: dict[str, Any]) -> int | None:
+def _status(server: Mapping[str, str]) -> int | None:
     """Return the HTTP status of the server's dashboard, or None if the server does not respond."""
     headers = {"Authorization": f"token {server['token']}"} if server["token"] else {}
     request = urllib.request.Request(server["url"] + DASHBOARD, headers=headers)

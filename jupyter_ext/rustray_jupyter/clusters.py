@@ -10,10 +10,10 @@ import asyncio
 import math
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from threading import Lock
-from typing import Any, TypeVar
+from typing import Any, TypedDict, TypeVar, cast
 
 import rustray.clusters
 from rustray.clusters import Contact
@@ -38,7 +38,20 @@ class NoSuchClusterError(RustRayError):
     """No cluster with this name is running on this machine."""
 
 
-class Clusters:
+class ClusterRow(TypedDict):
+    """A cluster as the REST API returns it. docs/server-extension.md describes the fields."""
+
+    name: str
+    state: str
+    remark: str
+    address: str
+    started: float
+    heads: int
+    nodes: int
+    launches: Sequence[str]
+
+
+class ClusterManager:
     """The clusters that one Jupyter server can access."""
 
     def __init__(self, contacts: Contacts) -> None:
@@ -49,11 +62,11 @@ class Clusters:
         """Reject new operations. Operations in progress continue to their end."""
         self._changes.shutdown(wait=False, cancel_futures=True)
 
-    async def all(self) -> list[dict[str, Any]]:
-        """Return one row per cluster, the newest last. docs/server-extension.md describes the rows."""
+    async def all(self) -> list[ClusterRow]:
+        """Return one row per cluster, the newest last."""
         return await asyncio.to_thread(lambda: [_row(cluster) for cluster in rustray.clusters.list()])
 
-    async def one(self, name: str) -> dict[str, Any]:
+    async def one(self, name: str) -> dict[str, object]:
         """Return the row of a cluster with its latest sample as "metrics".
 
         "metrics" is None before the first sample, and if the query would need a new gateway process.
@@ -67,7 +80,7 @@ class Clusters:
         """Return the start time of a cluster in seconds since the epoch, or None if it does not exist."""
         return next((row["started"] for row in await self.all() if row["name"] == name), None)
 
-    async def start(self, options: dict[str, Any]) -> dict[str, Any]:
+    async def start(self, options: dict[str, Any]) -> ClusterRow:
         """Start a cluster and return its row. `rustray.clusters.start` describes the options."""
         given = {name: value for name, value in options.items() if value is not None}
         return await self._change(lambda: _row(rustray.clusters.start(**given)))
@@ -75,12 +88,12 @@ class Clusters:
     async def stop(self, name: str) -> None:
         await self._change((await self._find(name)).stop)
 
-    async def scale(self, name: str, nodes: Any, options: dict[str, Any]) -> dict[str, Any]:
+    async def scale(self, name: str, nodes: int, options: dict[str, Any]) -> ClusterRow:
         """Change the number of nodes and return the cluster's row. `Cluster.scale` describes the options."""
         cluster = await self._find(name)
         return await self._change(lambda: _row(cluster.scale(nodes, **options)))
 
-    async def query(self, name: str, what: str, since: float) -> Any:
+    async def query(self, name: str, what: str, since: float) -> object:
         """Return the answer to one of QUERIES. `since` is for "metrics", in seconds since the epoch."""
         await self._find(name)
         arguments = (since,) if what == "metrics" else ()
@@ -139,14 +152,11 @@ def connect(name: str) -> rustray.clusters.Contact:
     return cluster.contact()
 
 
-def _row(cluster: rustray.clusters.Cluster) -> dict[str, Any]:
-    return {
-        name: getattr(cluster, name)
-        for name in ("name", "state", "remark", "address", "started", "heads", "nodes", "launches")
-    }
+def _row(cluster: rustray.clusters.Cluster) -> ClusterRow:
+    return cast(ClusterRow, {name: getattr(cluster, name) for name in ClusterRow.__annotations__})
 
 
-def json_value(value: Any) -> Any:
+def json_value(value: object) -> object:
     """Replace bytes by hexadecimal text, sets and tuples by lists, and NaN and infinity by None."""
     if isinstance(value, float):
         return value if math.isfinite(value) else None
@@ -159,7 +169,7 @@ def json_value(value: Any) -> Any:
     return value
 
 
-def _key(key: Any) -> str:
+def _key(key: object) -> str:
     return key.hex() if isinstance(key, bytes) else str(key)
 
 
@@ -198,7 +208,7 @@ class Contacts:
         """Names of the clusters whose connection is open or is being opened."""
         return list(self._connections)
 
-    async def query(self, cluster: str, what: str, *args: Any) -> Any:
+    async def query(self, cluster: str, what: str, *args: object) -> Any:
         """Return a cluster's answer to a query. Raises RustRayError, for example SessionError after `timeout`."""
         return await self.call(cluster, lambda contact: contact.query(what, *args))
 

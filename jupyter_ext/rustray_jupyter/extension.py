@@ -14,7 +14,7 @@ from traitlets import Float
 
 from rustray.dashboard.feed import Feed
 from rustray.errors import RustRayError
-from rustray_jupyter.clusters import QUERIES, Clusters, Contacts, connect
+from rustray_jupyter.clusters import QUERIES, ClusterManager, Contacts, connect
 from rustray_jupyter.handlers import (
     ClusterHandler,
     ClustersHandler,
@@ -53,7 +53,7 @@ class RustRayExtension(ExtensionApp):
 
     def initialize_settings(self) -> None:
         self.contacts = Contacts(connect, self.query_timeout, self.idle_timeout)
-        self.clusters = Clusters(self.contacts)
+        self.clusters = ClusterManager(self.contacts)
         self.live = Live(self._source, self.clusters.started, self.update_interval, self.log)
         self._repeated: list[PeriodicCallback] = []
         self._repeat(self.contacts.close_idle, self.idle_timeout / 4)

@@ -10,11 +10,12 @@ import json
 import re
 import secrets
 import shlex
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from html import escape
 from http import HTTPStatus
 from pathlib import Path
 from string import Template
+from types import TracebackType
 from typing import Any, TypeVar
 
 from jupyter_server.auth.decorator import authorized
@@ -28,7 +29,7 @@ from rustray.dashboard import PANELS
 from rustray.errors import ClusterStartError, OptionError, RustRayError, SessionError
 from rustray.metrics import prometheus
 from rustray.model.option_checks import unknown_name
-from rustray_jupyter.clusters import LOG_LINES, Clusters, NoSuchClusterError
+from rustray_jupyter.clusters import LOG_LINES, ClusterManager, NoSuchClusterError
 
 Number = TypeVar("Number", int, float)
 
@@ -52,7 +53,7 @@ class ClusterAPIHandler(APIHandler):
 
     auth_resource = RESOURCE
 
-    def initialize(self, clusters: Clusters) -> None:
+    def initialize(self, clusters: ClusterManager) -> None:
         self.clusters = clusters
 
     @property
@@ -93,7 +94,9 @@ class ClusterAPIHandler(APIHandler):
         else:
             super().write_error(status_code, **kwargs)
 
-    def log_exception(self, typ: Any, value: Any, tb: Any) -> None:
+    def log_exception(
+        self, typ: type[BaseException] | None, value: BaseException | None, tb: TracebackType | None
+    ) -> None:
         if isinstance(value, RustRayError):
             self.log.info("%s %s: %s", self.request.method, self.request.path, value)
         else:
@@ -215,9 +218,7 @@ class PageHandler(JupyterHandler):
         self.set_header("Cache-Control", "no-store")
         self.finish(self._page(panels, cluster, theme if theme in THEMES else "light dark", plots, nonce))
 
-    def _page(
-        self, panels: list[str], cluster: str, theme: str, plots: list[dict[str, Any]], nonce: str
-    ) -> str:
+    def _page(self, panels: list[str], cluster: str, theme: str, plots: Sequence[object], nonce: str) -> str:
         from bokeh import __version__ as bokeh_version
 
         root = url_path_join(self.base_url, "rustray")
@@ -287,7 +288,7 @@ def parse_panels(text: str, known: Collection[str]) -> list[str]:
     return names if set(names) <= set(known) else []
 
 
-def items(panels: Collection[str]) -> list[dict[str, Any]]:
+def items(panels: Collection[str]) -> Sequence[object]:
     """Return the empty plots that `feed.js` draws. The first call takes long, because it imports Bokeh."""
     from rustray.dashboard import plots
 

@@ -19,7 +19,7 @@ from tornado.websocket import WebSocketClosedError, WebSocketHandler
 
 from rustray.dashboard.feed import PANELS, SUMMARY
 from rustray.errors import RustRayError
-from rustray_jupyter.clusters import Clusters, json_value
+from rustray_jupyter.clusters import ClusterManager, json_value
 from rustray_jupyter.handlers import RESOURCE, parse_panels
 
 Columns = dict[str, dict[str, Any]]
@@ -131,7 +131,7 @@ class LiveHandler(WebSocketMixin, WebSocketHandler, JupyterHandler):
 
     auth_resource = RESOURCE
 
-    def initialize(self, clusters: Clusters, live: Live) -> None:
+    def initialize(self, clusters: ClusterManager, live: Live) -> None:
         self.clusters = clusters
         self.live = live
         self.panels: list[str] = []
@@ -141,11 +141,11 @@ class LiveHandler(WebSocketMixin, WebSocketHandler, JupyterHandler):
     def set_default_headers(self) -> None:
         """Set no headers, because the headers of JupyterHandler are for pages."""
 
-    def write_error(self, status_code: int, **kwargs: Any) -> None:
+    def write_error(self, status_code: int, **kwargs: object) -> None:
         """Write errors as JSON, like all other routes below /rustray/api."""
         APIHandler.write_error(self, status_code, **kwargs)  # type: ignore[arg-type]
 
-    def get_compression_options(self) -> dict[str, Any]:
+    def get_compression_options(self) -> dict[str, object]:
         return {}  # enables compression; successive columns are similar and shrink to a tenth
 
     @ws_authenticated

@@ -329,7 +329,7 @@ def _connect(
     if runtime_env:
         prepared = runtime_envs.prepare(runtime_env, os.path.dirname(path))
         hello["runtime_env"] = dict(prepared)
-    output = Output(terminal.take if log_to_driver else None, keeps=True)
+    output = Output(terminal.take if log_to_driver else None, has_logs=True)
     exit_reason = None if _server is None else _server.exit_reason
     session = Session(sock, ("driver", hello), output, exit_reason=exit_reason)
     if log_to_driver:
@@ -345,7 +345,7 @@ def _connect(
 def _connect_engine(address: str, options: dict[str, Any], log_to_driver: bool) -> Session:
     """Connect to a cluster of Ray or Dask."""
     engines = importlib.import_module("rustray.engines.session")  # only now, because it imports Ray or Dask
-    output = Output(terminal.take if log_to_driver else None, keeps=True)
+    output = Output(terminal.take if log_to_driver else None, has_logs=True)
     session: Session = engines.open_session(address, options, output)
     # Register it again, so that it runs before Ray's own function. Ray ends the process if a thread uses it later.
     atexit.register(_at_exit)

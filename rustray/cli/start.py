@@ -11,7 +11,6 @@ import os
 import signal
 import time
 from collections.abc import Sequence
-from typing import Any
 
 from rustray.cli.common import echo
 from rustray.clusters import discovery, processes, registry
@@ -274,7 +273,11 @@ def _start_head(options: argparse.Namespace, started: list[processes.StartedProc
     if (node := _rejoined_node(head, timeout)) is not None:
         echo(f"Node {node.name} was still running and has joined the cluster again")
     else:
-        _add_node(options, started, head.heads, head.token, join_timeout=timeout, **node_settings)
+        _add_node(
+            options,
+            started,
+            processes.NodeSettings(head.heads, head.token, join_timeout=timeout, **node_settings),
+        )
     heads_text = ",".join(head.heads)
     token_file = os.path.join(head.storage, TOKEN_FILE)
     echo(f"""
@@ -304,10 +307,14 @@ def _start_node(options: argparse.Namespace, started: list[processes.StartedProc
             "The cluster's token is missing. Give --token-file FILE, or set RUSTRAY_TOKEN. On the head's machine, "
             "'rustray status' shows the path of the token file."
         )
-    _add_node(options, started, heads, token, port=options.port or 0, **_node_settings(options))
+    _add_node(
+        options,
+        started,
+        processes.NodeSettings(heads, token, port=options.port or 0, **_node_settings(options)),
+    )
 
 
-def _node_settings(options: argparse.Namespace) -> dict[str, Any]:
+def _node_settings(options: argparse.Namespace) -> registry.NodeTemplate:
     """Return the settings of this node. Nodes that `rustray scale` adds get the same settings."""
     return {
         "resources": processes.count_resources(options.num_cpus, options.num_gpus, options.resources),
@@ -320,17 +327,13 @@ def _node_settings(options: argparse.Namespace) -> dict[str, Any]:
 
 
 def _add_node(
-    options: argparse.Namespace,
-    started: list[processes.StartedProcess],
-    heads: Sequence[str],
-    token: str,
-    **settings: Any,
+    options: argparse.Namespace, started: list[processes.StartedProcess], settings: processes.NodeSettings
 ) -> None:
-    shared = {"tls_folder": options.tls_dir, "lifeline": options.block}
-    started.append(processes.start(processes.NodeSettings(heads, token, **shared, **settings)))
+    settings.tls_folder, settings.lifeline = options.tls_dir, options.block
+    started.append(processes.start(settings))
     node = started[-1].registered()
     resources = ", ".join(
-        f"{amount:g} {name}" for name, amount in settings["resources"].items() if is_shown(name)
+        f"{amount:g} {name}" for name, amount in settings.resources.items() if is_shown(name)
     )
     echo(f"Started node {node.name} at {node.address} with {resources}. Logs: {node.folder}/logs")
 

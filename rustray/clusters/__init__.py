@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import builtins
 import importlib
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from rustray.clusters.cluster import Cluster
@@ -92,7 +92,7 @@ def contact(name: str | None = None) -> Contact:
     return find(name).contact()
 
 
-def __getattr__(name: str) -> Any:
+def __getattr__(name: str) -> object:
     # Every driver imports this package for its other modules, so the classes are loaded when first used.
     modules = {"Cluster": "cluster", "Contact": "connection"}
     if name in modules:

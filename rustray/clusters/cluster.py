@@ -9,7 +9,6 @@ import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Any
 
 from rustray.api.status import ClusterStatus, cluster_status
 from rustray.clusters import processes, registry
@@ -209,7 +208,7 @@ class Cluster:
         with registry.changing(self.name):
             return end_in_order(self.processes, drain)
 
-    def row(self) -> dict[str, Any]:
+    def row(self) -> dict[str, object]:
         """Return the cluster's current state as plain values, without the token."""
         names = ("name", "state", "remark", "address", "started", "heads", "nodes")
         fields = ("pid", "role", "name", "folder")
@@ -338,8 +337,8 @@ def node_settings(
     resources: dict[str, float] | None,
     object_store_memory: int | None,
     labels: dict[str, str] | None,
-) -> dict[str, Any]:
-    """Return the settings of each node as keywords of `NodeSettings`. Raises OptionError."""
+) -> registry.NodeTemplate:
+    """Return the settings of each node. Raises OptionError."""
     try:
         check_labels(labels or {})
     except (AttributeError, ValueError) as error:
@@ -359,7 +358,7 @@ def check_counts(heads: int = 1, nodes: int = 1) -> None:
         raise OptionError(f"nodes={nodes!r}: use a number from 0 to {MAX_NODES}.")
 
 
-def start(name: str, node: dict[str, Any], heads: int, nodes: int) -> None:
+def start(name: str, node: registry.NodeTemplate, heads: int, nodes: int) -> None:
     """Start a named cluster. If a process fails, the others are stopped. `rustray.clusters.start` lists the errors."""
     check_counts(heads, nodes)
     registry.check_name(name)

@@ -18,15 +18,18 @@ import sys
 import threading
 from collections.abc import Callable
 from logging.handlers import RotatingFileHandler
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 from rustray.clusters import registry
+from rustray.clusters.processes import Settings
 from rustray.errors import RustRayError
 from rustray.system.limits import raise_file_limit
 from rustray.system.processes import set_process_name
 
 if TYPE_CHECKING:
     import asyncio
+
+S = TypeVar("S", bound=Settings)
 
 TICK_S = 0.1
 IDLE_TICK_S = 1.0
@@ -37,18 +40,17 @@ LOG_BYTES = 16 << 20  # The maximum size of a log. One older file of the same si
 CANCEL_ROUNDS = 3
 """How often all asyncio tasks are cancelled at the end, because a cancelled task can start new ones."""
 LIFELINE = 0
-"""Standard input. If the settings contain "lifeline", the process stops when the other end is closed."""
+"""Standard input. With the setting `lifeline`, the process stops when the other end is closed."""
 
 
-def read_settings() -> dict[str, Any]:
+def read_settings(kind: Callable[..., S]) -> S:
     line = b""
     while not line.endswith(b"\n"):  # byte by byte, because a buffer would also take the input after the line
         piece = os.read(LIFELINE, 1)
         if not piece:
             sys.exit("This program cannot be started directly. Use the command 'rustray start'.")
         line += piece
-    settings: dict[str, Any] = json.loads(line)
-    return settings
+    return kind(**json.loads(line))
 
 
 def can_start_threads(count: int) -> bool:
@@ -132,14 +134,14 @@ class Ticks:
         self._timer = self._wake = None
 
 
-class Daemon:
+class Daemon(Generic[S]):
     """A process of a cluster. Subclasses implement `begin` and `end`. `role` is the name of the log."""
 
-    def __init__(self, settings: dict[str, Any], role: str) -> None:
+    def __init__(self, settings: S, role: str) -> None:
         import asyncio
 
         self.settings = settings
-        self.folder: str = settings["folder"]
+        self.folder = settings.folder
         self.stopping = False
         self.failed = False
         self._role = role
@@ -174,7 +176,7 @@ class Daemon:
         fcntl.flock(os.open(self.folder, os.O_RDONLY), fcntl.LOCK_SH)
         for number in (signal.SIGTERM, signal.SIGINT):
             self.loop.add_signal_handler(number, self._on_signal, number)
-        if self.settings.get("lifeline"):
+        if getattr(self.settings, "lifeline", False):
             self.loop.add_reader(LIFELINE, self._on_lifeline)
         try:
             self.loop.run_until_complete(self._run())
@@ -252,7 +254,7 @@ class Daemon:
             self.loop.remove_reader(LIFELINE)
             self.stop()
 
-    def update_registry(self, **changes: Any) -> None:
+    def update_registry(self, **changes: object) -> None:
         """Change the registry's entry of this process. If the disk is full, log this and continue."""
         try:
             registry.update(self.folder, **changes)

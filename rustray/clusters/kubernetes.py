@@ -9,8 +9,9 @@ import shlex
 import socket
 from base64 import b64encode
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from typing import Any
+from contextlib import AbstractContextManager, contextmanager
+from types import ModuleType
+from typing import TYPE_CHECKING, NotRequired, TypedDict
 
 from rustray.clusters.autoscaler import LaunchedNode
 from rustray.clusters.launchers import Launcher, Membership, Row, Target, joined_node
@@ -18,12 +19,23 @@ from rustray.errors import ClusterStartError
 from rustray.text.command_line import Parser
 from rustray.wire.security import CA_FILE, CERTIFICATE_FILE, KEY_FILE
 
+if TYPE_CHECKING:
+    from kubernetes.client import CoreV1Api, V1Pod
+
 TIMEOUT_S = 20.0
 DRAIN_S = 90
 """Seconds that Kubernetes gives a pod to finish its tasks."""
 SECRETS = "/run/secrets/rustray"
 CLUSTER_LABEL, PLACE_LABEL = "rustray-cluster", "rustray-launcher"
 NAMESPACE_FILE = "/var/run/secrets/kubernetes.io/serviceaccount/namespace"
+
+
+class Manifest(TypedDict):
+    apiVersion: str
+    kind: str
+    metadata: dict[str, object]
+    spec: NotRequired[dict[str, object]]
+    data: NotRequired[dict[str, str]]
 
 
 class Kubernetes(Launcher):
@@ -49,7 +61,7 @@ class Kubernetes(Launcher):
     def script(self) -> str:
         return json.dumps(self.pod(f"{self._name}-0"), indent=2)
 
-    def pod(self, name: str) -> dict[str, Any]:
+    def pod(self, name: str) -> Manifest:
         """Return the manifest of a pod."""
         options, copy = self._options, '"$folder"'
         start = self._membership.command(
@@ -94,7 +106,7 @@ class Kubernetes(Launcher):
             },
         }
 
-    def secret(self) -> dict[str, Any]:
+    def secret(self) -> Manifest:
         """Return the manifest with the token and the certificates."""
         data = {}
         for folder, _folders, files in os.walk(self._membership.folder):
@@ -102,7 +114,7 @@ class Kubernetes(Launcher):
                 if file in ("token", CA_FILE, CERTIFICATE_FILE, KEY_FILE):
                     with open(os.path.join(folder, file), "rb") as source:
                         data[file] = b64encode(source.read()).decode()
-        metadata = {"name": self._name, "labels": {CLUSTER_LABEL: self._name}}
+        metadata: dict[str, object] = {"name": self._name, "labels": {CLUSTER_LABEL: self._name}}
         return {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}
 
     def start(self, count: int, present: Collection[str]) -> None:
@@ -120,7 +132,7 @@ class Kubernetes(Launcher):
                         }
                     ]
 
-            def create(method: Callable[..., Any], manifest: dict[str, Any]) -> None:
+            def create(method: Callable[..., object], manifest: Manifest) -> None:
                 # When the pod of this process is deleted, Kubernetes also deletes the objects that the pod owns.
                 manifest["metadata"]["ownerReferences"] = owners
                 method(namespace, manifest, _request_timeout=TIMEOUT_S)
@@ -148,7 +160,7 @@ class Kubernetes(Launcher):
             )
         return nodes
 
-    def _pods(self, api: Any, namespace: str) -> list[Any]:
+    def _pods(self, api: CoreV1Api, namespace: str) -> list[V1Pod]:
         selector = ",".join(f"{name}={value}" for name, value in self._labels.items())
         listed = api.list_namespaced_pod(namespace, label_selector=selector, _request_timeout=TIMEOUT_S)
         return list(listed.items)
@@ -176,11 +188,11 @@ class Kubernetes(Launcher):
         return f"kubectl logs -l {CLUSTER_LABEL}={self._name}"
 
 
-def _has_ended(pod: Any) -> bool:
+def _has_ended(pod: V1Pod) -> bool:
     return pod.status is not None and pod.status.phase in ("Succeeded", "Failed")
 
 
-def reason_text(pod: Any) -> str:
+def reason_text(pod: V1Pod) -> str:
     """Return why a pod has not joined the cluster, from its status."""
     status = pod.status
     for container in (status.container_statuses if status else None) or ():
@@ -199,7 +211,7 @@ def _cpus(text: str) -> float:
 
 
 @contextmanager
-def _api() -> Iterator[tuple[Any, str, Callable[..., Any]]]:
+def _api() -> Iterator[tuple[CoreV1Api, str, Callable[..., AbstractContextManager[None]]]]:
     """Yield the client, the namespace, and a context manager that ignores errors with some HTTP statuses.
 
     Raises ClusterStartError if Kubernetes does not answer or refuses a request.
@@ -241,7 +253,7 @@ def _is_in_pod() -> bool:
     return "KUBECONFIG" not in os.environ and "KUBERNETES_SERVICE_HOST" in os.environ
 
 
-def _configure(config: Any) -> str:
+def _configure(config: ModuleType) -> str:
     """Load the configuration of kubectl, or of this pod. Return the namespace."""
     path = os.environ.get("KUBECONFIG")
     if _is_in_pod():

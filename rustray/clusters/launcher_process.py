@@ -23,13 +23,13 @@ import threading
 import time
 from collections.abc import Callable, Mapping, Sequence, Set
 from functools import partial
-from typing import Any
+from typing import NamedTuple, TypeVar
 
 from rustray.clusters import processes, registry
 from rustray.clusters.autoscaler import Autoscaler, LaunchedNode, Request
 from rustray.clusters.connection import Contact, reach
 from rustray.clusters.kubernetes import Kubernetes
-from rustray.clusters.launchers import Launcher, Membership, Slurm, Ssh, Target
+from rustray.clusters.launchers import Launcher, Membership, Row, Slurm, Ssh, Target
 from rustray.clusters.registry import Process
 from rustray.errors import ClusterStartError, OptionError, RustRayError
 from rustray.system.files import write_private
@@ -44,6 +44,8 @@ from rustray.wire.security import (
     split_address,
 )
 
+T = TypeVar("T")
+
 log = logging.getLogger(__name__)
 
 POLL_S = 5.0
@@ -51,6 +53,21 @@ CHECK_S = 1.0  # how often the process checks whether the cluster is running, in
 HEADS_TIMEOUT_S = 300.0  # how long the process waits for killed heads to start again, in seconds
 LOCK_TIMEOUT_S = 90.0
 LOG = "launcher.log"
+
+
+class _Wanted(NamedTuple):
+    """What the user has requested for a place. `settings.json` has one for each place."""
+
+    minimum: int
+    maximum: int
+    arguments: list[str]
+
+
+class _State(NamedTuple):
+    """The nodes of a place, and the last problem of its launcher. `state.json` has one for each place."""
+
+    nodes: Sequence[LaunchedNode]
+    problem: str = ""
 
 
 def scale(
@@ -65,12 +82,12 @@ def scale(
     """
     folder = _folder(_id(name, group))
     with _locked(name), reach(name) as contact:
-        settings = _read(folder, "settings.json")
-        previous = settings.get(on, {}).get("arguments")
+        settings = _read_wanted(folder)
+        previous = settings[on].arguments if on in settings else None
         arguments = list(arguments or previous or ())
         launcher = create(name, group, on, arguments)
         others = {
-            other: create(name, group, other, settings[other]["arguments"]).hosts
+            other: create(name, group, other, settings[other].arguments).hosts
             for other in settings.keys() - {on}
         }
         for other in _replaced(launcher.hosts, others, settings):
@@ -90,20 +107,20 @@ def scale(
             started = launcher.nodes(_joined(contact, launcher.kind))
             launcher.stop([node for node in started if node.id not in present], drain=False)
             raise
-        settings[on] = {"minimum": minimum, "maximum": maximum, "arguments": arguments}
+        settings[on] = _Wanted(minimum, maximum, arguments)
         _write(folder, "settings.json", settings)
-        _write(folder, "state.json", {**_read(folder, "state.json"), on: {"nodes": nodes, "problem": ""}})
+        _write(folder, "state.json", {**_read_states(folder), on: _State(nodes)})
         _start_process(name, folder, group)
 
 
-def _replaced(hosts: Set[str], others: Mapping[str, Set[str]], settings: Mapping[str, Any]) -> list[str]:
+def _replaced(hosts: Set[str], others: Mapping[str, Set[str]], settings: Mapping[str, _Wanted]) -> list[str]:
     """Return the other places that use some of these hosts. The new place replaces them.
 
     Raises OptionError if one of them also uses other hosts.
     """
     replaced = [other for other, used in others.items() if not used.isdisjoint(hosts)]
     for other in replaced:
-        if (missing := others[other] - hosts) and settings[other]["maximum"]:
+        if (missing := others[other] - hosts) and settings[other].maximum:
             text = f"Also add its other hosts: {', '.join(sorted(missing))}."
             raise OptionError(f"'--on {other}' already uses some of these hosts. {text}")
     return replaced
@@ -164,7 +181,7 @@ def _check_reachable(name: str, head: Process) -> None:
         )
 
 
-def _joined(contact: Contact, kind: str) -> dict[str, Mapping[str, Any]]:
+def _joined(contact: Contact, kind: str) -> dict[str, Row]:
     """Return the rows of the query "nodes" for the nodes that this kind of launcher has started, by their id."""
     rows = ((row["labels"].get(registry.LABEL, ""), row) for row in contact.query("nodes"))
     return {label.removeprefix(f"{kind}-"): row for label, row in rows if label.startswith(f"{kind}-")}
@@ -176,34 +193,39 @@ def _joined(contact: Contact, kind: str) -> dict[str, Mapping[str, Any]]:
 def state_lines(name: str, group: Sequence[Process]) -> list[str]:
     """Return a line for each reason why nodes have not joined the cluster, and for each problem of a launcher."""
     lines = []
-    for on, state in _read(_folder(_id(name, group)), "state.json").items():
+    for on, state in _read_states(_folder(_id(name, group))).items():
         waiting: dict[str, list[str]] = {}
-        for node in _nodes(state):
+        for node in state.nodes:
             if node.leases is None:
                 waiting.setdefault(node.reason, []).append(node.id)
         lines += [f"{on}: {', '.join(ids)}: {reason}" for reason, ids in waiting.items()]
-        lines += [f"{on}: {state['problem']}"] if state["problem"] else []
+        lines += [f"{on}: {state.problem}"] if state.problem else []
     return lines
-
-
-def _nodes(state: Mapping[str, Any]) -> list[LaunchedNode]:
-    return [LaunchedNode(*fields) for fields in state.get("nodes", ())]
 
 
 def _folder(cluster_id: str) -> str:
     return os.path.join(registry.runtime_folder(), f"launch-{cluster_id}")
 
 
-def _read(folder: str, file: str) -> dict[str, Any]:
+def _read_wanted(folder: str) -> dict[str, _Wanted]:
+    return _read(folder, "settings.json", _Wanted)
+
+
+def _read_states(folder: str) -> dict[str, _State]:
+    return _read(
+        folder, "state.json", lambda nodes, problem: _State([LaunchedNode(*node) for node in nodes], problem)
+    )
+
+
+def _read(folder: str, file: str, make: Callable[..., T]) -> dict[str, T]:
     try:
         with open(os.path.join(folder, file)) as source:
-            content: dict[str, Any] = json.load(source)
-            return content
+            return {on: make(*fields) for on, fields in json.load(source).items()}
     except (OSError, ValueError):
         return {}
 
 
-def _write(folder: str, file: str, content: Mapping[str, Any]) -> None:
+def _write(folder: str, file: str, content: Mapping[str, _Wanted | _State]) -> None:
     write_private(os.path.join(folder, file), json.dumps(content))
 
 
@@ -284,13 +306,13 @@ class LauncherProcess:
     def _stop_nodes(self) -> None:
         """Stop all nodes, including the nodes that `scale` has started since the last step."""
         _attempt(self._configure)
-        state = _read(self._folder, "state.json")
+        states = _read_states(self._folder)
         for on, place in self._places.items():
-            _attempt(partial(place.launcher.stop, _nodes(state.get(on, {})), drain=False))
+            _attempt(partial(place.launcher.stop, states[on].nodes if on in states else [], drain=False))
 
     def _configure(self) -> None:
         """Read the settings of all places. Raises ClusterStartError or OptionError."""
-        all_settings = _read(self._folder, "settings.json")
+        all_settings = _read_wanted(self._folder)
         for on in self._places.keys() - all_settings.keys():
             del self._places[on]  # another place has taken over its nodes
         for on, settings in all_settings.items():
@@ -322,7 +344,11 @@ class LauncherProcess:
         waiting = [Request(row["wanted"] - row["held"], row["request"]) for row in rows]
         for place in self._places.values():
             place.step(partial(_joined, self._contact, place.launcher.kind), waiting)
-        _write(self._folder, "state.json", {on: place.state() for on, place in self._places.items()})
+        _write(
+            self._folder,
+            "state.json",
+            {on: _State(place.nodes, place.problem) for on, place in self._places.items()},
+        )
         return any(place.nodes or place.autoscaler.maximum for place in self._places.values())
 
 
@@ -342,20 +368,20 @@ class _Place:
         self.autoscaler = Autoscaler(0, 0)
         self.nodes: Sequence[LaunchedNode] = ()
         self._arguments: Sequence[str] | None = None
-        self._problem = ""
+        self.problem = ""
 
-    def configure(self, settings: Mapping[str, Any], create: Callable[[Sequence[str]], Launcher]) -> None:
-        if settings["arguments"] != self._arguments:
-            self._arguments = settings["arguments"]
-            self.launcher = create(settings["arguments"])
+    def configure(self, settings: _Wanted, create: Callable[[Sequence[str]], Launcher]) -> None:
+        if settings.arguments != self._arguments:
+            self._arguments = settings.arguments
+            self.launcher = create(settings.arguments)
             # The next nodes may have another size, and `scale` has stopped the nodes that had not joined.
             self.autoscaler = Autoscaler(0, 0)
-        self.autoscaler.minimum, self.autoscaler.maximum = settings["minimum"], settings["maximum"]
+        self.autoscaler.minimum, self.autoscaler.maximum = settings.minimum, settings.maximum
 
-    def step(self, joined: Callable[[], Mapping[str, Any]], waiting: Sequence[Request]) -> None:
+    def step(self, joined: Callable[[], Mapping[str, Row]], waiting: Sequence[Request]) -> None:
         now = time.monotonic()
         if now >= self.autoscaler.retry_at:
-            self._problem = ""
+            self.problem = ""
         try:
             self.nodes = self.launcher.nodes(joined())
             changes = self.autoscaler.step(now, self.nodes, waiting)
@@ -377,10 +403,7 @@ class _Place:
 
     def _report(self, problem: str) -> None:
         log.warning("%s", problem)
-        self._problem = problem
-
-    def state(self) -> dict[str, Any]:
-        return {"nodes": self.nodes, "problem": self._problem}
+        self.problem = problem
 
 
 if __name__ == "__main__":

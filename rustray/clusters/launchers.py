@@ -19,13 +19,15 @@ import tomllib
 from collections.abc import Callable, Collection, Mapping, Sequence, Set
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, TypeVar
 
 from rustray.clusters.autoscaler import LaunchedNode
 from rustray.clusters.registry import LABEL
 from rustray.errors import ClusterStartError, OptionError
 from rustray.model.option_checks import unknown_name
 from rustray.wire.security import TOKEN_VARIABLE
+
+T = TypeVar("T")
 
 CONFIGURATION = ("~/.config/rustray/launchers.toml", "/etc/rustray/launchers.toml")
 """Configuration files. A section of the first file replaces the section with the same name in the second."""
@@ -374,7 +376,7 @@ def _archive(folder: str) -> bytes:
     return out.getvalue()
 
 
-def _in_parallel(work: Callable[[Any], object], items: Sequence[Any]) -> None:
+def _in_parallel(work: Callable[[T], object], items: Sequence[T]) -> None:
     """Call `work` for each item. Raises the first error after all calls have ended."""
     with ThreadPoolExecutor(16) as pool:
         for future in [pool.submit(work, item) for item in items]:

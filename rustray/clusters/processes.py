@@ -87,7 +87,7 @@ class HeadSettings:
     storage: str = ""  # the folder for the state. A relative path is inside the session folder.
     lifeline: bool = False  # stop when the starting program ends or closes the standard input
     cluster: str = ""  # the cluster's name
-    node: dict[str, object] = field(default_factory=dict)  # keywords of `NodeSettings` for later nodes
+    node: registry.NodeTemplate = field(default_factory=registry.NodeTemplate)
     folder: str = ""
 
     module: ClassVar[str] = "rustray.head.server"

@@ -20,7 +20,7 @@ import stat
 import tempfile
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypedDict
 
 from rustray.errors import ClusterStartError, OptionError
 from rustray.model.option_checks import suggestion
@@ -43,6 +43,17 @@ class NameTakenError(ClusterStartError):
     """Another cluster has this name."""
 
 
+class NodeTemplate(TypedDict, total=False):
+    """The keywords of `processes.NodeSettings` for the nodes that are added to a cluster later."""
+
+    resources: dict[str, float]
+    object_store_memory: int | None
+    object_spilling_directory: str
+    labels: dict[str, str]
+    host: str
+    insecure: bool
+
+
 class Process(NamedTuple):
     """A registered process.
 
@@ -61,7 +72,7 @@ class Process(NamedTuple):
     heads: Sequence[str] = ()  # the known addresses of the cluster's heads
     tls_folder: str = ""
     labels: Mapping[str, str] = {}  # the labels of a node
-    node: Mapping[str, Any] = {}  # keywords of `NodeSettings` for nodes that are added later
+    node: NodeTemplate = {}
     socket: str = ""  # the socket to which drivers and workers connect, "" for a head
     gateway: bool = False  # whether this is a node without slots, for the drivers of this machine
     notebook: str = ""  # the notebook whose next kernel can use this embedded server again

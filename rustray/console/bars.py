@@ -6,7 +6,7 @@ import json
 import re
 from dataclasses import dataclass
 from html import escape
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rustray.text.colours import (
     CANCELLED,
@@ -15,6 +15,9 @@ from rustray.text.colours import (
     RUNNING,
     TRACK,
 )
+
+if TYPE_CHECKING:
+    from rustray.client.records import Task
 
 WIDTH = 12
 """Width of the drawing in a terminal, in characters."""
@@ -119,19 +122,19 @@ _BAR = re.compile(r"(.*?)((?:: )? *\d+ %)( │.*?│)(.*)")
 _UP_AND_CLEAR = "\x1b[1A\x1b[2K"
 
 
-class Message(NamedTuple):
+class BarMessage(NamedTuple):
     id: str
     text: str
     over: bool
     content: dict[str, Any]
 
 
-def bar_content(id: str, text: str, html: str, over: bool) -> dict[str, Any]:
+def bar_content(id: str, text: str, html: str, over: bool) -> dict[str, object]:
     data = {"text/plain": text, "text/html": html, TYPE: {"over": over}}
     return {"data": data, "metadata": {}, "transient": {"display_id": id}}
 
 
-def read_bar(kind: str, text: str) -> Message | None:
+def read_bar(kind: str, text: str) -> BarMessage | None:
     """Return the bar in a Jupyter message, or None if there is none. `text` is the content of the message as JSON."""
     if kind not in (SHOW, UPDATE) or TYPE not in text:
         return None
@@ -139,28 +142,28 @@ def read_bar(kind: str, text: str) -> Message | None:
     data, id = message.get("data", {}), message.get("transient", {}).get("display_id", "")
     if TYPE not in data or not id:
         return None
-    return Message(id, str(data.get("text/plain", "")), bool(data[TYPE].get("over")), message)
+    return BarMessage(id, str(data.get("text/plain", "")), bool(data[TYPE].get("over")), message)
 
 
 class OpenBars:
     """The open bars and their tasks. A bar is closed when its task ends, even if the worker has died."""
 
     def __init__(self) -> None:
-        self._bars: dict[str, tuple[Message, Any]] = {}
+        self._bars: dict[str, tuple[BarMessage, Task]] = {}
 
     def __len__(self) -> int:
         return len(self._bars)
 
-    def take(self, message: Message, task: Any) -> None:
+    def take(self, message: BarMessage, task: Task) -> None:
         if message.over:
             self._bars.pop(message.id, None)
         else:
             self._bars[message.id] = (message, task)
 
-    def tasks(self) -> list[Any]:
+    def tasks(self) -> list[Task]:
         return [task for _message, task in self._bars.values()]
 
-    def end(self, task: Any) -> list[str]:
+    def end(self, task: Task) -> list[str]:
         """Remove the bars of a task that has ended. Return the contents of the messages that close them."""
         ids = [id for id, (_message, other) in self._bars.items() if other is task]
         texts = []

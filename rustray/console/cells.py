@@ -23,9 +23,9 @@ import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import PurePath
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from rustray.client.cancellation import Stop, finish_stop, unfinished_tasks
 from rustray.client.records import Task
@@ -36,11 +36,17 @@ from rustray.errors import SessionError
 from rustray.model.ids import is_internal_code
 
 if TYPE_CHECKING:
+    from comm.base_comm import BaseComm
+    from ipykernel.zmqshell import ZMQInteractiveShell
+    from IPython.core.interactiveshell import ExecutionResult
+
     from rustray.client.session import Session
 
-KEEP_CELLS = 10_000
+Cell = TypeVar("Cell")
+
+MAX_CELLS = 10_000
 """Maximum number of remembered cells, and also of ended threads. The oldest are forgotten first."""
-KEEP_OF_THREAD = 8
+MAX_CELLS_OF_THREAD = 8
 """Maximum number of remembered cells per thread. The thread of a subshell runs many cells."""
 SPARE = 100
 """How many cells are forgotten at once."""
@@ -49,7 +55,7 @@ Write = Callable[[str, str], None]
 """Called with kind and text: see `console.output`."""
 
 
-class CellTable:
+class CellTable(Generic[Cell]):
     """The cells of one session, by the number of the first task after the start of each cell.
 
     If a cell is forgotten, the output of its tasks is not shown. `rustray.logs` still returns it.
@@ -57,17 +63,17 @@ class CellTable:
 
     def __init__(self) -> None:
         self._first: list[int] = []
-        self._cells: list[Any] = []
-        self._of_threads: dict[int, list[tuple[int, Any]]] = {}
+        self._cells: list[Cell] = []
+        self._of_threads: dict[int, list[tuple[int, Cell | None]]] = {}
         """For each thread, its cells as (number of the first task, cell). If the cell is None, the thread has ended."""
         self._alive: set[int] = set()
         self._ended: deque[int] = deque()
 
-    def begin(self, first: int, cell: Any) -> None:
+    def begin(self, first: int, cell: Cell) -> None:
         """Start a cell. Tasks with the number `first` or higher belong to it."""
         self._first.append(first)
         self._cells.append(cell)
-        if len(self._first) > KEEP_CELLS + SPARE:
+        if len(self._first) > MAX_CELLS + SPARE:
             del self._first[:SPARE], self._cells[:SPARE]
 
     def note_threads(self, first: int, alive: set[int]) -> None:
@@ -81,14 +87,14 @@ class CellTable:
         for thread in self._alive - alive:
             if thread in self._of_threads:
                 self._of_threads[thread].append((first, None))
-                del self._of_threads[thread][:-KEEP_OF_THREAD]
+                del self._of_threads[thread][:-MAX_CELLS_OF_THREAD]
                 self._ended.append(thread)
-        while len(self._ended) > KEEP_CELLS:
+        while len(self._ended) > MAX_CELLS:
             if (thread := self._ended.popleft()) not in alive:
                 self._of_threads.pop(thread, None)
         self._alive = alive
 
-    def cell_of(self, number: int, thread: int = 0) -> Any:
+    def cell_of(self, number: int, thread: int = 0) -> Cell | None:
         """Return the cell that submitted the task `number` from this thread, or None if the cell is forgotten."""
         for first, cell in reversed(self._of_threads.get(thread, ())):
             if first <= number:
@@ -98,7 +104,7 @@ class CellTable:
         index = bisect.bisect_right(self._first, number) - 1
         return self._cells[index] if index >= 0 else None
 
-    def latest(self) -> Any:
+    def latest(self) -> Cell:
         """Return the cell that is running, or that ran last."""
         return self._cells[-1]
 
@@ -109,7 +115,7 @@ class CellOutput:
     _lock = threading.RLock()
     _waiting: set[CellOutput] = set()
 
-    def __init__(self, shell: Any, parent: dict[str, Any], logs: str) -> None:
+    def __init__(self, shell: ZMQInteractiveShell, parent: Mapping[str, object], logs: str) -> None:
         self._shell = shell
         self._parent = parent
         self._transcript = Transcript(logs)
@@ -142,7 +148,7 @@ class CellOutput:
                 publish(self._shell, self._parent, kind, text)
 
     def _is_running(self) -> bool:
-        running: dict[str, Any] = self._shell.get_parent()
+        running: Mapping[str, object] = self._shell.get_parent()
         return running.get("header") == self._parent.get("header")
 
     def _capture(self, kind: str, text: str) -> None:
@@ -161,7 +167,7 @@ def attach(session: Session) -> None:
         session.on_tick.append(output.terminal.tick)
         session.on_end.append(output.terminal.end)
         return
-    table = CellTable()
+    table = CellTable[CellOutput]()
 
     def begin(*_info: object) -> None:
         session.code.expire()
@@ -174,7 +180,7 @@ def attach(session: Session) -> None:
         if cell is not None:
             cell.take(kind, text, Source(name, pid))
 
-    def end(result: Any) -> None:
+    def end(result: ExecutionResult | None) -> None:
         CellOutput.show_due(float("inf"))
         # There is no result if the shell was interrupted outside the cell's code.
         interrupted = result is None or isinstance(result.error_in_exec, KeyboardInterrupt)
@@ -220,7 +226,7 @@ def writer() -> Write:
     return output.write if shell is None else CellOutput(shell, shell.get_parent(), "").take
 
 
-def publish(shell: Any, cell: Any, kind: str, text: str) -> None:
+def publish(shell: ZMQInteractiveShell, cell: Mapping[str, object], kind: str, text: str) -> None:
     for stream in STREAMS if kind not in STREAMS else (kind,):
         getattr(sys, stream).flush()  # keep the order with the cell's own output
     kernel = shell.kernel
@@ -234,7 +240,7 @@ def publish(shell: Any, cell: Any, kind: str, text: str) -> None:
     )
 
 
-def kernel_shell() -> Any:
+def kernel_shell() -> ZMQInteractiveShell | None:
     """Return the shell of this process's Jupyter kernel, or None outside a notebook."""
     ipykernel = sys.modules.get("ipykernel.zmqshell")
     if ipykernel is None:
@@ -288,7 +294,7 @@ def stop_reading(question: str) -> None:
             ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), ctypes.py_object(SystemExit))
 
 
-def running_cell() -> Any:
+def running_cell() -> str | None:
     """Return the id of the running cell, or None outside a notebook."""
     shell = kernel_shell()
     return None if shell is None else shell.get_parent().get("header", {}).get("msg_id")
@@ -323,7 +329,7 @@ def program_name() -> str:
 # the widget. The copy keeps the state for pages that are opened later. Changes by the user reach the copy, but not the
 # task.
 
-_comms: dict[str, Any] = {}
+_comms: dict[str, BaseComm] = {}
 
 
 def _receive_comm(kind: str, content: dict[str, Any]) -> None:

@@ -14,7 +14,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from rustray.client.records import OutputReceiver, Task
 from rustray.console import bars
@@ -34,18 +34,18 @@ Sink = Callable[[str, str, str, int, Task | None], None]
 class Output(OutputReceiver):
     """The output of one session's tasks. `sink` shows it. `internal_sink` shows the output of RustRay's own actors."""
 
-    def __init__(self, sink: Sink | None = None, keeps: bool = False) -> None:
+    def __init__(self, sink: Sink | None = None, has_logs: bool = False) -> None:
         self.sink = sink
         self.internal_sink: Sink | None = None
         self.logs = TaskLogs()
         self.bars = bars.OpenBars()
-        self._keeps = keeps
+        self._has_logs = has_logs
 
     def take(
         self, task: Task | None, kind: str, text: str, _number: int, pid: int, name: str | None = None
     ) -> None:
         """Receive output. `name` is the function's name if the task is not known."""
-        if task is not None and self._keeps:
+        if task is not None and self._has_logs:
             self.logs.add(task.number, kind, text, pid)
         if task is not None and (bar := bars.read_bar(kind, text)) is not None:
             self.bars.take(bar, task)
@@ -256,25 +256,25 @@ class TaskLogs:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._kept: dict[int, RecentOutput] = {}
+        self._by_task: dict[int, RecentOutput] = {}
         self._chars = 0
 
     def add(self, number: int, kind: str, text: str, pid: int) -> None:
         with self._lock:
-            self._chars += self._kept.setdefault(number, RecentOutput()).add(LogEntry(kind, text, pid))
-            while self._chars > ALL_CHARS and len(self._kept) > 1:
-                self._chars -= self._kept.pop(next(iter(self._kept))).chars
+            self._chars += self._by_task.setdefault(number, RecentOutput()).add(LogEntry(kind, text, pid))
+            while self._chars > ALL_CHARS and len(self._by_task) > 1:
+                self._chars -= self._by_task.pop(next(iter(self._by_task))).chars
 
     def of(self, number: int) -> TaskLog:
         """Return the log of a task. It is empty if nothing was kept."""
         with self._lock:
-            return self._kept.get(number, RecentOutput()).log()
+            return self._by_task.get(number, RecentOutput()).log()
 
 
 def plain_text(kind: str, content: str) -> str:
     """Return the text of a display for a terminal: one line, or "" if it only changes another display."""
     if kind != "display_data":
         return ""
-    data: dict[str, Any] = json.loads(content).get("data", {})
+    data: dict[str, object] = json.loads(content).get("data", {})
     plain = data.get("text/plain")
     return f"{plain}\n" if plain else f"<{', '.join(data)}>\n"

@@ -12,8 +12,9 @@ from __future__ import annotations
 import re
 import sys
 import traceback
-from collections.abc import Iterable
-from typing import Any
+from collections.abc import Callable, Iterable
+from types import TracebackType
+from typing import TYPE_CHECKING
 
 from rustray.errors.task_error import (
     RustRayError,
@@ -26,6 +27,9 @@ from rustray.errors.task_error import (
     without_rustray,
     worker_text,
 )
+
+if TYPE_CHECKING:
+    from IPython.core.interactiveshell import InteractiveShell
 
 _FRAME = re.compile(r'  File "(?P<file>.*)", line (?P<line>\d+)(?:, in (?P<name>.*))?')
 _CELL = re.compile(r"Cell In\[(\d+)\]")
@@ -50,8 +54,21 @@ def install() -> None:
         shell.set_custom_exc((KeyboardInterrupt, *_RAISED), _show)
 
 
+def running_shell() -> InteractiveShell:
+    """Return IPython's shell, in a kernel or in a terminal. Only code that IPython has called may use this."""
+    from IPython.core.getipython import get_ipython
+
+    shell: InteractiveShell | None = get_ipython()
+    assert shell is not None
+    return shell
+
+
 def _show(
-    shell: Any, kind: type[BaseException], error: BaseException, trace: Any, tb_offset: int | None = None
+    shell: InteractiveShell,
+    kind: type[BaseException],
+    error: BaseException,
+    trace: TracebackType | None,
+    tb_offset: int | None = None,
 ) -> None:
     if isinstance(error, KeyboardInterrupt) or is_raised_by_rustray(trace):
         _trim_causes(error)
@@ -60,9 +77,7 @@ def _show(
 
 
 def _render_own(error: RustRayError) -> list[str]:
-    from IPython.core.getipython import get_ipython
-
-    shell: Any = get_ipython()
+    shell = running_shell()
     if isinstance(error.__cause__, TaskError):
         return "\n".join(_rendered_with(error.__cause__, error, shell)).splitlines()
     _trim_causes(error)
@@ -72,7 +87,7 @@ def _render_own(error: RustRayError) -> list[str]:
     return shown
 
 
-def _rendered_with(cause: TaskError, error: RustRayError, shell: Any) -> list[str]:
+def _rendered_with(cause: TaskError, error: RustRayError, shell: InteractiveShell) -> list[str]:
     """Render the failure of an actor's constructor, followed by the message of `error`."""
     name = type(error).__name__
     message = str(error).removesuffix(str(cause)).rstrip()
@@ -85,8 +100,6 @@ def render_called(error: BaseException) -> list[str]:
 
     Without such frames, return only the message, because the notebook already shows where the magic is.
     """
-    from IPython.core.getipython import get_ipython
-
     trace = error.__traceback__
     while trace is not None and not starts_in_rustray(trace):
         trace = trace.tb_next
@@ -101,7 +114,7 @@ def render_called(error: BaseException) -> list[str]:
     if not frames:
         return "".join(traceback.format_exception_only(error)).splitlines()
     _trim_causes(error)
-    shell: Any = get_ipython()
+    shell = running_shell()
     shown: list[str] = shell.InteractiveTB.structured_traceback(
         type(error), error, join_frames(frames), tb_offset=0
     )
@@ -118,19 +131,17 @@ def _trim_causes(error: BaseException) -> None:
 
 
 def _render(error: TaskError) -> list[str]:
-    from IPython.core.getipython import get_ipython
-
-    return "\n".join(rendered(error, get_ipython())).splitlines()
+    return "\n".join(rendered(error, running_shell())).splitlines()
 
 
-def rendered(error: TaskError, shell: Any) -> list[str]:
+def rendered(error: TaskError, shell: InteractiveShell) -> list[str]:
     """Return the traceback of `error` as lines, in the colours of `shell`."""
     failed = plain_error(error)
     name = type(failed if failed.cause is None else failed.cause).__name__
     return [*_rendered(failed, name, local_frames(error), shell), *getattr(error, "__notes__", ())]
 
 
-def _rendered(failed: TaskError, name: str, here: list[Frame], shell: Any) -> list[str]:
+def _rendered(failed: TaskError, name: str, here: list[Frame], shell: InteractiveShell) -> list[str]:
     lines: list[str] = ["-" * 75, shell.InteractiveTB.prepare_header(name), *_coloured(here, shell)]
     for caller in reversed(failed.callers):
         lines.append(f"  -- in {caller.function_name}(), {worker_text(caller.pid)}")
@@ -150,7 +161,7 @@ def _is_of_shell(frame: traceback.FrameSummary) -> bool:
     return is_library or (frame.line or "").startswith("get_ipython().run_")
 
 
-def _text(text: str, shell: Any) -> list[str]:
+def _text(text: str, shell: InteractiveShell) -> list[str]:
     """Add colours to the frames and the last line of a traceback that arrived as text."""
     coloured: list[str] = []
     frames: list[Frame] = []
@@ -178,27 +189,40 @@ def _text(text: str, shell: Any) -> list[str]:
     return [*coloured, *_coloured(frames, shell)]
 
 
-def _coloured(frames: list[Frame], shell: Any) -> Iterable[str]:
+def _coloured(frames: list[Frame], shell: InteractiveShell) -> Iterable[str]:
     if not frames:
         return []
     for file, *_rest in frames:
         name_cell(file, shell)
     # The shell's formatter knows the user's colours. It returns the header first and the exception last.
-    shown = shell.SyntaxTB.structured_traceback(Exception, None, list(frames), 0)
+    shown = format_frames(shell, Exception, None, frames, 0)
     return [line.rstrip("\n") for line in shown[1:-1]]
 
 
-def name_cell(file: str, shell: Any) -> None:
+def format_frames(
+    shell: InteractiveShell,
+    kind: type,
+    error: BaseException | None,
+    frames: list[Frame],
+    offset: int | None = None,
+) -> list[str]:
+    format: Callable[..., list[str]] = (
+        shell.SyntaxTB.structured_traceback
+    )  # its annotation has no list of frames
+    return format(kind, error, list(frames), offset)
+
+
+def name_cell(file: str, shell: InteractiveShell) -> None:
     """Make IPython show the file of a `%%remote` cell like its own cells."""
     if cell := _CELL.fullmatch(file):
         getattr(shell.compile, "_filename_map", {}).setdefault(file, int(cell[1]))
 
 
-def _message(text: str, shell: Any) -> Iterable[str]:
+def _message(text: str, shell: InteractiveShell) -> Iterable[str]:
     """Add colours to the line of an exception, such as "ValueError: no"."""
     name, colon, message = text.partition(": ")
     if "\n" in name:
         name, colon, message = text, "", ""
     kind = type(name, (Exception,), {"__module__": "builtins"})
-    shown = shell.SyntaxTB.structured_traceback(kind, kind(message) if colon else kind(), [], 0)
+    shown = format_frames(shell, kind, kind(message) if colon else kind(), [], 0)
     return [shown[-1].rstrip("\n")]

@@ -12,7 +12,7 @@ The warnings add no work to submitting tasks or waiting for them. The session's 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Hashable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from rustray.client.task_queue import first_of
@@ -47,7 +47,7 @@ class WaitWarnings:
         session: Session,
         write: Write,
         waits: Callable[[], bool] | None = None,
-        place: Callable[[], Any] = cells.running_cell,
+        place: Callable[[], Hashable] = cells.running_cell,
     ) -> None:
         self._session = session
         self._write = write
@@ -56,11 +56,11 @@ class WaitWarnings:
         self._waiting_since: float | None = None
         self._stuck_since: dict[bytes, float] = {}
         """For each class or actor, the time when its tasks were first seen without a worker."""
-        self._queries: set[tuple[bytes, Any, float]] = set()
+        self._queries: set[tuple[bytes, Hashable, float]] = set()
         """The queries that were sent to the head: class or actor, place, and the seconds of waiting."""
-        self._warned: set[tuple[object, Any]] = set()
+        self._warned: set[tuple[object, Hashable]] = set()
         """The subjects of the warnings in the present place."""
-        self._last_place: Any = None
+        self._last_place: Hashable = None
         session.head.on_wait.append(self.on_head_wait)
 
     def tick(self, now: float) -> None:
@@ -161,7 +161,9 @@ def needs_warning(details: Mapping[str, Any], job: int) -> bool:
 
 
 def attach(
-    session: Session, waits: Callable[[], bool] | None = None, place: Callable[[], Any] = cells.running_cell
+    session: Session,
+    waits: Callable[[], bool] | None = None,
+    place: Callable[[], Hashable] = cells.running_cell,
 ) -> None:
     """Watch a session and print its warnings in the running cell, or else on standard error. See `WaitWarnings`."""
 

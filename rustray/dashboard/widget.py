@@ -106,7 +106,7 @@ class Dashboard:
 
     def _ipython_display_(self) -> None:
         data, metadata = self.widget._repr_mimebundle_()  # type: ignore[misc]
-        display({**data, "text/plain": repr(self)}, metadata=metadata, raw=True)  # type: ignore[no-untyped-call]
+        display({**data, "text/plain": repr(self)}, metadata=metadata, raw=True)
         shell = kernel_shell()
         # VS Code would always show the picture.
         if shell is not None and "__vsc_ipynb_file__" not in shell.user_ns:
@@ -123,7 +123,7 @@ class Dashboard:
             + f"<small>{clock(time.time())}</small>{html}</div>",
             "text/plain": "",
         }
-        display(data, raw=True, display_id=f"rustray-{self._key}", update=update)  # type: ignore[no-untyped-call]
+        display(data, raw=True, display_id=f"rustray-{self._key}", update=update)
 
 
 class _Updater:

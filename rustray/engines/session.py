@@ -445,7 +445,7 @@ class LocalActor:
         self._session = session
         self._name = cls.__name__
         inner = copy.copy(session)  # the same session, but the output of its tasks goes to the actor
-        inner.output = output = Output(keeps=True)
+        inner.output = output = Output(has_logs=True)
         output.logs = output_of(session).logs
         inner.leases = EngineFunctions(inner)
         self._loop = loop = asyncio.new_event_loop()

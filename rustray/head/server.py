@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from rustray.clusters import registry
 from rustray.clusters.daemon import Daemon, read_settings
+from rustray.clusters.processes import HeadSettings
 from rustray.consensus.replica import grpc_address, raft_address
 from rustray.errors import ClusterStartError, OptionError, VersionMismatchError
 from rustray.head import commands
@@ -61,14 +62,14 @@ def check_state_build(storage: str) -> None:
 
 
 def main() -> None:
-    """Run a head. The settings come from standard input (`clusters.processes.HeadSettings`)."""
-    HeadProcess(read_settings()).run()
+    """Run a head. The settings come from standard input."""
+    HeadProcess(read_settings(HeadSettings)).run()
 
 
-class HeadProcess(Daemon):
+class HeadProcess(Daemon[HeadSettings]):
     """Runs one head: its copy of the replicated log, and the control plane while it is the leader."""
 
-    def __init__(self, settings: dict[str, Any]) -> None:
+    def __init__(self, settings: HeadSettings) -> None:
         super().__init__(settings, "head")
         self._address = ""
         self._heads: list[str] = []
@@ -87,13 +88,13 @@ class HeadProcess(Daemon):
         from rustray.wire.channels import ChannelServer
 
         settings = self.settings
-        security = Security.load(settings["token"], settings["tls_folder"])
-        check_bind(settings["host"], security, settings["insecure"])
+        security = Security.load(settings.token, settings.tls_folder)
+        check_bind(settings.host, security, settings.insecure)
         self._channels = ChannelServer(security, self._on_channel)
-        bound = await self._channels.start(settings["host"], settings["port"])
-        self._heads = settings["heads"] or [reachable_address(bound)]
+        bound = await self._channels.start(settings.host, settings.port)
+        self._heads = list(settings.heads) or [reachable_address(bound)]
         self._address = _own_address(bound, self._heads)
-        self._storage = settings["storage"] or registry.head_storage(self._address)
+        self._storage = settings.storage or registry.head_storage(self._address)
         check_state_build(self._storage)
         others = [raft_address(head) for head in self._heads if head != self._address]
         host, _port = split_address(bound)
@@ -219,7 +220,7 @@ class HeadProcess(Daemon):
             await self._channels.stop()
         if self._replica is not None:
             self._replica.close()
-            if not self.failed and len(self._heads) == 1 and not self.settings["storage"]:
+            if not self.failed and len(self._heads) == 1 and not self.settings.storage:
                 shutil.rmtree(self._storage, ignore_errors=True)
 
 

@@ -14,6 +14,7 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from rustray.clusters.daemon import Daemon, Ticks, can_start_threads, read_settings
+from rustray.clusters.processes import ServerSettings
 from rustray.errors import RustRayError
 from rustray.node import zygote
 
@@ -31,15 +32,15 @@ FIRST_DRIVER_TIMEOUT_S = 30.0  # a server stops if no driver connects within thi
 
 
 def main() -> None:
-    """Run a server with the settings from standard input: see `clusters.processes.ServerSettings`."""
-    settings = read_settings()
+    """Run a server with the settings from standard input."""
+    settings = read_settings(ServerSettings)
     Server(settings, *zygote.start()).run()
 
 
-class Server(Daemon):
+class Server(Daemon[ServerSettings]):
     """The head and the node exchange their messages by function calls."""
 
-    def __init__(self, settings: dict[str, Any], zygote_pid: int, zygote_socket: socket.socket) -> None:
+    def __init__(self, settings: ServerSettings, zygote_pid: int, zygote_socket: socket.socket) -> None:
         super().__init__(settings, "server")
         from rustray.head.commits import LocalLog
         from rustray.head.control_plane import Head
@@ -64,9 +65,9 @@ class Server(Daemon):
             "hostname": socket.gethostname(),
             "pid": os.getpid(),
             "alive": True,
-            "socket": settings["socket"],
+            "socket": settings.socket,
         }
-        self.head.members.on_node_up(name, self._host.resources(), settings["labels"], info, self._to_node)
+        self.head.members.on_node_up(name, self._host.resources(), settings.labels, info, self._to_node)
 
     def _to_node(self, message: Message) -> None:
         self._ticks.on_event()
@@ -101,8 +102,8 @@ class Server(Daemon):
 
             reason = "this cluster belongs to one driver, so other nodes cannot join it"
             server = module.GrpcServer(
-                self.settings["socket"],
-                Security(self.settings["token"]),
+                self.settings.socket,
+                Security(self.settings.token),
                 lambda channel, _hello: channel.close(reason),
             )
             address = await server.start("127.0.0.1", 0)
@@ -149,7 +150,7 @@ class Server(Daemon):
             return
         busy = any(worker.leases and worker.actor is None for worker in self.node.pool.workers.values())
         is_needed = self.node.jobs.has_detached_actors or self.head.state.versions.has_values
-        if must_end(self.loop.time() - since, self.settings["linger_s"], is_needed, busy):
+        if must_end(self.loop.time() - since, self.settings.linger_s, is_needed, busy):
             self.stop()
 
     async def end(self) -> None:

@@ -19,6 +19,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from rustray.clusters.daemon import Daemon, Ticks, read_settings
+from rustray.clusters.processes import NodeSettings, ServerSettings
 from rustray.errors import AuthenticationError, ClusterStartError, RustRayError, VersionMismatchError
 from rustray.node import zygote
 from rustray.node.agent import NodeAgent
@@ -50,23 +51,23 @@ _REFUSALS = {"token": AuthenticationError, "version": VersionMismatchError}
 
 
 def main() -> None:
-    """Run a node. It reads `clusters.processes.NodeSettings` from standard input."""
-    settings = read_settings()
+    """Run a node. It reads its settings from standard input."""
+    settings = read_settings(NodeSettings)
     NodeProcess(settings, *zygote.start()).run()
 
 
-class NodeProcess(Daemon):
+class NodeProcess(Daemon[NodeSettings]):
     """The process of a node.
 
     SIGTERM ends the node immediately, and its running tasks are lost. SIGUSR1 drains the node first, for up to
     `DRAIN_S`. SIGUSR2 drains it until all tasks have finished.
     """
 
-    def __init__(self, settings: dict[str, Any], zygote_pid: int, zygote_socket: socket.socket) -> None:
+    def __init__(self, settings: NodeSettings, zygote_pid: int, zygote_socket: socket.socket) -> None:
         super().__init__(settings, "node")
 
         self._name = f"node-{os.urandom(4).hex()}"
-        self._gateway: bool = settings["gateway"]
+        self._gateway = settings.gateway
         self._address = ""
         self._draining = False
         self._reported_lost = False
@@ -85,21 +86,21 @@ class NodeProcess(Daemon):
         from rustray.wire.security import Security, check_bind, reachable_address, reachable_host, source_host
 
         settings = self.settings
-        self._security = Security.load(settings["token"], settings["tls_folder"])
-        may_listen = self._security.tls or settings["insecure"]
-        host = settings["host"] or (reachable_host if may_listen else source_host)(settings["heads"][0])
-        check_bind(host, self._security, settings["insecure"])
-        self._grpc = GrpcServer(settings["socket"], self._security, self._on_channel)
-        bound = await self._grpc.start(host, settings["port"])
-        self._address = reachable_address(bound, settings["heads"][0])
-        self._link = HeadLink(self.loop, self, settings["heads"], self._security)
+        self._security = Security.load(settings.token, settings.tls_folder)
+        may_listen = self._security.tls or settings.insecure
+        host = settings.host or (reachable_host if may_listen else source_host)(settings.heads[0])
+        check_bind(host, self._security, settings.insecure)
+        self._grpc = GrpcServer(settings.socket, self._security, self._on_channel)
+        bound = await self._grpc.start(host, settings.port)
+        self._address = reachable_address(bound, settings.heads[0])
+        self._link = HeadLink(self.loop, self, settings.heads, self._security)
         self._link.start()
         try:
-            await asyncio.wait_for(asyncio.shield(self._first_join), settings["join_timeout"])
+            await asyncio.wait_for(asyncio.shield(self._first_join), settings.join_timeout)
         except TimeoutError:
             raise ClusterStartError(
-                f"No head accepted this node within {settings['join_timeout']:g} s. "
-                f"Tried: {', '.join(settings['heads'])}. Last error: {self._link.session.trouble}"
+                f"No head accepted this node within {settings.join_timeout:g} s. "
+                f"Tried: {', '.join(settings.heads)}. Last error: {self._link.session.trouble}"
             ) from None
         self._host.listen()
         self._ticks.start()
@@ -122,7 +123,7 @@ class NodeProcess(Daemon):
             "number": number,
             "epoch": epoch,
             "resources": self._host.resources(),
-            "labels": self.settings["labels"],
+            "labels": self.settings.labels,
             "address": self._address,
             "hostname": socket.gethostname(),
             "pid": os.getpid(),
@@ -314,7 +315,7 @@ class NodeHost:
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        settings: dict[str, Any],
+        settings: NodeSettings | ServerSettings,
         zygote_pid: int,
         zygote_socket: socket.socket,
     ) -> None:
@@ -327,10 +328,10 @@ class NodeHost:
 
     def resources(self) -> dict[str, float]:
         """Return the resources of the node. A gateway has none."""
-        if not self._settings["resources"]:
+        if not self._settings.resources:
             return {}
-        room = store_capacity(self._settings["object_store_memory"])
-        return {**self._settings["resources"], "object_store_memory": float(room)}
+        room = store_capacity(self._settings.object_store_memory)
+        return {**self._settings.resources, "object_store_memory": float(room)}
 
     def make_agent(
         self,
@@ -342,21 +343,21 @@ class NodeHost:
         self.agent = NodeAgent(
             self._loop,
             name,
-            self._settings["resources"],
-            self._settings["folder"],
+            self._settings.resources,
+            self._settings.folder,
             self._spawner,
-            self._settings["object_store_memory"],
+            self._settings.object_store_memory,
             neighbours,
             head,
             on_driver_gone,
-            self._settings["object_spilling_directory"],
+            self._settings.object_spilling_directory,
         )
         return self.agent
 
     def listen(self) -> None:
         self._listener = listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        listener.bind(self._settings["socket"])
-        os.chmod(self._settings["socket"], 0o600)
+        listener.bind(self._settings.socket)
+        os.chmod(self._settings.socket, 0o600)
         listener.listen(128)
         listener.setblocking(False)
         self._loop.add_reader(listener.fileno(), self._accept, listener)

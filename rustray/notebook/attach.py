@@ -6,7 +6,7 @@ import contextlib
 import threading
 from collections import Counter
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import rustray.clusters
 from rustray.console import cells
@@ -17,11 +17,14 @@ from rustray.notebook.cell_client import CellClient, earlier_clients
 from rustray.notebook.cell_run import named_cells
 from rustray.notebook.connect import notebook_session
 
+if TYPE_CHECKING:
+    from rustray.client.objects import ObjectRef
+
 
 class AttachedCell(NamedTuple):
     client: CellClient
     card: CellCard
-    results: list[Any]
+    results: Sequence[ObjectRef | list[ObjectRef]]
     """The ref of the cell's value, then the refs of its `-o` variables. For `--map`, lists of refs. [] if lost."""
 
 
@@ -70,7 +73,9 @@ def attach() -> Attached:
     for client in earlier_clients(notebook_session()):
         try:
             # The earlier kernel has already shown the results of the other cells.
-            found += [(client, state) for state in client.cells() if state.kept or state.status == RUNNING]
+            found += [
+                (client, state) for state in client.cells() if state.has_results or state.status == RUNNING
+            ]
         except RustRayError as error:
             print(f"rustray: the cells of an earlier kernel are not available: {error}")
     found.sort(key=lambda item: item[1].started)
@@ -105,7 +110,7 @@ def _bind_value(variables: dict[str, Any], name: str) -> None:
 
 def _attached(client: CellClient, state: CellState, name: str) -> AttachedCell:
     card = CellCard(state, name, from_before=True)
-    rows = client.results(state.cell) if state.kept else []
+    rows = client.results(state.cell) if state.has_results else []
     if state.status == RUNNING:
         client.follow(state.cell, state.name, named=True)
     columns = [list(column) for column in zip(*rows, strict=True)]

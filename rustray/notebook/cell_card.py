@@ -9,9 +9,9 @@ from __future__ import annotations
 import json
 import threading
 import time
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from html import escape
-from typing import Any
 
 from rustray.console import cells
 from rustray.console.bars import colour_bar, laid_out, task_counts
@@ -39,7 +39,7 @@ class CellState:
     started, ended: in seconds since the epoch. `ended` is None while the cell runs.
     wanted: the variables of `-o`.
     mapped: whether `--map` was given.
-    kept: whether the cell server still has its results.
+    has_results: whether the cell server still has its results.
     ends: the expected end in seconds since the epoch, or None. States that differ only in this value are equal, because
         it changes all the time.
     failure: the error of the first failed task, for example "ValueError: no".
@@ -56,7 +56,7 @@ class CellState:
     ended: float | None = None
     wanted: tuple[str, ...] = ()
     mapped: bool = False
-    kept: bool = True
+    has_results: bool = True
     ends: float | None = field(default=None, compare=False)
     stopped: int = 0
     failure: str = ""
@@ -121,7 +121,7 @@ class CellCard:
         self._display_id = f"rustray-{state.cell}"
         self.is_shown = False
         self._from_before = from_before
-        self._parent: dict[str, Any] | None = None
+        self._parent: Mapping[str, object] | None = None
         """For a cell of an earlier kernel, the request of the notebook cell that has attached it."""
         self._lock = threading.Lock()
 
@@ -148,7 +148,7 @@ class CellCard:
         self.is_shown = True
         if self._from_before and (shell := cells.kernel_shell()) is not None:
             self._parent = shell.get_parent()
-        display(self, display_id=self._display_id)  # type: ignore[no-untyped-call]
+        display(self, display_id=self._display_id)
 
     def update(self, state: CellState) -> None:
         """Show a new state. Any thread can call this.

@@ -11,12 +11,13 @@ import threading
 import time
 import uuid
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, TypeVar
 
 import rustray
 from rustray.api.actors import ActorHandle
 from rustray.client.cancellation import Stopped
 from rustray.client.objects import ObjectRef
+from rustray.client.records import Task
 from rustray.client.session import Session
 from rustray.console import cells, output
 from rustray.console.output import TaskLog
@@ -26,9 +27,14 @@ from rustray.model import ids
 from rustray.model.ids import CELL_SERVER_PREFIX, is_internal_name
 from rustray.notebook import connect
 from rustray.notebook.cell_card import LEFT, LOST, STOPPED, CellCard, CellState
-from rustray.notebook.cell_server import CellServer, Rows
+from rustray.notebook.cell_server import CellOutcome, CellServer, Rows
 from rustray.notebook.cell_task import CellRequest
 from rustray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
+
+if TYPE_CHECKING:
+    from rustray.api.signatures import ActorKeywords
+
+T = TypeVar("T")
 
 log = logging.getLogger(__name__)
 
@@ -55,7 +61,7 @@ class CellClient:
 
     # -- cells -----------------------------------------------------------------------------------------
 
-    def run(self, request: CellRequest, on_output: Callable[[], None]) -> ObjectRef:
+    def run(self, request: CellRequest, on_output: Callable[[], None]) -> ObjectRef[CellOutcome]:
         """Run a cell and show its output. Return the ref of the result of `CellServer.run_cell`.
 
         `on_output` is called for each output, in any thread.
@@ -110,7 +116,7 @@ class CellClient:
         return log
 
 
-def result_of(ref: ObjectRef) -> Any:
+def result_of(ref: ObjectRef[T]) -> T:
     """Wait for the result of a call of the cell server. If the call failed, raise the original error."""
     try:
         return rustray.get(ref)
@@ -136,17 +142,16 @@ class CallOutputs:
     def __init__(self, session: Session) -> None:
         self.session = session
         self._lock = threading.Lock()
-        self._table = cells.CellTable()
+        self._table = cells.CellTable[Show]()
 
-    def call(self, show: Show, call: Callable[[], Any]) -> ObjectRef:
+    def call(self, show: Show, call: Callable[[], ObjectRef]) -> ObjectRef:
         """Make a call, and let `show` receive its output."""
         with self._lock:  # other subshells also make such calls; this call gets the next number
             self._table.begin(self.session.link.next_number(), show)
-            ref: ObjectRef = call()
-        return ref
+            return call()
 
-    def take(self, kind: str, text: str, _name: str, pid: int, task: Any) -> None:
-        show = self._table.cell_of(task.number)
+    def take(self, kind: str, text: str, _name: str, pid: int, task: Task | None) -> None:
+        show = None if task is None else self._table.cell_of(task.number)
         if show is not None:
             show(kind, text, pid)
 
@@ -179,7 +184,7 @@ def cell_client(session: Session) -> CellClient:
 
 
 def _new_client(session: Session) -> CellClient:
-    options: dict[str, Any] = {
+    options: ActorKeywords = {
         "name": CELL_SERVER_PREFIX + uuid.uuid4().hex[:12],
         "namespace": connect.notebook_path() or None,
         "lifetime": "detached",

@@ -15,7 +15,7 @@ from argparse import ArgumentTypeError
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from types import FunctionType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from IPython.core.magic import Magics, cell_magic, magics_class, output_can_be_silenced
 
@@ -28,6 +28,7 @@ from rustray.model.options import TaskOptions
 from rustray.notebook.cell_card import FAILED, SENDING, CellCard, CellState
 from rustray.notebook.cell_client import cell_client
 from rustray.notebook.cell_run import CellRun, LoopRefs, NoValues, named_cells
+from rustray.notebook.cell_server import Rows
 from rustray.notebook.cell_source import CellCode, definitions, read_cell
 from rustray.notebook.cell_task import CellRequest, Sent
 from rustray.notebook.connect import notebook_session
@@ -37,6 +38,9 @@ from rustray.notebook.worker_cell import GLOBALS_NAME, PickledValue
 from rustray.serialization.global_names import names_in_text
 from rustray.text.command_line import Parser, parse_line
 from rustray.worker import library_settings
+
+if TYPE_CHECKING:
+    from IPython.core.interactiveshell import ExecutionResult, InteractiveShell
 
 
 def add_task_options(parser: Parser) -> None:
@@ -163,7 +167,7 @@ ACTOR.add_argument(
 add_task_options(ACTOR)
 
 
-def actor_magic(shell: Any, options: dict[str, Any], body: str) -> Any:
+def actor_magic(shell: InteractiveShell, options: dict[str, Any], body: str) -> object:
     name = options.pop("variable")
     arguments = options.pop("arguments", "")
     code, number, _file = read_shell_cell(shell, body)
@@ -253,7 +257,7 @@ ONLY_RUNNING = {"wanted": "-o", "name": "--name", "background": "-b", "loop": "-
 """Options that have no meaning for a cell of definitions."""
 
 
-def remote_cell_magic(shell: Any, options: dict[str, Any], body: str) -> Any:
+def remote_cell_magic(shell: InteractiveShell, options: dict[str, Any], body: str) -> object:
     """Run `%%remote` on a cell. Return the value to show."""
     if not body.strip():
         return None
@@ -284,7 +288,9 @@ def remote_cell_magic(shell: Any, options: dict[str, Any], body: str) -> Any:
     return value
 
 
-def read_shell_cell(shell: Any, body: str, bound: tuple[str, ...] = ()) -> tuple[CellCode, int, str]:
+def read_shell_cell(
+    shell: InteractiveShell, body: str, bound: tuple[str, ...] = ()
+) -> tuple[CellCode, int, str]:
     """Return the code of the running cell, its number, and its file name in tracebacks.
 
     `bound` are variables that are assigned before the cell runs.
@@ -292,6 +298,7 @@ def read_shell_cell(shell: Any, body: str, bound: tuple[str, ...] = ()) -> tuple
     # The empty first line replaces the line of the magic, so that line numbers match the notebook.
     source = "\n" + shell.transform_cell(body)
     # Depending on the version of IPython, shell.execution_count is the number of this cell or of the next one.
+    assert shell.history_manager is not None
     number = len(shell.history_manager.input_hist_parsed) - 1
     file = f"Cell In[{number}]"
     return read_cell(source, file, bound), number, file
@@ -300,7 +307,7 @@ def read_shell_cell(shell: Any, body: str, bound: tuple[str, ...] = ()) -> tuple
 # -- a cell of definitions ---------------------------------------------------------------------------------
 
 
-def define(shell: Any, code: CellCode, number: int, options: dict[str, Any]) -> None:
+def define(shell: InteractiveShell, code: CellCode, number: int, options: dict[str, Any]) -> None:
     """Execute a cell of definitions, and make its functions and classes remote."""
     space = shell.user_ns
     # With IPython's own file name for the cell, `inspect` finds the source. The source is sent with the code.
@@ -328,7 +335,7 @@ _LIBRARIES = frozenset({"anndata", "numpy", "pandas", "polars", "pyarrow", "torc
 """The libraries whose values can be large. For other classes, reading the size may run the user's code."""
 
 
-def _size(value: Any) -> int:
+def _size(value: object) -> int:
     """Estimate the size of an array or table in bytes. `sys.getsizeof` takes seconds for a large DataFrame."""
     if type(value).__module__.partition(".")[0] not in _LIBRARIES:
         return 0
@@ -337,13 +344,13 @@ def _size(value: Any) -> int:
 
 
 def _run(
-    shell: Any,
+    shell: InteractiveShell,
     code: CellCode,
     file: str,
     wanted: tuple[str, ...],
     loop: MapClause | None,
     options: dict[str, Any],
-) -> Any:
+) -> object:
     session = notebook_session()
     background, timeout = options.pop("background", False), options.pop("timeout", None)
     TaskOptions.build(options)  # report wrong options before anything is sent
@@ -400,11 +407,15 @@ def _run(
     values = [row[0] for row in rows]
     if loop is None:
         return values[0]
-    return NoValues(values) if values and all(value is None for value in values) else values
+    return NoValues([None] * len(values)) if values and all(value is None for value in values) else values
 
 
 def _pickled_variables(
-    session: Session, shell: Any, variables: dict[str, Any], mentioned: dict[str, Any], shared: bool
+    session: Session,
+    shell: InteractiveShell,
+    variables: dict[str, object],
+    mentioned: dict[str, object],
+    shared: bool,
 ) -> Sent:
     """Pickle the variables of a cell. The `mentioned` variables are left out if they cannot be pickled."""
     name = "variables of the cell"
@@ -419,7 +430,7 @@ def _pickled_variables(
         return pickled(session, with_globals({**sent, **variables}, shell), name, shared)
 
 
-def with_globals(variables: dict[str, Any], shell: Any) -> dict[str, Any]:
+def with_globals(variables: dict[str, object], shell: InteractiveShell) -> dict[str, object]:
     """Add a function that shares its global variables with the functions and classes of the notebook.
 
     The cell runs with these global variables, so that functions and methods see what the cell assigns.
@@ -442,20 +453,20 @@ def _library_settings(session: Session) -> PickledValue | None:
     return sent if isinstance(sent, PickledValue) else None
 
 
-def _elements(shell: Any, session: Session, loop: MapClause) -> list[Sent]:
+def _elements(shell: InteractiveShell, session: Session, loop: MapClause) -> list[Sent]:
     return [
         pickled(session, element, f"element {position} of {loop.iterable}")
         for position, element in enumerate(shell.ev(loop.iterable))
     ]
 
 
-def _bind(shell: Any, request: CellRequest, rows: list[list[Any]]) -> Any:
+def _bind(shell: InteractiveShell, request: CellRequest, rows: Rows) -> object:
     """Assign the refs of a background cell to variables. Return the ref of its value, or a list for `--map`."""
     columns = [list(column) for column in zip(*rows, strict=True)] or [
         [] for _ in range(1 + len(request.wanted))
     ]
     if request.elements is not None:
-        refs: list[Any] = [LoopRefs(column) for column in columns]
+        refs: list[object] = [LoopRefs(column) for column in columns]
     else:
         refs = [column[0] for column in columns]
     named_cells(shell.user_ns)[request.name] = refs[0]
@@ -463,7 +474,7 @@ def _bind(shell: Any, request: CellRequest, rows: list[list[Any]]) -> Any:
     return refs[0]
 
 
-def captured(reads: Iterable[str], shell: Any) -> dict[str, Any]:
+def captured(reads: Iterable[str], shell: InteractiveShell) -> dict[str, object]:
     """Return the notebook variables among `reads`, without the variables of IPython."""
     space, hidden = shell.user_ns, shell.user_ns_hidden
     return {
@@ -475,17 +486,19 @@ def captured(reads: Iterable[str], shell: Any) -> dict[str, Any]:
 
 @magics_class
 class CellMagics(Magics):
+    shell: InteractiveShell
+
     @output_can_be_silenced
     @cell_magic
     @documented(REMOTE)
-    def remote(self, line: str, cell: str) -> Any:
+    def remote(self, line: str, cell: str) -> object:
         with short_errors():
             options = parse_line(REMOTE, line)
             return None if options is None else remote_cell_magic(self.shell, options, cell)
 
     @cell_magic
     @documented(ACTOR)
-    def actor(self, line: str, cell: str) -> Any:
+    def actor(self, line: str, cell: str) -> object:
         with short_errors():
             options = parse_line(ACTOR, line)
             return None if options is None else actor_magic(self.shell, options, cell)
@@ -493,7 +506,7 @@ class CellMagics(Magics):
 
 # -- variables that exist only on a worker -----------------------------------------------------------------
 
-UNRETURNED_KEPT = 1000
+MAX_HINTS = 1000
 """The maximum number of names. The oldest are removed first."""
 _UNDEFINED = re.compile(r"name '(\w+)' is not defined")
 
@@ -514,11 +527,11 @@ def note_unreturned(cell: str, names: Iterable[str], imports: Mapping[str, str])
                 f"{name} exists only on the worker of the cell {cell}. To copy it to the notebook, run that cell again "
                 f"with %%remote -o {name}"
             )
-    while len(_hints) > UNRETURNED_KEPT:
+    while len(_hints) > MAX_HINTS:
         del _hints[next(iter(_hints))]
 
 
-def print_hint(result: Any) -> None:
+def print_hint(result: ExecutionResult | None) -> None:
     """IPython calls this after each cell. If the cell raised a NameError, print where the variable is."""
     # There is no result if the shell was interrupted outside the cell's code.
     if result is not None and (text := unreturned_hint(result.error_in_exec)):

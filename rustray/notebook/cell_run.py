@@ -13,7 +13,7 @@ import math
 import time
 from collections import UserDict
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import rustray
 from rustray.client.cancellation import Stopped
@@ -24,9 +24,12 @@ from rustray.errors import GetTimeoutError, RustRayError, TaskCancelledError, Ta
 from rustray.notebook import connect
 from rustray.notebook.cell_card import FAILED, STOPPED, TIMED_OUT, CellCard, CellState
 from rustray.notebook.cell_client import CellClient, result_of
-from rustray.notebook.cell_server import Rows
+from rustray.notebook.cell_server import CellOutcome, Rows
 from rustray.notebook.cell_task import CellRequest, Sent
 from rustray.notebook.worker_cell import PickledValue
+
+if TYPE_CHECKING:
+    from IPython.lib.pretty import RepresentationPrinter
 
 STOP_S = 4.0
 """How long to wait for the cell server to stop a cell, in seconds. This takes up to two seconds."""
@@ -68,10 +71,9 @@ class CellRun:
         self._last_output = _LastOutput()
         self._continues = False
         """Whether the cell continues for the next kernel."""
-        self._end: ObjectRef | None = None
-        """The result of `CellServer.run_cell`."""
-        self.partial: list[Any] | None = None
-        self.variables: dict[str, Any] = {}
+        self._end: ObjectRef[CellOutcome] | None = None
+        self.partial: list[object] | None = None
+        self.variables: dict[str, object] = {}
 
     def __enter__(self) -> CellRun:
         return self
@@ -83,7 +85,7 @@ class CellRun:
         if error is not None:
             if self.partial is not None:
                 error.results = self.partial  # type: ignore[attr-defined]
-            if (note := self._describe_kept()) is not None:
+            if (note := self._describe_remaining()) is not None:
                 error.add_note(note)
         if self._card is not None and self._card.state.ended is None and error is not None:
             if not interrupted or self._end is None:
@@ -93,7 +95,7 @@ class CellRun:
             self._client.server.delivered.remote(self._request.cell)
         self._request = self._request.without_values()  # a traceback keeps this object
 
-    def _describe_kept(self) -> str | None:
+    def _describe_remaining(self) -> str | None:
         """Return a sentence about the values that a failed or stopped cell still has."""
         names = ", ".join(self.variables)
         if self._request.elements is None:
@@ -116,7 +118,7 @@ class CellRun:
         client.follow(request.cell, request.name, named=request.elements is not None)
         return rows
 
-    def results(self) -> list[list[Any]]:
+    def results(self) -> list[list[object]]:
         """Run a cell and wait for it. Return rows of values, after all output has arrived."""
         request = self._request.without_values()
         self._sent = True  # an interrupt in the next line may come after the message was sent
@@ -151,7 +153,7 @@ class CellRun:
         self._card.display()
         self._client.cards.show(self._card)
 
-    def _open_rows(self, rows: list[list[Sent | None]]) -> list[list[Any]]:
+    def _open_rows(self, rows: list[list[Sent | None]]) -> list[list[object]]:
         """Return the results of each task, with a `_Missing` for each result that does not exist.
 
         If a task has failed or was stopped, set `partial` and `variables`.
@@ -168,7 +170,7 @@ class CellRun:
             self.partial = _with_errors(values)
         return opened
 
-    def _open(self, sent: Sent | None) -> Any:
+    def _open(self, sent: Sent | None) -> object:
         if sent is None:
             when = "" if self._request.elements is None else " before this element had finished"
             return _Missing(TaskCancelledError(f"{self._request.name} was stopped{when}."))
@@ -177,7 +179,7 @@ class CellRun:
         except RustRayError as error:
             return _Missing(error)
 
-    def _all_of(self, rows: list[list[Any]]) -> list[list[Any]]:
+    def _all_of(self, rows: list[list[object]]) -> list[list[object]]:
         """Return the results of all tasks. If some results are missing, raise the first error."""
         missing = {n: one.error for n, row in enumerate(rows) for one in row if isinstance(one, _Missing)}
         if missing:
@@ -260,11 +262,11 @@ class _Missing:
     error: RustRayError
 
 
-def _with_errors(results: list[Any]) -> list[Any]:
+def _with_errors(results: list[object]) -> list[object]:
     return [result.error if isinstance(result, _Missing) else result for result in results]
 
 
-def open_result(sent: Sent) -> Any:
+def open_result(sent: Sent) -> object:
     return sent.open() if isinstance(sent, PickledValue) else rustray.get(sent)
 
 
@@ -276,7 +278,7 @@ def _line(error: Exception) -> str:
 
 CELLS = "rustray_cells"
 """The name of the notebook variable."""
-KEPT = 100
+MAX_NAMED_CELLS = 100
 """The maximum number of cells. The oldest are removed first."""
 
 
@@ -287,10 +289,10 @@ class NamedCells(UserDict[str, Any]):
     with an exception for each failed element.
     """
 
-    def __setitem__(self, name: str, given: Any) -> None:
+    def __setitem__(self, name: str, given: object) -> None:
         self.data.pop(name, None)
         self.data[name] = given
-        while len(self.data) > KEPT:
+        while len(self.data) > MAX_NAMED_CELLS:
             del self.data[next(iter(self.data))]
 
     def __getitem__(self, name: str) -> Any:
@@ -302,7 +304,7 @@ class NamedCells(UserDict[str, Any]):
         return self.data[name]
 
 
-def named_cells(space: dict[str, Any]) -> NamedCells:
+def named_cells(space: dict[str, object]) -> NamedCells:
     """Return the notebook's `rustray_cells` from its variables. It is created if necessary."""
     results = space.get(CELLS)
     if not isinstance(results, NamedCells):
@@ -321,9 +323,9 @@ class NoValues(list[None]):
         pass
 
 
-class LoopRefs(list[Any]):
+class LoopRefs(list[ObjectRef]):
     """The refs of a background loop. A notebook shows the first ones and their number."""
 
-    def _repr_pretty_(self, printer: Any, cycle: bool) -> None:
+    def _repr_pretty_(self, printer: RepresentationPrinter, cycle: bool) -> None:
         shown = ", ".join(map(repr, self[:SHOWN]))
         printer.text(f"[{shown}]" if len(self) <= SHOWN else f"[{shown}, …] ({len(self):,} refs)")

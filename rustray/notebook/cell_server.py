@@ -19,12 +19,13 @@ import time
 from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
-from typing import Any
+from typing import NamedTuple
 
 from rustray.actor import exit_actor
 from rustray.api.progress import RunTimeQuery, RunTimes, seconds_left
 from rustray.client.cancellation import CHECK_EVERY_S, INTERRUPT_S, KILL_S, Stop, Stopped
 from rustray.client.objects import ObjectRef
+from rustray.client.records import Task
 from rustray.client.session import Session, current
 from rustray.console.cells import CellTable
 from rustray.console.output import LogEntry, RecentOutput, TaskLog, output_of
@@ -35,13 +36,13 @@ from rustray.notebook.cell_card import DONE, FAILED, RUNNING, STOPPED, TIMED_OUT
 from rustray.notebook.cell_task import CellRequest, CellTasks, Sent, was_cancelled
 from rustray.notebook.worker_cell import value_or_ref
 from rustray.runtime_context import get_runtime_context
-from rustray.worker.channel import running
+from rustray.worker.channel import OutputChannel, running
 
-CELLS_KEPT = 100
+MAX_FINISHED = 100
 """Maximum number of finished cells that are kept."""
-RESULTS_KEPT = 20
+MAX_WITH_RESULTS = 20
 """Maximum number of finished cells that keep their results."""
-REFUSED_KEPT = 1000
+MAX_REFUSED = 1000
 """Maximum number of remembered cells that were stopped before they arrived."""
 SUBMITS_S = 0.5
 """After a stop, a cell has this many seconds to finish submitting tasks. Tasks that it submits later are cancelled
@@ -49,6 +50,16 @@ immediately."""
 
 Rows = list[list[ObjectRef]]
 """One row of refs for each task: its value, then the variables of `-o`."""
+
+
+class CellOutcome(NamedTuple):
+    """The final state of a cell, and its results in the same order as in `Rows`.
+
+    Small results are values, and others are refs. If the cell was stopped, the missing results are None.
+    """
+
+    state: CellState
+    rows: list[list[Sent | None]]
 
 
 class CellServer:
@@ -61,10 +72,10 @@ class CellServer:
         self._session = session = session or current()
         self._grace_s = grace_s
         self._loop = asyncio.get_event_loop()
-        self._cells: dict[str, KeptCell] = {}
-        self._refused: deque[str] = deque(maxlen=REFUSED_KEPT)
+        self._cells: dict[str, CellRecord] = {}
+        self._refused: deque[str] = deque(maxlen=MAX_REFUSED)
         """Cells that were stopped before they arrived. Large cells arrive late, because they use the object store."""
-        self._by_number = CellTable()
+        self._by_number = CellTable[str]()
         # With a single thread, the tasks of a cell have consecutive numbers. The thread does not belong to a call, so
         # the tasks continue when the kernel has stopped.
         self._submitting = concurrent.futures.ThreadPoolExecutor(1, "rustray-cells")
@@ -79,11 +90,8 @@ class CellServer:
 
     # -- running cells ---------------------------------------------------------------------------------
 
-    async def run_cell(self, request: CellRequest) -> tuple[CellState, list[list[Sent | None]]]:
-        """Run a cell and wait for its end. Return its final state and its results, in the same rows as `submit`.
-
-        Small results are returned as values, others as refs. If the cell was stopped, the missing results are None.
-        """
+    async def run_cell(self, request: CellRequest) -> CellOutcome:
+        """Run a cell and wait for its end."""
         cell = self._add(request)
         with cell.followed():
             await self._submit(cell)
@@ -92,7 +100,7 @@ class CellServer:
             [None if cell.end_reason and was_cancelled(ref) else value_or_ref(ref) for ref in row]
             for row in cell.tasks.rows
         ]
-        return cell.state({}), rows + [[None] * (1 + len(request.wanted))] * cell.tasks.left_out
+        return CellOutcome(cell.state({}), rows + [[None] * (1 + len(request.wanted))] * cell.tasks.left_out)
 
     async def submit(self, request: CellRequest) -> Rows:
         """Start a background cell, and return its refs after all its tasks were submitted."""
@@ -104,14 +112,14 @@ class CellServer:
 
     async def follow_cell(self, cell: str) -> CellState:
         """Wait for the end of a cell that was submitted before, and return its final state."""
-        kept = self._cells.get(cell)
-        if kept is None:
+        record = self._cells.get(cell)
+        if record is None:
             raise RustRayError("The output of this cell is no longer available.")
-        with kept.followed():
-            await kept.ended.wait()
-        return kept.state({})
+        with record.followed():
+            await record.ended.wait()
+        return record.state({})
 
-    def _add(self, request: CellRequest) -> KeptCell:
+    def _add(self, request: CellRequest) -> CellRecord:
         if request.cell in self._refused:
             raise TaskCancelledError(f"{request.name} was stopped before it started.")
         # Until this call ends, only the kernel holds the variables and elements. They must survive its restart.
@@ -119,12 +127,12 @@ class CellServer:
         self._session.sharing.keep(one for one in sent if isinstance(one, ObjectRef))
         self._remove_old()
         tasks = CellTasks(self._session, request, lambda: self._loop.call_soon_threadsafe(self._on_end, cell))
-        cell = self._cells[request.cell] = KeptCell(request, tasks, self._loop)
+        cell = self._cells[request.cell] = CellRecord(request, tasks, self._loop)
         if request.timeout is not None:
             cell.timer = self._loop.call_later(request.timeout, self._time_out, cell)
         return cell
 
-    async def _submit(self, cell: KeptCell) -> None:
+    async def _submit(self, cell: CellRecord) -> None:
         def submit() -> None:
             self._by_number.begin(self._session.link.next_number(), cell.request.cell)
             cell.tasks.submit()
@@ -140,17 +148,17 @@ class CellServer:
             del self._cells[cell.request.cell]
             raise
 
-    def _on_end(self, cell: KeptCell) -> None:
+    def _on_end(self, cell: CellRecord) -> None:
         cell.ended.set()
         if cell.timer is not None:
             cell.timer.cancel()  # the timer holds a reference to the cell
 
-    def _on_output(self, kind: str, text: str, _name: str, pid: int, task: Any) -> None:
-        cell = None if task is None else self._cells.get(self._by_number.cell_of(task.number))
+    def _on_output(self, kind: str, text: str, _name: str, pid: int, task: Task | None) -> None:
+        cell = None if task is None else self._cells.get(self._by_number.cell_of(task.number) or "")
         if cell is not None:
             cell.show(kind, text, pid)
 
-    def _running(self) -> list[KeptCell]:
+    def _running(self) -> list[CellRecord]:
         return [cell for cell in list(self._cells.values()) if not cell.ended.is_set()]
 
     def _warn(self, line: str) -> None:
@@ -178,7 +186,7 @@ class CellServer:
                 if task.number == ids.number_of(oid):
                     self._session.tasks.cancel(task, force, recursive)
 
-    async def _stop(self, cell: KeptCell, reason: str, late_s: float = 0.0) -> Stopped:
+    async def _stop(self, cell: CellRecord, reason: str, late_s: float = 0.0) -> Stopped:
         if cell.ended.is_set():
             return Stopped()
         cell.end_reason = reason
@@ -194,7 +202,7 @@ class CellServer:
         outcome = stop.outcome()
         return replace(outcome, dropped=outcome.dropped + cell.tasks.left_out)
 
-    def _time_out(self, cell: KeptCell) -> None:
+    def _time_out(self, cell: CellRecord) -> None:
         task = self._loop.create_task(self._stop(cell, TIMED_OUT))
         self._stops.add(task)
         task.add_done_callback(self._stops.discard)
@@ -208,10 +216,10 @@ class CellServer:
         """
         self._last_query = time.monotonic()
         names = list(self._cells) if cells is None else cells
-        kept = {name: self._cells[name] for name in names if name in self._cells}
-        keys = [key for cell in kept.values() for key in cell.tasks.keys]
+        records = {name: self._cells[name] for name in names if name in self._cells}
+        keys = [key for cell in records.values() for key in cell.tasks.keys]
         run_times = self._run_times.get(time.monotonic(), keys)
-        return {name: cell.state(run_times) for name, cell in kept.items()}
+        return {name: cell.state(run_times) for name, cell in records.items()}
 
     async def results(self, cell: str) -> Rows:
         """Return the refs of a cell, or [] if they are no longer available."""
@@ -230,16 +238,16 @@ class CellServer:
         return self._cells[cell].log() if cell in self._cells else TaskLog([])
 
     async def log_of_object(self, oid: bytes) -> TaskLog:
-        return await self.log(self._by_number.cell_of(ids.number_of(oid)))
+        return await self.log(self._by_number.cell_of(ids.number_of(oid)) or "")
 
     # -- the end ---------------------------------------------------------------------------------------
 
     def _remove_old(self) -> None:
         ended = [cell for cell in self._cells.values() if cell.ended.is_set()]
-        for cell in ended[: max(0, len(ended) - CELLS_KEPT)]:
+        for cell in ended[: max(0, len(ended) - MAX_FINISHED)]:
             del self._cells[cell.request.cell]
         with_results = [cell for cell in ended if cell.tasks.rows]
-        for cell in with_results[: max(0, len(with_results) - RESULTS_KEPT)]:
+        for cell in with_results[: max(0, len(with_results) - MAX_WITH_RESULTS)]:
             cell.tasks.drop_results()
 
     async def _end_when_idle(self) -> None:
@@ -265,7 +273,7 @@ async def _all_ended(stop: Stop, deadline: float) -> bool:
             return not stop.left()
 
 
-class KeptCell:
+class CellRecord:
     """A cell that is running or has ended, with its output.
 
     Attributes
@@ -285,7 +293,7 @@ class KeptCell:
         self._loop = loop
         self._lock = threading.Lock()
         self._output = RecentOutput()
-        self._followers: list[tuple[Any, int]] = []
+        self._followers: list[tuple[OutputChannel, int]] = []
         """The channel and the number of each call that receives the output."""
         self._flush_scheduled = False
 
@@ -347,7 +355,7 @@ class KeptCell:
             ended=tasks.ended_at if self.ended.is_set() else None,
             wanted=request.wanted,
             mapped=request.elements is not None,
-            kept=bool(tasks.rows),
+            has_results=bool(tasks.rows),
             ends=None if left is None else now + left,
             failure=tasks.failure,
         )

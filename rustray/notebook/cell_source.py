@@ -15,7 +15,6 @@ import sys
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from types import CodeType
-from typing import Any
 
 from IPython.core.inputtransformer2 import TransformerManager
 
@@ -114,7 +113,7 @@ def _magic_code(text: str) -> list[ast.stmt]:
     expanded = "\n".join(expression or name for expression, name in _EXPANDED.findall(text))
     for code in (text, _MAGIC_OPTIONS.sub("", text, count=1), expanded):
         with contextlib.suppress(SyntaxError):
-            transformed: str = TransformerManager().transform_cell(code)  # type: ignore[no-untyped-call]
+            transformed: str = TransformerManager().transform_cell(code)
             return ast.parse(transformed).body
     return []
 
@@ -231,11 +230,11 @@ class _ExplicitReads(ast.NodeTransformer):
 
     def visit_Delete(self, node: ast.Delete) -> ast.AST | list[ast.stmt]:
         names = [target for target in node.targets if isinstance(target, ast.Name)]
-        kept: list[ast.stmt] = [
+        reads: list[ast.stmt] = [
             ast.Assign([ast.Name(name.id, ast.Store())], ast.Name(name.id, ast.Load()), lineno=node.lineno)
             for name in names
         ]
-        return [node, *kept]
+        return [node, *reads]
 
 
 def _always_bound(statement: ast.stmt) -> set[str]:
@@ -301,13 +300,13 @@ def definitions(source: str, file: str) -> CodeType:
 
 
 class _MagicNames(ast.NodeTransformer):
-    def visit_FunctionDef(self, node: Any) -> ast.AST:
+    def visit_FunctionDef(self, node: ast.FunctionDef | ast.AsyncFunctionDef) -> ast.AST:
         own = set(map(id, node.body))
         code = [statement for statement in _with_magic_code(node.body) if id(statement) not in own]
         if code:
             names = sorted({name for statement in code for name in _names(statement)[0]})
             unused = ast.parse(f"lambda: [{', '.join(names)}]").body[0]
             node.body.insert(ast.get_docstring(node) is not None, ast.copy_location(unused, node.body[0]))
-        return node  # type: ignore[no-any-return]
+        return node
 
     visit_AsyncFunctionDef = visit_FunctionDef

@@ -8,7 +8,6 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
-from typing import Any
 
 from rustray.api.functions import KEY_BYTES, scheduling_class
 from rustray.api.progress import Count, RunTimes, work_left
@@ -55,7 +54,7 @@ class CellRequest:
     file: str
     wanted: tuple[str, ...]
     names: Sent
-    options: dict[str, Any] = field(default_factory=dict)
+    options: dict[str, object] = field(default_factory=dict)
     target: str = ""
     elements: tuple[Sent, ...] | None = None
     timeout: float | None = None
@@ -73,7 +72,7 @@ class CellRequest:
         return replace(self, names=NOTHING, elements=None if self.elements is None else ())
 
 
-class Phase(Enum):
+class SubmissionPhase(Enum):
     """How far the submission of a cell is. If a cell is stopped, it may go directly from NEW to SUBMITTED."""
 
     NEW = auto()
@@ -104,7 +103,7 @@ class CellTasks:
         self._session = session
         self.request = request
         self._on_end = on_end
-        self._phase = Phase.NEW
+        self._phase = SubmissionPhase.NEW
         self.total = request.total
         self.left_out = 0
         self.done = self.failed = self.stopped = 0
@@ -116,9 +115,9 @@ class CellTasks:
 
     def submit(self) -> None:
         with self._session.objects.lock:
-            if self._phase is not Phase.NEW:
+            if self._phase is not SubmissionPhase.NEW:
                 return
-            self._phase = Phase.SUBMITTING
+            self._phase = SubmissionPhase.SUBMITTING
         try:
             self._submit_each(self.request)
         finally:
@@ -127,11 +126,11 @@ class CellTasks:
     def end_submission(self) -> bool:
         """Stop submitting tasks. Return whether one more task may still follow."""
         with self._session.objects.lock:
-            if self._phase is Phase.NEW:  # another cell with a large loop is being submitted
+            if self._phase is SubmissionPhase.NEW:  # another cell with a large loop is being submitted
                 self._finish_submission()
-            elif self._phase is Phase.SUBMITTING:
-                self._phase = Phase.STOPPING
-            return self._phase is Phase.STOPPING
+            elif self._phase is SubmissionPhase.SUBMITTING:
+                self._phase = SubmissionPhase.STOPPING
+            return self._phase is SubmissionPhase.STOPPING
 
     def _submit_each(self, request: CellRequest) -> None:
         body = functools.partial(
@@ -157,7 +156,7 @@ class CellTasks:
         )
         returns = 1 + len(request.wanted)
         for element in ((),) if request.elements is None else zip(request.elements, strict=True):
-            if self._phase is Phase.STOPPING:
+            if self._phase is SubmissionPhase.STOPPING:
                 break
             args = (request.names, *element)
             submitted = self._session.tasks.submit(
@@ -167,7 +166,7 @@ class CellTasks:
 
     def _finish_submission(self) -> None:
         with self._session.objects.lock:
-            self._phase = Phase.SUBMITTED
+            self._phase = SubmissionPhase.SUBMITTED
             self.request = self.request.without_values()
             self.left_out = self.total - len(self.rows)
             self._check_end()
@@ -180,7 +179,7 @@ class CellTasks:
                 self._live[entry] = task
         self.rows.append(refs)
         self._session.objects.when_ready(entry, lambda: self._on_ended(entry))
-        if self._phase is Phase.STOPPING and task is not None:
+        if self._phase is SubmissionPhase.STOPPING and task is not None:
             self._session.tasks.cancel(task, False, True)  # `unfinished` did not include it yet
 
     def _on_ended(self, entry: Entry) -> None:
@@ -196,7 +195,7 @@ class CellTasks:
             self._check_end()
 
     def _check_end(self) -> None:
-        if self._phase is Phase.SUBMITTED and self._ended >= len(self.rows):
+        if self._phase is SubmissionPhase.SUBMITTED and self._ended >= len(self.rows):
             self.ended_at = time.time()
             self._on_end()
 

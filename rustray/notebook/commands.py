@@ -7,8 +7,6 @@ from collections.abc import Callable, Sequence
 from html import escape
 from typing import Any
 
-from IPython.core.getipython import get_ipython
-
 import rustray
 import rustray.clusters
 from rustray import dashboard as live_panels
@@ -22,6 +20,7 @@ from rustray.client.streams import ObjectRefGenerator
 from rustray.clusters import Cluster
 from rustray.console.cells import kernel_shell
 from rustray.console.output import TaskLog
+from rustray.console.tracebacks import running_shell
 from rustray.errors import OptionError, RustRayError, UnsupportedError
 from rustray.model.ids import is_internal_code, is_internal_name, make_object_id, task_of
 from rustray.model.option_checks import type_text, unknown_name
@@ -39,7 +38,7 @@ TIMELINE_FILE = "timeline.json"
 Evaluate = Callable[[str], Any]
 
 
-def dashboard(panels: tuple[str, ...] = ()) -> Any:
+def dashboard(panels: tuple[str, ...] = ()) -> object:
     return live_panels.show(*panels)
 
 
@@ -123,8 +122,8 @@ def store(
     if list:
         notebook_session()
         return list_names()
-    shell: Any = get_ipython()  # also in a terminal
-    variables: dict[str, Any] = shell.user_ns
+    shell = running_shell()
+    variables: dict[str, object] = shell.user_ns
     if restore:
         _restore(variables, names)
         return None
@@ -156,7 +155,7 @@ def store(
     return None
 
 
-def _restore(variables: dict[str, Any], names: Sequence[str]) -> None:
+def _restore(variables: dict[str, object], names: Sequence[str]) -> None:
     """Set variables to the newest values that this notebook has stored.
 
     If only other notebooks have stored a value for one of `names`, use the newest value and print its origin.
@@ -218,8 +217,8 @@ def cancel(evaluate: Evaluate, what: str = "", all: bool = False) -> None:
     print(f"rustray: Cancelled {counted(len(refs), 'task')}. Finished tasks are not affected.")
 
 
-def _refs(value: Any, what: str) -> list[Any]:
-    refs = list(value) if isinstance(value, list | tuple | set) else [value]
+def _refs(value: object, what: str) -> list[ObjectRef | ObjectRefGenerator | str]:
+    refs: list[Any] = list(value) if isinstance(value, list | tuple | set) else [value]
     for ref in refs:
         if not isinstance(ref, ObjectRef | ObjectRefGenerator | str):
             raise OptionError(f"%rustray cancel: {what} is {type_text(ref)}, not a ref.")

@@ -8,7 +8,6 @@ import re
 import time
 from collections.abc import Sequence
 from pathlib import Path, PurePath
-from typing import Any
 
 import rustray
 import rustray.clusters
@@ -261,6 +260,6 @@ def is_restarting() -> bool:
     return bool((_shutdown_request() or {}).get("restart"))
 
 
-def _shutdown_request() -> dict[str, Any] | None:
+def _shutdown_request() -> dict[str, object] | None:
     message = getattr(getattr(kernel_shell(), "kernel", None), "_shutdown_message", None)
     return None if message is None else message["content"]

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
-from typing import Any
+from typing import TYPE_CHECKING
 
 import rustray
 from rustray.console import tracebacks
@@ -21,10 +21,14 @@ from rustray.notebook.kept_outputs import keep_outputs
 from rustray.notebook.line_magic import RUSTRAY, ConsoleMagics
 from rustray.text.command_line import Parser
 
+if TYPE_CHECKING:
+    from IPython.core.completer import CompletionContext
+    from IPython.core.interactiveshell import InteractiveShell
+
 MAGICS = (ConsoleMagics, CellMagics)
 
 
-def load(ipython: Any) -> None:
+def load(ipython: InteractiveShell) -> None:
     """Add the magics to this shell, and the variables `rustray` and `rustray_cells`."""
     tracebacks.install()
     keep_outputs()
@@ -38,7 +42,7 @@ def load(ipython: Any) -> None:
     named_cells(ipython.user_ns)
 
 
-def unload(ipython: Any) -> None:
+def unload(ipython: InteractiveShell) -> None:
     """Remove the magics from this shell. The connection to the cluster stays."""
     detach_completer(ipython)
     _unregister(ipython)
@@ -50,7 +54,7 @@ def unload(ipython: Any) -> None:
                     manager.magics[kind].pop(name, None)
 
 
-def _unregister(ipython: Any) -> None:
+def _unregister(ipython: InteractiveShell) -> None:
     if print_hint in ipython.events.callbacks["post_run_cell"]:
         ipython.events.unregister("post_run_cell", print_hint)
     if _with_body in ipython.input_transformers_cleanup:
@@ -62,7 +66,7 @@ def _with_body(lines: list[str]) -> list[str]:
     return [*lines, "\n"] if len(lines) == 1 and lines[0].startswith(("%%remote", "%%actor")) else lines
 
 
-def prepare_connection(shell: Any, cluster: str) -> Text:
+def prepare_connection(shell: InteractiveShell, cluster: str) -> Text:
     """Describe the notebook's connection, or return "" if it has none. JupyterLab's sidebar calls this (`connect.ts`).
 
     Without a connection, this unloads the extension, because the sidebar then adds a cell with `%load_ext rustray`.
@@ -70,6 +74,7 @@ def prepare_connection(shell: Any, cluster: str) -> Text:
     """
     if rustray.is_initialized():
         return Text(already_connected(cluster))
+    assert shell.extension_manager is not None
     shell.extension_manager.unload_extension("rustray")
     return Text()
 
@@ -132,7 +137,7 @@ _PRIORITY = 1000
 """Higher than IPython's own matchers, which do not know these magics."""
 
 
-def attach_completer(shell: Any) -> None:
+def attach_completer(shell: InteractiveShell) -> None:
     """Add completion to this shell. IPython before 8.6 cannot complete the lines of magics."""
     try:
         from IPython.core.completer import SimpleCompletion, context_matcher
@@ -140,7 +145,7 @@ def attach_completer(shell: Any) -> None:
         return
 
     @context_matcher(identifier=__name__, priority=_PRIORITY)  # type: ignore[untyped-decorator]
-    def match(context: Any) -> dict[str, Any]:
+    def match(context: CompletionContext) -> dict[str, object]:
         text = context.text_until_cursor
         magic = magic_at(text, context.cursor_line)
         if magic is None:
@@ -157,7 +162,7 @@ def attach_completer(shell: Any) -> None:
     shell.Completer.custom_matchers.append(match)
 
 
-def detach_completer(shell: Any) -> None:
+def detach_completer(shell: InteractiveShell) -> None:
     matchers = getattr(shell.Completer, "custom_matchers", [])
     matchers[:] = [one for one in matchers if getattr(one, "matcher_identifier", "") != __name__]
 

@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, TypedDict
 
 from rustray.console.cells import kernel_shell
 from rustray.console.transcript import CLEAR, UPDATE
@@ -32,22 +32,44 @@ MAX_CELLS = 50
 """Maximum number of cells that are kept. The oldest cells are removed first."""
 
 
+class Content(TypedDict, total=False):
+    """The fields in the content of Jupyter messages that this module reads."""
+
+    name: str
+    text: str
+    data: dict[str, object]
+    metadata: dict[str, object]
+    transient: dict[str, str]
+    wait: bool
+    execution_count: int
+    execution_state: str
+    target_name: str
+    since: float
+
+
+class JupyterMessage(TypedDict, total=False):
+    header: dict[str, str]
+    parent_header: dict[str, str]
+    metadata: dict[str, str]
+    content: Content
+
+
 @dataclass
 class KeptCell:
     """The last run of a cell. `request` is the id of the message that has started it."""
 
-    request: str
+    request: str | None
     count: int
     running: bool = True
     changed: float = field(default_factory=time.time)
     """When the last output arrived, in seconds since the epoch."""
-    outputs: list[tuple[str, dict[str, Any]]] = field(default_factory=list)
+    outputs: list[tuple[str, Content]] = field(default_factory=list)
     """Type and content of each message."""
     size: int = 0
     clears: bool = False
     """Whether the next output removes the earlier ones."""
 
-    def add(self, kind: str, content: dict[str, Any]) -> None:
+    def add(self, kind: str, content: Content) -> None:
         self.changed = time.time()
         if kind == CLEAR and content.get("wait"):
             self.clears = True
@@ -64,7 +86,7 @@ class KeptCell:
         while self.size > MAX_CHARS and len(self.outputs) > 1:
             self.size -= _size(self.outputs.pop(0)[1])
 
-    def _joined(self, content: dict[str, Any]) -> dict[str, Any]:
+    def _joined(self, content: Content) -> Content:
         """Return a text output. If the last output is text of the same stream, move its text into this output."""
         text = content["text"]
         if self.outputs:
@@ -75,7 +97,7 @@ class KeptCell:
                 text = last["text"] + text
         return {"name": content["name"], "text": _OVERWRITTEN.sub("", text) if "\r" in text else text}
 
-    def update(self, content: dict[str, Any]) -> None:
+    def update(self, content: Content) -> None:
         """Replace the data of a display."""
         for index, (kind, shown) in enumerate(self.outputs):
             if _display_id(shown) == _display_id(content):
@@ -87,11 +109,11 @@ class KeptCell:
                 self.changed = time.time()
 
 
-def _size(content: dict[str, Any]) -> int:
+def _size(content: Content) -> int:
     return len(content.get("text", "")) + sum(len(str(value)) for value in content.get("data", {}).values())
 
 
-def _display_id(content: dict[str, Any]) -> Any:
+def _display_id(content: Content) -> str | None:
     return content.get("transient", {}).get("display_id")
 
 
@@ -103,16 +125,22 @@ class KeptOutputs:
 
     def __init__(self, kernel: Any) -> None:
         self._kernel = kernel
-        self._send: Callable[..., Any] = kernel.session.send
-        self._answer_comms: Callable[..., Any] = kernel.control_handlers["comm_info_request"]
+        self._send: Callable[..., JupyterMessage | None] = kernel.session.send
+        self._answer_comms: Callable[..., object] = kernel.control_handlers["comm_info_request"]
         self._lock = threading.RLock()  # a signal handler may print
         self._cells: dict[str, KeptCell] = {}
         kernel.session.send = self.send
         kernel.control_handlers["comm_info_request"] = self.answer
 
     def send(
-        self, stream: Any, message: Any, content: Any = None, parent: Any = None, *args: Any, **kw: Any
-    ) -> Any:
+        self,
+        stream: object,
+        message: str | JupyterMessage,
+        content: Content | None = None,
+        parent: JupyterMessage | None = None,
+        *args: object,
+        **kw: object,
+    ) -> JupyterMessage | None:
         """Send a message of the kernel, and keep it if it is an output."""
         kind = message if isinstance(message, str) else message["header"]["msg_type"]
         if kind not in _KEPT_TYPES:
@@ -123,7 +151,7 @@ class KeptOutputs:
                 self._keep(kind, sent, parent or {})
             return sent
 
-    def _keep(self, kind: str, sent: dict[str, Any], parent: dict[str, Any]) -> None:
+    def _keep(self, kind: str, sent: JupyterMessage, parent: JupyterMessage) -> None:
         request, content = sent["parent_header"].get("msg_id"), sent["content"]
         if kind == "execute_input":
             cell = parent.get("metadata", {}).get("cellId")
@@ -145,7 +173,7 @@ class KeptOutputs:
                     kept.running, kept.changed = False, time.time()
                 return
 
-    def answer(self, stream: Any, ident: Any, request: dict[str, Any]) -> Any:
+    def answer(self, stream: object, ident: object, request: JupyterMessage) -> object:
         """Answer a `comm_info_request`.
 
         If it is a request for outputs, the answer has the cells whose output has changed after `since`.

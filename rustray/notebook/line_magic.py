@@ -7,14 +7,14 @@ import contextlib
 import functools
 import re
 from collections.abc import Callable, Iterator
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from IPython.core.error import UsageError
 from IPython.core.magic import Magics, line_magic, magics_class
 
 import rustray
 from rustray.api.actors import ActorHandle
-from rustray.console.tracebacks import name_cell, render_called
+from rustray.console.tracebacks import format_frames, name_cell, render_called, running_shell
 from rustray.errors import OptionError, RustRayError, TaskError
 from rustray.model import ids
 from rustray.model.option_checks import suggestion
@@ -23,6 +23,9 @@ from rustray.notebook.attach import attach
 from rustray.notebook.commands import CLUSTERS, LOGS, PANELS, TASKS, VALUES
 from rustray.text.command_line import Parser, parse_line
 from rustray.util import state
+
+if TYPE_CHECKING:
+    from IPython.core.interactiveshell import InteractiveShell
 
 RUSTRAY = Parser(
     "%rustray",
@@ -201,9 +204,11 @@ def documented(parser: Parser) -> Callable[[Magic], Magic]:
 
 @magics_class
 class ConsoleMagics(Magics):
+    shell: InteractiveShell
+
     @line_magic
     @documented(RUSTRAY)
-    def rustray(self, line: str) -> Any:
+    def rustray(self, line: str) -> object:
         with short_errors():
             arguments = parse_line(RUSTRAY, line)
             if arguments is None:
@@ -217,14 +222,14 @@ class ConsoleMagics(Magics):
             return run(evaluator(self.shell), **arguments) if command.takes_expression else run(**arguments)
 
 
-def evaluator(shell: Any) -> Callable[[str], Any]:
+def evaluator(shell: InteractiveShell) -> commands.Evaluate:
     """Return a function that evaluates Python code in the notebook.
 
     It returns an id unchanged. For the name of an actor, it returns the handle. For an unknown name, it raises
     OptionError with the closest variable.
     """
 
-    def evaluate(text: str) -> Any:
+    def evaluate(text: str) -> object:
         if _ID.fullmatch(text):
             return text
         try:
@@ -277,15 +282,13 @@ def short_errors() -> Iterator[None]:
         raise
 
 
-def _like_in_a_cell(error: SyntaxError) -> Any:
+def _like_in_a_cell(error: SyntaxError) -> Exception:
     """Return an exception that IPython shows like a SyntaxError in a cell: the line and a caret.
 
     A real SyntaxError that is raised while a cell runs would be shown with the frames of the magic.
     """
-    from IPython.core.getipython import get_ipython
-
-    shell: Any = get_ipython()
+    shell = running_shell()
     name_cell(error.filename or "", shell)
-    shown: Any = type(type(error).__name__, (Exception,), {})(str(error))
-    shown._render_traceback_ = lambda: shell.SyntaxTB.structured_traceback(type(error), error, [])
+    methods = {"_render_traceback_": lambda _self: format_frames(shell, type(error), error, [])}
+    shown: Exception = type(type(error).__name__, (Exception,), methods)(str(error))
     return shown

@@ -16,6 +16,7 @@ import weakref
 from collections.abc import Callable
 from dataclasses import dataclass
 from io import BytesIO
+from pickle import PickleBuffer
 from typing import TYPE_CHECKING, Any
 
 import rustray
@@ -32,6 +33,7 @@ from rustray.serialization.pickler import ByValuePickler
 
 if TYPE_CHECKING:
     import numpy as np
+    import pyarrow
 
 SHARED_LIMIT = 4096
 """A value for many tasks goes into the object store if it has at least this many bytes."""
@@ -39,14 +41,14 @@ LARGE_BYTES = 1 << 20
 """Arrays with at least this many bytes become separate objects. Copying smaller arrays is faster than comparing."""
 LARGE_LIST = 50_000
 """The length of the smallest list that becomes an object of its own."""
-KEPT_CELLS = 10
+MAX_UNUSED_CELLS = 10
 """An array or list is removed from the object store when this many cells in a row have not used it."""
 _REFERENCES = 2
 """How many more references a notebook variable has than the probe in `stored_lists`."""
 _IMMUTABLE = frozenset({int, float, complex, str, bytes, bool, type(None)})
 
 
-def pickled(session: Session, value: Any, name: str, shared: bool = False) -> PickledValue | ObjectRef:
+def pickled(session: Session, value: object, name: str, shared: bool = False) -> PickledValue | ObjectRef:
     """Pickle a value. Large values and values with refs go into the object store. `shared`: many tasks use the value.
 
     Errors contain `name`.
@@ -74,7 +76,7 @@ class _Sent:
     ref: ObjectRef
     items: np.ndarray | None
     cell: int
-    owner: weakref.ref[Any] | None
+    owner: weakref.ref[np.ndarray] | None
 
 
 @dataclass(eq=False)
@@ -82,10 +84,10 @@ class _SentList:
     """A list in the object store, with a copy that keeps its items alive."""
 
     ref: ObjectRef
-    items: list[Any]
+    items: list[object]
     cell: int
 
-    def __reduce__(self) -> tuple[Any, ...]:
+    def __reduce__(self) -> tuple[object, ...]:
         return load_stored, (self.ref,)
 
 
@@ -94,22 +96,22 @@ class SentArrays:
 
     def __init__(self, session: Session) -> None:
         self.session = session
-        self._sent: dict[tuple[Any, ...], _Sent] = {}
+        self._sent: dict[tuple[object, ...], _Sent] = {}
         self._lists: dict[int, _SentList] = {}
         self._cell = 0
 
     def begin_cell(self) -> None:
         self._cell += 1
         for key, sent in list(self._sent.items()):
-            if self._cell - sent.cell > KEPT_CELLS:
+            if self._cell - sent.cell > MAX_UNUSED_CELLS:
                 self._sent.pop(key, None)
-        for identity, kept in list(self._lists.items()):
-            if self._cell - kept.cell > KEPT_CELLS:
+        for identity, stored in list(self._lists.items()):
+            if self._cell - stored.cell > MAX_UNUSED_CELLS:
                 del self._lists[identity]
 
-    def dumps(self, value: Any, buffer_callback: Callable[[Any], Any] | None) -> bytes:
+    def dumps(self, value: object, buffer_callback: Callable[[PickleBuffer], object] | None) -> bytes:
         out = BytesIO()
-        pickler = _Pickler(out, 5, buffer_callback=buffer_callback)
+        pickler = _VariablePickler(out, 5, buffer_callback=buffer_callback)
         pickler.arrays = self
         pickler.dump(value)
         return out.getvalue()
@@ -122,15 +124,19 @@ class SentArrays:
         if not large:
             return {}
         # If another object of the notebook also refers to the list, both must refer to the same list in the cell.
-        probe: list[Any] = []
+        probe: list[object] = []
         references = {name: sys.getrefcount(value) for name, value in {**variables, "": probe}.items()}
         unshared = references[""] + _REFERENCES
         stored = {name: self._stored_list(variables[name]) for name in large if references[name] <= unshared}
         return {name: value for name, value in stored.items() if value is not None}
 
-    def _stored_list(self, value: list[Any]) -> _SentList | None:
-        kept = self._lists.get(id(value))
-        if kept is None or len(kept.items) != len(value) or not all(map(operator.is_, kept.items, value)):
+    def _stored_list(self, value: list[object]) -> _SentList | None:
+        stored = self._lists.get(id(value))
+        if (
+            stored is None
+            or len(stored.items) != len(value)
+            or not all(map(operator.is_, stored.items, value))
+        ):
             self._lists.pop(id(value), None)
             if not _IMMUTABLE.issuperset(map(type, value)):
                 return None
@@ -138,9 +144,9 @@ class SentArrays:
                 ref = self.session.writer.put(value)
             except RustRayError:
                 return None
-            kept = self._lists[id(value)] = _SentList(ref, value.copy(), self._cell)
-        kept.cell = self._cell
-        return kept
+            stored = self._lists[id(value)] = _SentList(ref, value.copy(), self._cell)
+        stored.cell = self._cell
+        return stored
 
     def ref_of(self, array: np.ndarray) -> ObjectRef | None:
         """Return the stored copy of an array. Return None if the array cannot be stored separately."""
@@ -169,16 +175,16 @@ class SentArrays:
         except RustRayError:  # all copies are lost
             return False
 
-    def _owner(self, array: np.ndarray, key: tuple[Any, ...]) -> weakref.ref[Any] | None:
+    def _owner(self, array: np.ndarray, key: tuple[object, ...]) -> weakref.ref[np.ndarray] | None:
         while type(array.base) is type(array):
             array = array.base
         return weakref.ref(array, lambda _owner: self._sent.pop(key, None)) if array.flags.owndata else None
 
 
-class _Pickler(ByValuePickler):
+class _VariablePickler(ByValuePickler):
     arrays: SentArrays
 
-    def reducer_override(self, value: Any) -> Any:
+    def reducer_override(self, value: Any) -> object:
         if value is os.environ:  # after `from os import environ`
             return getattr, (os, "environ")
         kind = type(value)
@@ -195,7 +201,7 @@ class _Pickler(ByValuePickler):
         return super().reducer_override(value)
 
 
-def _bytes_of(buffer: Any) -> np.ndarray:
+def _bytes_of(buffer: pyarrow.Buffer) -> np.ndarray:
     import numpy as np
 
     return np.frombuffer(buffer, np.uint8)
@@ -213,7 +219,7 @@ def _equal(array: np.ndarray, other: np.ndarray) -> bool:
 
 
 @functools.cache
-def _memcmp() -> Any:
+def _memcmp() -> Callable[[int, int, int], int]:
     function = ctypes.CDLL(None).memcmp
     function.argtypes = ctypes.c_void_p, ctypes.c_void_p, ctypes.c_size_t
     return function

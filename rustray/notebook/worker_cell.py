@@ -11,7 +11,7 @@ import sys
 import traceback
 from collections.abc import Iterator, Sequence
 from types import CodeType
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rustray import serialization
 from rustray.client.objects import ObjectRef
@@ -22,6 +22,9 @@ from rustray.worker.channel import running
 from rustray.worker.executor import PartialFailure
 from rustray.worker.library_settings import use_settings
 from rustray.worker.process_state import after_task
+
+if TYPE_CHECKING:
+    from matplotlib.figure import Figure
 
 VALUE_NAME = "__cell_value__"
 ELEMENT_NAME = "__cell_element__"
@@ -34,11 +37,11 @@ def task(
     file: str,
     wanted: Sequence[str],
     target: str,
-    names: Any,
-    *element: Any,
+    names: PickledValue | dict[str, object],
+    *element: object,
     settings: PickledValue | None = None,
     waited_for: bool = True,
-) -> Any:
+) -> object:
     """Run a cell as a task. Return its value, or a tuple of its value and the `wanted` variables.
 
     `element` is assigned to the loop variable `target` of `--map`. If a notebook waits for the cell, the value does not
@@ -84,7 +87,9 @@ def _names_in_functions(code: CodeType) -> set[str]:
     return {name for each in inner for name in (*each.co_names, *_names_in_functions(each))}
 
 
-def run(source: str, file: str, wanted: Sequence[str], names: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
+def run(
+    source: str, file: str, wanted: Sequence[str], names: dict[str, object]
+) -> tuple[object, dict[str, object]]:
     """Execute `source` with these variables. `file` is the file name in tracebacks.
 
     Return the value of the last expression (None if the cell does not end with an expression), and {wanted: value}.
@@ -116,7 +121,7 @@ def run(source: str, file: str, wanted: Sequence[str], names: dict[str, Any]) ->
     return value, {name: space[name] for name in wanted}
 
 
-def show_figures(value: Any) -> None:
+def show_figures(value: object) -> None:
     """Show the figures in the value. Also show and close all open figures, so that the kernel does not repeat them."""
     try:
         try:
@@ -136,8 +141,8 @@ def _compiled(source: str, file: str) -> CodeType:
     """
     tree = ast.parse(source, file)
     if not source.rstrip().endswith(";") and tree.body and isinstance(last := tree.body[-1], ast.Expr):
-        kept = ast.Assign([ast.Name(VALUE_NAME, ast.Store())], last.value)
-        tree.body[-1] = ast.fix_missing_locations(ast.copy_location(kept, last))
+        assignment = ast.Assign([ast.Name(VALUE_NAME, ast.Store())], last.value)
+        tree.body[-1] = ast.fix_missing_locations(ast.copy_location(assignment, last))
     # As in a notebook, `await` is allowed outside functions.
     code: CodeType = compile(tree, file, "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True)
     return code
@@ -181,7 +186,7 @@ _PART_MODULES = ("matplotlib.colorbar", "matplotlib.container", "matplotlib.cont
 """Modules whose classes are parts of figures, but not subclasses of Artist in all versions of matplotlib."""
 
 
-def is_drawing(value: Any, levels: int = LEVELS) -> bool:
+def is_drawing(value: object, levels: int = LEVELS) -> bool:
     """Return whether a value is part of a matplotlib figure, or a list or array that contains only such parts."""
     if _is_part(value):
         return True
@@ -189,7 +194,7 @@ def is_drawing(value: Any, levels: int = LEVELS) -> bool:
     return levels > 0 and bool(parts) and all(is_drawing(part, levels - 1) for part in parts)
 
 
-def show_closed(value: Any) -> None:
+def show_closed(value: object) -> None:
     """Show the closed figures in a value."""
     if "matplotlib.figure" not in sys.modules:
         return
@@ -208,14 +213,14 @@ def show_closed(value: Any) -> None:
             session.hooks.publish("display_data", {"data": data, "metadata": metadata, "transient": {}})
 
 
-def _is_part(value: Any) -> bool:
+def _is_part(value: object) -> bool:
     matplotlib = sys.modules.get("matplotlib.artist")
     if matplotlib is None:
         return False
     return issubclass(type(value), matplotlib.Artist) or type(value).__module__ in _PART_MODULES
 
 
-def _parts(value: Any) -> Any:
+def _parts(value: Any) -> Sequence[object]:
     """Return the elements of a list, a tuple or an array of objects; () for anything else."""
     if isinstance(value, list | tuple):
         return value if len(value) <= SEARCHED else ()
@@ -225,7 +230,7 @@ def _parts(value: Any) -> Any:
     return ()
 
 
-def _figures(value: Any, levels: int) -> Iterator[Any]:
+def _figures(value: object, levels: int) -> Iterator[Figure]:
     if isinstance(value, sys.modules["matplotlib.figure"].Figure):
         yield value
     elif levels > 0:

@@ -16,7 +16,7 @@ from types import ModuleType
 
 from rustray.integrations.cloudpickle import travels_by_name
 
-_MIN_KEPT = 1000
+_MIN_LIMIT = 1000
 
 Home = tuple[str, str]
 """The name of a module, and the name of a marker in it."""
@@ -28,7 +28,7 @@ class _Markers:
     def __init__(self) -> None:
         self._by_identity: dict[bytes, object] = {}
         self._identities: dict[int, bytes] = {}
-        self._limit = _MIN_KEPT
+        self._limit = _MIN_LIMIT
         self._lock = threading.RLock()
         self._homes: tuple[int, dict[int, Home]] = 0, {}
         """The number of modules at the last search, and the home of each marker by its id."""
@@ -69,7 +69,7 @@ class _Markers:
             counts = {key: sys.getrefcount(markers[key]) for key in markers}
             for key in [key for key, count in counts.items() if count == counts[b""]]:
                 self._identities.pop(id(markers.pop(key)), None)
-            self._limit = max(_MIN_KEPT, 2 * len(markers))
+            self._limit = max(_MIN_LIMIT, 2 * len(markers))
         markers[identity], self._identities[id(marker)] = marker, identity
         return identity
 

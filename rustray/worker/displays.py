@@ -66,7 +66,7 @@ def display(*objects: Any, **options: Any) -> Any:
     except ImportError:
         print(*objects)
         return None
-    return show(*objects, **options)  # type: ignore[no-untyped-call]
+    return show(*objects, **options)
 
 
 def get_ipython() -> Any:

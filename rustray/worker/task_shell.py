@@ -61,7 +61,7 @@ class CellShell(TaskShell):
     """Runs the magics and shell commands of a `%%remote` cell, with its variables."""
 
     def __init__(self, space: dict[str, Any]) -> None:
-        InteractiveShell.__init__(self, user_ns=space)  # type: ignore[no-untyped-call]
+        InteractiveShell.__init__(self, user_ns=space)
         space["get_ipython"] = self.get_ipython
         space["_dh"] = [os.getcwd()]  # %cd needs this list of folders
 

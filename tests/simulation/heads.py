@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from rustray.clusters.daemon import Daemon
@@ -17,12 +18,12 @@ if TYPE_CHECKING:
     from tests.simulation.cluster import Cluster
 
 
-class VirtualDaemon(Daemon):
+class VirtualDaemon(Daemon[Any]):
     """Replaces `Daemon`: without a folder, a log file and signals. The settings contain the loop."""
 
-    def __init__(self, settings: dict[str, Any], _role: str) -> None:
+    def __init__(self, settings: SimpleNamespace, _role: str) -> None:
         self.settings = settings
-        self.loop = settings["loop"]
+        self.loop = settings.loop
         self.folder = ""
         self.stopping = self.failed = False
 
@@ -34,7 +35,7 @@ class SimulatedHead(HeadProcess, VirtualDaemon, Host):
     """One process of a head. Its disk survives the process."""
 
     def __init__(self, cluster: Cluster, address: str, disk: Disk, peers: dict[str, Replica]) -> None:
-        super().__init__({"loop": VirtualLoop(cluster.clock, address)})
+        super().__init__(SimpleNamespace(loop=VirtualLoop(cluster.clock, address)))  # type: ignore[arg-type]
         self.name = address.partition(":")[0]
         self.cluster = cluster
         self._address = address

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from rustray.node.agent import NodeAgent
@@ -43,8 +44,8 @@ class _Link(HeadLink):
 class VirtualHost:
     """Replaces `node.server.NodeHost`."""
 
-    def __init__(self, _loop: Any, settings: dict[str, Any], *_zygote: Any) -> None:
-        self._node: SimulatedNode = settings["node"]
+    def __init__(self, _loop: Any, settings: SimpleNamespace, *_zygote: Any) -> None:
+        self._node: SimulatedNode = settings.node
         self.agent: NodeAgent | None = None
 
     def make_agent(self, name: str, neighbours: Neighbours, *links: Any) -> NodeAgent:
@@ -52,7 +53,7 @@ class VirtualHost:
         self.agent = NodeAgent(
             node.loop,
             name,
-            node.settings["resources"],
+            node.settings.resources,
             "/sim",
             node,
             None,
@@ -63,7 +64,7 @@ class VirtualHost:
         return self.agent
 
     def resources(self) -> dict[str, float]:
-        resources: dict[str, float] = self._node.settings["resources"]
+        resources: dict[str, float] = self._node.settings.resources
         return resources
 
     def close_agent(self) -> None:
@@ -76,13 +77,8 @@ class SimulatedNode(NodeProcess, VirtualDaemon, Host):
     """One process of a node, with its workers and drivers."""
 
     def __init__(self, cluster: Cluster, machine: str, name: str, resources: dict[str, float]) -> None:
-        settings = {
-            "loop": VirtualLoop(cluster.clock, name),
-            "node": self,
-            "resources": resources,
-            "labels": {"machine": machine},
-            "gateway": False,
-        }
+        loop, labels = VirtualLoop(cluster.clock, name), {"machine": machine}
+        settings = SimpleNamespace(loop=loop, node=self, resources=resources, labels=labels, gateway=False)
         super().__init__(settings, 0, None)  # type: ignore[arg-type]
         self.cluster = cluster
         self.loop.host = self

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from rustray.console.cells import KEEP_CELLS, SPARE, CellTable
+from rustray.console.cells import MAX_CELLS, SPARE, CellTable
 from rustray.console.output import ALL_CHARS, TASK_CHARS, TaskLogs, plain_text
 from rustray.console.transcript import (
     LAST_SHOWN,
@@ -254,11 +254,11 @@ class TestCellTable:
 
     def test_the_oldest_cells_are_forgotten_first(self) -> None:
         table = CellTable()
-        for number in range(KEEP_CELLS + SPARE + 1):
+        for number in range(MAX_CELLS + SPARE + 1):
             table.begin(10 * number, number)
         assert table.cell_of(10 * SPARE - 1) is None
         assert table.cell_of(10 * SPARE + 1) == SPARE
-        assert table.latest() == table.cell_of(10**9) == KEEP_CELLS + SPARE
+        assert table.latest() == table.cell_of(10**9) == MAX_CELLS + SPARE
 
 
 class TestDisplays:

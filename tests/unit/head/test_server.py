@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from rustray.clusters import registry
+from rustray.clusters.processes import HeadSettings
 from rustray.head import server
 from rustray.head.server import HeadProcess
 from rustray.head.state import ClusterState
@@ -39,7 +40,7 @@ def test_an_elected_head_leads_when_its_disk_has_space_again(
     monkeypatch.setattr(server, "RETRY_S", 0.001)
     (tmp_path / "logs").mkdir()
     register("head", str(tmp_path))
-    head, log = HeadProcess({"folder": str(tmp_path)}), FullLog()
+    head, log = HeadProcess(HeadSettings(folder=str(tmp_path))), FullLog()
     head._replica = log  # type: ignore[assignment]
 
     async def scenario() -> None:
@@ -71,7 +72,7 @@ def test_a_head_can_lead_while_its_folder_is_full(
     (tmp_path / "logs").mkdir()
     monkeypatch.setattr(registry, "update", write)
     monkeypatch.setattr(server, "CHECK_VOTE_S", 0.001)
-    head, log = HeadProcess({"folder": str(tmp_path)}), FullLog()
+    head, log = HeadProcess(HeadSettings(folder=str(tmp_path))), FullLog()
     head._replica = log  # type: ignore[assignment]
     log.room = True
 

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from rustray.clusters import registry
+from rustray.clusters.processes import NodeSettings
 from rustray.node.server import NodeHost, NodeProcess
 from rustray.wire.security import Security
 from tests.support.registry import register
@@ -23,15 +24,9 @@ from tests.support.registry import register
 def node(tmp_path: Path) -> Iterator[NodeProcess]:
     (tmp_path / "logs").mkdir()
     register(folder=str(tmp_path))
-    settings = {
-        "folder": str(tmp_path),
-        "socket": str(tmp_path / "node.sock"),
-        "resources": {"CPU": 1.0},
-        "labels": {},
-        "object_store_memory": 64 << 20,
-        "object_spilling_directory": "",
-        "gateway": False,
-    }
+    settings = NodeSettings(
+        [], "", {"CPU": 1.0}, 64 << 20, folder=str(tmp_path), socket=str(tmp_path / "node.sock")
+    )
     ours, zygote = socket.socketpair()
     made = NodeProcess(settings, 0, ours)
     made._security = Security("")

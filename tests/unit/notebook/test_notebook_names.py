@@ -8,7 +8,7 @@ from IPython.core.interactiveshell import InteractiveShell
 import rustray
 from rustray.errors.task_error import TaskError
 from rustray.notebook import cell_magics, extension
-from rustray.notebook.cell_run import KEPT, NamedCells, named_cells
+from rustray.notebook.cell_run import MAX_NAMED_CELLS, NamedCells, named_cells
 
 
 def test_loading_keeps_existing_variables() -> None:
@@ -28,10 +28,10 @@ def test_the_oldest_results_are_removed_first() -> None:
     space = {"rustray_cells": "the user's own"}
     cells = named_cells(space)
     assert named_cells(space) is cells and isinstance(space["rustray_cells"], NamedCells)
-    cells.update({f"cell_{number}": number for number in range(KEPT)})
+    cells.update({f"cell_{number}": number for number in range(MAX_NAMED_CELLS)})
     cells["cell_0"] = "again"
     cells["one more"] = 1
-    assert "cell_1" not in cells and cells["cell_0"] == "again" and len(cells) == KEPT
+    assert "cell_1" not in cells and cells["cell_0"] == "again" and len(cells) == MAX_NAMED_CELLS
 
 
 def test_the_error_for_a_missing_result_names_the_cell() -> None:
@@ -59,7 +59,7 @@ def test_hint_for_a_name_that_exists_only_on_a_worker(error: BaseException | Non
 
 def test_the_oldest_names_are_forgotten_first() -> None:
     cell_magics.note_unreturned(
-        "fit", ["model", *(f"x{number}" for number in range(cell_magics.UNRETURNED_KEPT))], {}
+        "fit", ["model", *(f"x{number}" for number in range(cell_magics.MAX_HINTS))], {}
     )
     assert not cell_magics.unreturned_hint(NameError("name 'model' is not defined"))
     assert cell_magics.unreturned_hint(NameError("name 'x0' is not defined"))
