@@ -12,7 +12,7 @@ rustray.get([square.remote(i) for i in range(4)])
 """
 
 import importlib
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import rustray.system as _system  # noqa: F401  first, because it refuses systems on which other imports would fail
 from rustray import exceptions, kv
@@ -131,7 +131,7 @@ if TYPE_CHECKING:  # with `__getattr__`, type checkers would accept every misspe
     dashboard: DashboardModule
 else:
 
-    def __getattr__(name: str) -> Any:
+    def __getattr__(name: str) -> object:
         # Load these packages on first use.
         if name in (
             "actor",

@@ -200,7 +200,7 @@ class Contacts:
         self._connect = connect
         self._timeout = timeout
         self._idle = idle
-        self._connections: dict[str, _Connection] = {}
+        self._connections: dict[str, _ClusterConnection] = {}
         self._closed = False
 
     @property
@@ -218,7 +218,7 @@ class Contacts:
             raise SessionError(SHUTTING_DOWN)
         connection = self._connections.get(cluster)
         if connection is None:
-            connection = self._connections[cluster] = _Connection(cluster, self._connect)
+            connection = self._connections[cluster] = _ClusterConnection(cluster, self._connect)
         connection.calls += 1
         try:
             async with asyncio.timeout(self._timeout):
@@ -254,7 +254,7 @@ class Contacts:
         await asyncio.gather(*(asyncio.to_thread(connection.close) for connection in connections))
 
 
-class _Connection:
+class _ClusterConnection:
     """The connection to one cluster, once it is open, and the threads that use it."""
 
     def __init__(self, cluster: str, connect: Callable[[str], Contact]) -> None:

@@ -12,6 +12,7 @@ from jupyter_server.extension.application import ExtensionApp
 from tornado.ioloop import PeriodicCallback
 from traitlets import Float
 
+from rustray.dashboard.columns import PanelTable
 from rustray.dashboard.feed import Feed
 from rustray.errors import RustRayError
 from rustray_jupyter.clusters import QUERIES, ClusterManager, Contacts, connect
@@ -25,7 +26,7 @@ from rustray_jupyter.handlers import (
     ScaleHandler,
     ScriptHandler,
 )
-from rustray_jupyter.live import Columns, Fetch, Live, LiveHandler
+from rustray_jupyter.live import Fetch, Live, LiveHandler
 
 NAME = r"(?P<name>[^/]+)"
 
@@ -117,7 +118,7 @@ class RustRayExtension(ExtensionApp):
     def _source(self, cluster: str) -> Fetch:
         feed = Feed(time.time)
 
-        async def fetch(panels: Collection[str]) -> dict[str, Columns]:
+        async def fetch(panels: Collection[str]) -> dict[str, PanelTable]:
             return await self.contacts.call(cluster, lambda contact: feed.fetch(contact.query, panels))
 
         return fetch

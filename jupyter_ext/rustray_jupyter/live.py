@@ -9,7 +9,6 @@ import asyncio
 import json
 import logging
 from collections.abc import Awaitable, Callable, Collection
-from typing import Any
 
 from jupyter_server.auth.decorator import authorized, ws_authenticated
 from jupyter_server.base.handlers import APIHandler, JupyterHandler
@@ -17,14 +16,13 @@ from jupyter_server.base.websocket import WebSocketMixin
 from tornado import web
 from tornado.websocket import WebSocketClosedError, WebSocketHandler
 
+from rustray.dashboard.columns import PanelTable
 from rustray.dashboard.feed import PANELS, SUMMARY
 from rustray.errors import RustRayError
 from rustray_jupyter.clusters import ClusterManager, json_value
 from rustray_jupyter.handlers import RESOURCE, parse_panels
 
-Columns = dict[str, dict[str, Any]]
-"""Columns of a panel's sources, by the source's name."""
-Fetch = Callable[[Collection[str]], Awaitable[dict[str, Columns]]]
+Fetch = Callable[[Collection[str]], Awaitable[dict[str, PanelTable]]]
 """Returns the current data of panels. Raises RustRayError."""
 
 
@@ -104,7 +102,7 @@ class Live:
         finally:
             del self._loops[cluster], self._views[cluster]
 
-    def _show(self, views: set[LiveHandler], columns: dict[str, Columns]) -> None:
+    def _show(self, views: set[LiveHandler], columns: dict[str, PanelTable]) -> None:
         for view in views:
             # False for a page that was added during the fetch.
             has_all_panels = columns.keys() >= set(view.panels)
@@ -183,7 +181,7 @@ class LiveHandler(WebSocketMixin, WebSocketHandler, JupyterHandler):
         """Whether the previous message was sent. A slow page misses messages instead of falling behind."""
         return self._sending is None or self._sending.done()
 
-    def show(self, message: dict[str, Columns]) -> None:
+    def show(self, message: dict[str, PanelTable]) -> None:
         self._sending = asyncio.create_task(self._send(json.dumps(json_value(message))))
 
     async def _send(self, text: str) -> None:

@@ -66,7 +66,7 @@ def method(
 def method(
     *, num_returns: NumReturns, **options: Unpack[typed.MethodKeywords]
 ) -> typed.FixedMethodDecorator[Any]: ...
-def method(function: Any = None, /, **options: Any) -> Any:
+def method(function: object = None, /, **options: object) -> object:
     """Set options for a method of an actor class. Without options, it only helps type checkers: see `ActorProxy`.
 
     Parameters
@@ -90,7 +90,7 @@ def method(function: Any = None, /, **options: Any) -> Any:
     """
     checked = MethodOptions.build(options)
 
-    def mark(function: Any) -> Any:
+    def mark(function: Any) -> object:
         function.__rustray_method__ = checked
         return function
 
@@ -118,20 +118,20 @@ class ActorClass(Generic[T_co]):
 
     _cls: type
     _options: ActorOptions
-    _code_refs: Sequence[Any]
+    _code_refs: Sequence[object]
     """Keeps large code in the store, so that later actors of this class use the same copy."""
 
     def __init__(self, cls: type, options: ActorOptions) -> None:
         names = {name: getattr(cls, name) for name in ("__name__", "__qualname__", "__doc__", "__module__")}
         self.__dict__.update(names, __wrapped__=cls, _cls=cls, _options=options, _code_refs=())
 
-    def __setattr__(self, name: str, value: Any) -> None:
+    def __setattr__(self, name: str, value: object) -> None:
         setattr(self._cls, name, value)
 
     def __instancecheck__(self, instance: object) -> bool:
         return isinstance(instance, self._cls)
 
-    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+    def __call__(self, *args: object, **kwargs: object) -> Any:
         raise TypeError(
             f"{self.__name__} is an actor class. Create an actor with {self.__name__}.remote(...)."
         )
@@ -147,13 +147,13 @@ class ActorClass(Generic[T_co]):
     def __dir__(self) -> list[str]:
         return [*super().__dir__(), *dir(self._cls)]
 
-    def __mro_entries__(self, bases: tuple[Any, ...]) -> tuple[type, ...]:
+    def __mro_entries__(self, bases: tuple[object, ...]) -> tuple[type, ...]:
         raise ActorClassInheritanceException(
             f"A class cannot inherit from the actor class {self.__name__}. Inherit from the undecorated class, and "
             "decorate the new class with @rustray.remote."
         )
 
-    def options(self, **changes: Any) -> ActorClass:
+    def options(self, **changes: object) -> ActorClass:
         """Return the same class with other options.
 
         The options are listed at `rustray.remote`.
@@ -185,7 +185,7 @@ class ActorClass(Generic[T_co]):
         signature = self._cls.__init__  # type: ignore[misc]
         return create_actor(session, self.facts(), code, self._options, args, kwargs, signature)
 
-    def _check_arguments(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+    def _check_arguments(self, args: tuple[object, ...], kwargs: dict[str, object]) -> None:
         try:
             signature = lazy_signature(self._cls)
         except ValueError:
@@ -208,7 +208,7 @@ class ActorClass(Generic[T_co]):
         )
         return ClassFacts(self.__name__, methods, asynchronous)
 
-    def __reduce__(self) -> Any:
+    def __reduce__(self) -> tuple[object, ...]:
         return ActorClass, (self._cls, self._options)
 
     def __repr__(self) -> str:
@@ -234,9 +234,9 @@ def create_actor(
     cls: ClassFacts,
     code: serialization.Packed,
     options: ActorOptions,
-    args: tuple[Any, ...],
-    kwargs: dict[str, Any],
-    signature: Callable[..., Any],
+    args: tuple[object, ...],
+    kwargs: dict[str, object],
+    signature: Callable[..., object],
 ) -> ActorHandle:
     """Create an actor from its pickled class: see `ActorClass.remote`. Errors name the parameters of `signature`."""
     ahead = options._actor_generator_backpressure_num_objects
@@ -374,7 +374,7 @@ class ActorMethod:
         self._retries: int = handle._handle["retries"] if method.retries is None else method.retries
         self._retry_exceptions = method.retry_exceptions and method.retried_exceptions()
 
-    def remote(self, *args: Any, **kwargs: Any) -> Any:
+    def remote(self, *args: object, **kwargs: object) -> Any:
         """Call the method and return at once.
 
         The actor runs the calls from one process in order, unless it has async methods or `max_concurrency` above 1.
@@ -409,13 +409,13 @@ class ActorMethod:
             _signature,
         )
 
-    def _check_arguments(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+    def _check_arguments(self, args: tuple[object, ...], kwargs: dict[str, object]) -> None:
         try:
             self._method.check(args, kwargs)
         except TypeError as error:
             raise OptionError(f"{self._handle._handle['name']}.{self._name}.remote(): {error}") from None
 
-    def options(self, **changes: Any) -> ActorMethod:
+    def options(self, **changes: object) -> ActorMethod:
         """Return the method with other options. The options are listed at `rustray.method`.
 
         Example
@@ -432,7 +432,7 @@ class ActorMethod:
 
     if not TYPE_CHECKING:  # so type checkers also report the call
 
-        def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        def __call__(self, *args: object, **kwargs: object) -> Never:
             raise TypeError(
                 f"Call a method of an actor with .remote(), such as handle.{self._name}.remote(...)."
             )
@@ -441,7 +441,7 @@ class ActorMethod:
         return f"ActorMethod({self._handle._handle['name']}.{self._name})"
 
 
-def _signature(*args: Any, **kwargs: Any) -> None:
+def _signature(*args: object, **kwargs: object) -> None:
     """Stands for the method's signature. So serialization errors show the position of an argument, not its name."""
 
 
@@ -504,7 +504,7 @@ class ActorHandle(Generic[T_co]):
     def __dir__(self) -> list[str]:
         return [name for name in self._handle["methods"] if not name.startswith("_")]
 
-    def __reduce__(self) -> Any:
+    def __reduce__(self) -> tuple[object, ...]:
         if not self._weak:
             serialization.note_ref(self)
         return _load_handle, (self._entry.id, self._handle, self._weak)

@@ -8,7 +8,7 @@ import inspect
 import os
 import threading
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, Literal
 
 from rustray import runtime_env as runtime_envs
@@ -90,7 +90,7 @@ def init(
     object_store_memory: int | None = None,
     object_spilling_directory: str | None = None,
     namespace: str | None = None,
-    runtime_env: dict[str, Any] | None = None,
+    runtime_env: Mapping[str, object] | None = None,
     ignore_reinit_error: bool = False,
     log_to_driver: bool | None = True,
     job_name: str = "",
@@ -101,7 +101,7 @@ def init(
     min_cpus: float | None = None,
     max_cpus: float | None = None,
     logging_config: LoggingConfig | None = None,
-    **others: Any,
+    **others: object,
 ) -> Context:
     """Connect this process to a cluster. Without an address, start a cluster on this machine.
 

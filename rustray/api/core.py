@@ -55,7 +55,7 @@ def remote(
 def remote(
     *, num_returns: NumReturns, **options: Unpack[typed.TaskKeywords]
 ) -> typed.FixedDecorator[Any]: ...
-def remote(*args: Any, **options: Any) -> Any:
+def remote(*args: object, **options: object) -> object:
     """Make a remote function or an actor class.
 
     Use it as a decorator, with or without options. ``f.remote(...)`` runs the function on the cluster and returns an
@@ -112,7 +112,7 @@ def remote(*args: Any, **options: Any) -> Any:
     return lambda target: _make_remote(target, options)
 
 
-def _make_remote(target: Any, options: dict[str, Any]) -> Any:
+def _make_remote(target: object, options: dict[str, object]) -> RemoteFunction | ActorClass:
     if inspect.isclass(target):
         if issubclass(target, ActorClass):
             raise OptionError("This class is already an actor class. Use @rustray.remote only once.")
@@ -140,12 +140,12 @@ def get(
     refs: str, *, version: int | str | None = None, namespace: str | None = None, timeout: float | None = None
 ) -> Any: ...
 def get(
-    refs: Any,
+    refs: object,
     *,
     version: int | str | None = None,
     namespace: str | None = None,
     timeout: float | None = None,
-) -> Any:
+) -> object:
     """Wait for results and return them.
 
     Parameters
@@ -192,7 +192,7 @@ def get(
     return _values(session, refs, timeout)
 
 
-def _values(session: Session, refs: Sequence[ObjectRef], timeout: float | None) -> list[Any]:
+def _values(session: Session, refs: Sequence[ObjectRef], timeout: float | None) -> list[object]:
     if timeout is not None and timeout < 0:
         timeout = None
     try:
@@ -202,7 +202,7 @@ def _values(session: Session, refs: Sequence[ObjectRef], timeout: float | None) 
         raise error.with_traceback(None) from error.__cause__
 
 
-def _check_refs(refs: Sequence[Any], session: Session, call: str) -> None:
+def _check_refs(refs: Sequence[object], session: Session, call: str) -> None:
     for ref in refs:
         if type(ref) is not ObjectRef:
             raise TypeError(f"{call}() takes ObjectRefs, but one of them is {type_text(ref)}: {_short(ref)}.")
@@ -210,7 +210,7 @@ def _check_refs(refs: Sequence[Any], session: Session, call: str) -> None:
             raise SessionError.shut_down(f"{call}()")
 
 
-def _short(value: Any) -> str:
+def _short(value: object) -> str:
     text = repr(value)
     return text if len(text) < 80 else text[:77] + "..."
 

@@ -46,7 +46,7 @@ class RemoteFunction:
     function in this process, for example in a debugger, call ``f._function(...)``.
     """
 
-    def __new__(cls, _function: Callable[..., Any], options: TaskOptions) -> RemoteFunction:
+    def __new__(cls, _function: Callable[..., object], options: TaskOptions) -> RemoteFunction:
         return super().__new__(_ReplicatedFunction if options.replicas > 1 else cls)
 
     def __init__(self, function: Callable[..., Any], options: TaskOptions) -> None:
@@ -68,13 +68,13 @@ class RemoteFunction:
         self._surroundings = -1  # their revision in `_target`
         self._signature, self._least, self._most = signature_of(function)
 
-    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+    def __call__(self, *args: object, **kwargs: object) -> Any:
         raise TypeError(
             f"{self._name}() is a remote function. Call {self._name}.remote(...), and rustray.get() for the result. To "
             f"run it in this process, call {self._name}._function(...)."
         )
 
-    def options(self, **changes: Any) -> RemoteFunction:
+    def options(self, **changes: object) -> RemoteFunction:
         """Return the same function with other options.
 
         The options are listed at `rustray.remote`.
@@ -132,7 +132,7 @@ class RemoteFunction:
             self._function,
         )
 
-    def _check_arguments(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+    def _check_arguments(self, args: tuple[object, ...], kwargs: dict[str, object]) -> None:
         if self._signature is not None:
             try:
                 self._signature.bind(*args, **kwargs)
@@ -165,7 +165,7 @@ class RemoteFunction:
     def expire_code(self) -> None:
         self._session = self._pickled = self._bindings = None
 
-    def __reduce__(self) -> Any:
+    def __reduce__(self) -> tuple[object, ...]:
         return RemoteFunction, (self._function, self._options)
 
     def __repr__(self) -> str:
@@ -175,7 +175,7 @@ class RemoteFunction:
 class _ReplicatedFunction(RemoteFunction):
     """A function with the option `replicas`. This is a separate class, so that calls of other functions stay fast."""
 
-    def remote(self, *args: Any, **kwargs: Any) -> Any:
+    def remote(self, *args: object, **kwargs: object) -> Any:
         result = super().remote(*args, **kwargs)
         assert self._session is not None
         for ref in result if isinstance(result, list) else [result]:
@@ -265,7 +265,7 @@ def changed_surroundings(session: Session) -> Changes:
 
 
 def class_environment(
-    session: Session, env: Mapping[str, Any] | None, changes: ModuleEdits | None = None
+    session: Session, env: Mapping[str, object] | None, changes: ModuleEdits | None = None
 ) -> tuple[runtime_envs.PreparedEnv | None, bytes]:
     """Return the prepared runtime environment of a task or actor and its key.
 
@@ -283,7 +283,7 @@ def class_environment(
     return merged, runtime_envs.key(merged, edited)
 
 
-def code_hash(function: Callable[..., Any]) -> bytes | None:
+def code_hash(function: Callable[..., object]) -> bytes | None:
     """Return the key under which the run times of a function are kept. None for compiled code.
 
     The key stays the same when a notebook cell runs again. The hash of a pickle would change, because a pickle

@@ -10,7 +10,7 @@ import random
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
-from typing import Any, TypeVar
+from typing import Any, Self, TypeVar
 
 from rustray import serialization
 from rustray.api import named_changes
@@ -49,7 +49,7 @@ _DELETED = object()
 
 
 def put(
-    value: Any,
+    value: object,
     name: str,
     namespace: str | None = None,
     keep: int | None = None,
@@ -73,7 +73,7 @@ def put(
 
 def get(
     name: str, version: int | str | None = None, timeout: float | None = None, namespace: str | None = None
-) -> Any:
+) -> object:
     """Return a version of a named value. For the parameters see `rustray.get`."""
     session, namespace, name = current(), _checked_namespace(namespace), _name(name)
     found = _find_loaded(session, namespace, name, version)
@@ -170,10 +170,10 @@ class Snapshot(Mapping[str, Any]):
         answer = session.requests.query("snapshot_open", session.client, self._namespace)
         self._number, self.commit, rows = answer
         self._ahead = ReadAhead(session.objects, session.sharing, session.reader)
-        self._names = None if rows is None else self._keep(rows)
+        self._names = None if rows is None else self._remember(rows)
         """All names of the snapshot, or None if there are too many to send in advance."""
 
-    def __enter__(self) -> Any:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_error: object) -> None:
@@ -190,8 +190,8 @@ class Snapshot(Mapping[str, Any]):
         if getattr(self, "_number", 0):  # the program has not closed it
             self._session.requests.notify_head_later("snapshot_close", self._number)
 
-    def _keep(self, rows: list[Found]) -> list[str]:
-        """Keep the versions that the head has sent with a list of names. Return the names."""
+    def _remember(self, rows: list[Found]) -> list[str]:
+        """Remember the versions that the head has sent with a list of names. Return the names."""
         self._found.update(
             {(row["name"], None): row for row in rows if row["copies"] is not None or row["value"]}
         )
@@ -212,7 +212,7 @@ class Snapshot(Mapping[str, Any]):
         question = self._namespace, name, version, self.commit
         rows: list[Found] = self._session.requests.query("snapshot_find", *question)
         if version is None:
-            self._keep(rows)  # the program will probably read the following names, too
+            self._remember(rows)  # the program will probably read the following names, too
         return self._found.setdefault((name, version), rows[0] if rows and rows[0]["name"] == name else None)
 
     def __getitem__(self, key: str | tuple[str, int | str]) -> Any:
@@ -238,7 +238,7 @@ class Snapshot(Mapping[str, Any]):
         if self._names is not None:
             return [name for name in self._names if name.startswith(prefix)]
         rows = self._session.requests.query("snapshot_names", self._namespace, prefix, self.commit)
-        return self._keep(rows)
+        return self._remember(rows)
 
     def __contains__(self, key: object) -> bool:
         return isinstance(key, str) and self._find(key, None) is not None
@@ -262,7 +262,7 @@ class Transaction(Snapshot, MutableMapping[str, Any]):
         super().__init__(session, namespace)
         self._reads: dict[tuple[str, Selector], int] = {}
         self._prefixes: set[str] = set()
-        self._changes: dict[str, Any] = {}
+        self._changes: dict[str, object] = {}
 
     def __exit__(self, *error: object) -> None:
         if error[0] is None and self._changes:
@@ -311,7 +311,7 @@ class Transaction(Snapshot, MutableMapping[str, Any]):
     def ref(self, key: str | tuple[str, int | str]) -> ObjectRef:
         return self._session.writer.put(self[key]) if key in self._changes else super().ref(key)
 
-    def __setitem__(self, name: str, value: Any) -> None:
+    def __setitem__(self, name: str, value: object) -> None:
         self._check_open()
         self._changes[_name(name)] = value
 
@@ -519,7 +519,7 @@ def _ref(session: Session, found: Found) -> ObjectRef:
     return session.sharing.ref_of(found["object"])
 
 
-def _value(session: Session, found: Found, timeout: float | None) -> Any:
+def _value(session: Session, found: Found, timeout: float | None) -> object:
     try:
         return session.reader.get([_ref(session, found)], timeout)[0]
     except DeserializationError as error:

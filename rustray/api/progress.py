@@ -8,7 +8,7 @@ import time
 import uuid
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from rustray.api.core import wait
 from rustray.client.node_link import Reply
@@ -229,7 +229,7 @@ class RunTimeQuery:
 
 EVERY_S = 0.2
 
-Publish = Callable[[str, dict[str, Any]], None]
+Publish = Callable[[str, dict[str, object]], None]
 
 
 class Screen:

@@ -64,10 +64,10 @@ class _PlacementKeywords(_CommonKeywords, total=False):
     memory: float | None
     object_store_memory: float | None
     accelerator_type: str | None
-    runtime_env: Mapping[str, Any] | None
+    runtime_env: Mapping[str, object] | None
     scheduling_strategy: Strategy | str
     label_selector: Mapping[str, str] | None
-    fallback_strategy: Sequence[Mapping[str, Any]] | None
+    fallback_strategy: Sequence[Mapping[str, object]] | None
     priority: int | None
     placement_group: object
     placement_group_bundle_index: int
@@ -195,7 +195,7 @@ class Submitter(_Signature[Target], Generic[Target, Out]):
     def remote(  # for functions with *args, or with many parameters
         self: _Signature[Callable[Concatenate[A, B, C, D, E, F, G, H, Q], object]],
         *args: Arg[A | B | C | D | E | F | G | H],
-        **kwargs: Any,
+        **kwargs: object,
     ) -> Out: ...
 
 class Function(Submitter[Callable[P, object], Out], RemoteFunction):

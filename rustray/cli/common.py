@@ -6,7 +6,7 @@ import os
 import socket
 import sys
 import time
-from argparse import SUPPRESS
+from argparse import SUPPRESS, _MutuallyExclusiveGroup
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -25,7 +25,7 @@ CONNECT_TIMEOUT_S = 1.0
 Query = Callable[..., Any]
 
 
-def add_name(command: Parser, default: str = "the newest cluster") -> Any:
+def add_name(command: Parser, default: str = "the newest cluster") -> _MutuallyExclusiveGroup:
     """Add the argument NAME, which can also be written as --name NAME. Return the group for exclusive alternatives."""
     command.set_defaults(name=None)
     group = command.add_mutually_exclusive_group()

@@ -39,14 +39,14 @@ class LaunchedNode(NamedTuple):
     draining: bool = False
 
 
-class Request(NamedTuple):
+class SlotDemand(NamedTuple):
     """Tasks or actors wait for this number of slots. Each slot needs these resources."""
 
     slots: int
     resources: Mapping[str, float]
 
 
-class Changes(NamedTuple):
+class ScalingPlan(NamedTuple):
     """The result of `Autoscaler.step`.
 
     Attributes
@@ -77,7 +77,7 @@ class Autoscaler:
         self.retry_at = 0.0
         """No node is started before this time."""
 
-    def step(self, now: float, nodes: Sequence[LaunchedNode], waiting: Sequence[Request]) -> Changes:
+    def step(self, now: float, nodes: Sequence[LaunchedNode], waiting: Sequence[SlotDemand]) -> ScalingPlan:
         """Return what to change. `nodes` are the launcher's nodes, and `waiting` the requests without a free slot."""
         failed = self._track(nodes)
         if failed:
@@ -97,10 +97,10 @@ class Autoscaler:
         missing = min(max(wanted, self.minimum), self.maximum) - len(active)
         if missing > 0:
             self._started = missing if now >= self.retry_at else 0
-            return Changes(start=self._started, failed=failed)
+            return ScalingPlan(start=self._started, failed=failed)
         drain = self._surplus(now, active)
         self._draining.update(drain)
-        return Changes(drain=tuple(drain), failed=failed)
+        return ScalingPlan(drain=tuple(drain), failed=failed)
 
     def on_failure(self, now: float) -> None:
         """Handle a failed start: pause before the next attempt."""
@@ -125,14 +125,14 @@ class Autoscaler:
             self._size = node.resources or self._size
         return failed
 
-    def _missing(self, active: Sequence[LaunchedNode], waiting: Sequence[Request]) -> int:
+    def _missing(self, active: Sequence[LaunchedNode], waiting: Sequence[SlotDemand]) -> int:
         """Return how many nodes the waiting requests need, in addition to nodes that are starting or empty."""
         if not self._size:
             return 0 if active else 1  # the first node shows the size of all nodes
         load = sum(request.slots / fitting for request in waiting if (fitting := self._fitting(request)))
         return max(0, ceil(load - _EPSILON) - sum(not node.leases for node in active))
 
-    def _fitting(self, request: Request) -> int:
+    def _fitting(self, request: SlotDemand) -> int:
         """Return how many slots of this kind fit on one node."""
         needed = {name: amount for name, amount in request.resources.items() if amount > 0}
         rooms = (floor(self._size.get(name, 0.0) / amount + _EPSILON) for name, amount in needed.items())

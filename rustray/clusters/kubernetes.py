@@ -14,7 +14,7 @@ from types import ModuleType
 from typing import TYPE_CHECKING, NotRequired, TypedDict
 
 from rustray.clusters.autoscaler import LaunchedNode
-from rustray.clusters.launchers import Launcher, Membership, Row, Target, joined_node
+from rustray.clusters.launchers import ClusterAccess, Launcher, LaunchTarget, Row, joined_node
 from rustray.errors import ClusterStartError
 from rustray.text.command_line import Parser
 from rustray.wire.security import CA_FILE, CERTIFICATE_FILE, KEY_FILE
@@ -43,7 +43,7 @@ class Kubernetes(Launcher):
 
     kind = "kubernetes"
 
-    def __init__(self, target: Target, membership: Membership) -> None:
+    def __init__(self, target: LaunchTarget, membership: ClusterAccess) -> None:
         super().__init__(target, membership)
         parser = Parser("--on kubernetes")
         parser.add_argument("--image", required=True, help="a container image that contains RustRay")

@@ -26,10 +26,10 @@ from functools import partial
 from typing import NamedTuple, TypeVar
 
 from rustray.clusters import processes, registry
-from rustray.clusters.autoscaler import Autoscaler, LaunchedNode, Request
+from rustray.clusters.autoscaler import Autoscaler, LaunchedNode, SlotDemand
 from rustray.clusters.connection import Contact, reach
 from rustray.clusters.kubernetes import Kubernetes
-from rustray.clusters.launchers import Launcher, Membership, Row, Slurm, Ssh, Target
+from rustray.clusters.launchers import ClusterAccess, Launcher, LaunchTarget, Row, Slurm, Ssh
 from rustray.clusters.registry import Process
 from rustray.errors import ClusterStartError, OptionError, RustRayError
 from rustray.system.files import write_private
@@ -63,7 +63,7 @@ class _Wanted(NamedTuple):
     arguments: list[str]
 
 
-class _State(NamedTuple):
+class _PlaceState(NamedTuple):
     """The nodes of a place, and the last problem of its launcher. `state.json` has one for each place."""
 
     nodes: Sequence[LaunchedNode]
@@ -109,7 +109,7 @@ def scale(
             raise
         settings[on] = _Wanted(minimum, maximum, arguments)
         _write(folder, "settings.json", settings)
-        _write(folder, "state.json", {**_read_states(folder), on: _State(nodes)})
+        _write(folder, "state.json", {**_read_states(folder), on: _PlaceState(nodes)})
         _start_process(name, folder, group)
 
 
@@ -128,12 +128,12 @@ def _replaced(hosts: Set[str], others: Mapping[str, Set[str]], settings: Mapping
 
 def create(name: str, group: Sequence[Process], on: str, arguments: Sequence[str]) -> Launcher:
     """Return the launcher for a place. Raises OptionError, or ClusterStartError if no other machine can connect."""
-    target = Target.read(on, arguments)
+    target = LaunchTarget.read(on, arguments)
     head = next(process for process in group if process.role == "head")
     _check_reachable(name, head)
     cluster_id = _id(name, group)
     kind = {"slurm": Slurm, "kubernetes": Kubernetes}.get(target.on, Ssh)
-    return kind(target, Membership(cluster_id, head.heads, _secrets(cluster_id), bool(head.tls_folder)))
+    return kind(target, ClusterAccess(cluster_id, head.heads, _secrets(cluster_id), bool(head.tls_folder)))
 
 
 def _secrets(cluster_id: str) -> str:
@@ -211,9 +211,11 @@ def _read_wanted(folder: str) -> dict[str, _Wanted]:
     return _read(folder, "settings.json", _Wanted)
 
 
-def _read_states(folder: str) -> dict[str, _State]:
+def _read_states(folder: str) -> dict[str, _PlaceState]:
     return _read(
-        folder, "state.json", lambda nodes, problem: _State([LaunchedNode(*node) for node in nodes], problem)
+        folder,
+        "state.json",
+        lambda nodes, problem: _PlaceState([LaunchedNode(*node) for node in nodes], problem),
     )
 
 
@@ -225,7 +227,7 @@ def _read(folder: str, file: str, make: Callable[..., T]) -> dict[str, T]:
         return {}
 
 
-def _write(folder: str, file: str, content: Mapping[str, _Wanted | _State]) -> None:
+def _write(folder: str, file: str, content: Mapping[str, _Wanted | _PlaceState]) -> None:
     write_private(os.path.join(folder, file), json.dumps(content))
 
 
@@ -276,7 +278,7 @@ class LauncherProcess:
         self._name = name
         self._folder = folder
         self._group = group
-        self._places: dict[str, _Place] = {}
+        self._places: dict[str, _ScaledPlace] = {}
         self._contact: Contact | None = None
 
     def run(self) -> None:
@@ -316,7 +318,7 @@ class LauncherProcess:
         for on in self._places.keys() - all_settings.keys():
             del self._places[on]  # another place has taken over its nodes
         for on, settings in all_settings.items():
-            place = self._places.get(on) or _Place()
+            place = self._places.get(on) or _ScaledPlace()
             place.configure(settings, partial(create, self._name, self._group, on))
             self._places[on] = place
 
@@ -341,13 +343,13 @@ class LauncherProcess:
         if self._contact is None or not self._contact.alive:
             self._contact = reach(self._name)
         rows = self._contact.query("waiting")
-        waiting = [Request(row["wanted"] - row["held"], row["request"]) for row in rows]
+        waiting = [SlotDemand(row["wanted"] - row["held"], row["request"]) for row in rows]
         for place in self._places.values():
             place.step(partial(_joined, self._contact, place.launcher.kind), waiting)
         _write(
             self._folder,
             "state.json",
-            {on: _State(place.nodes, place.problem) for on, place in self._places.items()},
+            {on: _PlaceState(place.nodes, place.problem) for on, place in self._places.items()},
         )
         return any(place.nodes or place.autoscaler.maximum for place in self._places.values())
 
@@ -359,7 +361,7 @@ def _attempt(clean_up: Callable[[], None]) -> None:
         log.warning("cannot remove all nodes and secrets: %s", error)
 
 
-class _Place:
+class _ScaledPlace:
     """The nodes of one launcher."""
 
     launcher: Launcher
@@ -378,7 +380,7 @@ class _Place:
             self.autoscaler = Autoscaler(0, 0)
         self.autoscaler.minimum, self.autoscaler.maximum = settings.minimum, settings.maximum
 
-    def step(self, joined: Callable[[], Mapping[str, Row]], waiting: Sequence[Request]) -> None:
+    def step(self, joined: Callable[[], Mapping[str, Row]], waiting: Sequence[SlotDemand]) -> None:
         now = time.monotonic()
         if now >= self.autoscaler.retry_at:
             self.problem = ""

@@ -40,7 +40,7 @@ Row = Mapping[str, Any]
 
 
 @dataclass(frozen=True)
-class Membership:
+class ClusterAccess:
     """What a node needs to join a cluster.
 
     Each cluster has its own `id`. `folder` contains the file `token`, and the folder `tls` if the cluster uses TLS.
@@ -59,7 +59,7 @@ class Membership:
 
 
 @dataclass(frozen=True)
-class Target:
+class LaunchTarget:
     """Where nodes are started.
 
     Attributes
@@ -78,7 +78,9 @@ class Target:
     python: str = ""
 
     @classmethod
-    def read(cls, on: str, arguments: Sequence[str] = (), paths: Sequence[str] = CONFIGURATION) -> Target:
+    def read(
+        cls, on: str, arguments: Sequence[str] = (), paths: Sequence[str] = CONFIGURATION
+    ) -> LaunchTarget:
         """Return the target with this name. Its settings come from the configuration files. Raises OptionError."""
         settings: dict[str, Any] = {}
         for path in paths:
@@ -112,7 +114,7 @@ class Launcher:
     hosts: Set[str] = frozenset()
     """The hosts of a launcher that starts one node on each host, as ids of nodes. Other launchers cannot use them."""
 
-    def __init__(self, target: Target, membership: Membership) -> None:
+    def __init__(self, target: LaunchTarget, membership: ClusterAccess) -> None:
         self._target = target
         self._membership = membership
 
@@ -296,7 +298,7 @@ class Ssh(Launcher):
 
     kind = "ssh"
 
-    def __init__(self, target: Target, membership: Membership) -> None:
+    def __init__(self, target: LaunchTarget, membership: ClusterAccess) -> None:
         super().__init__(target, membership)
         names = [name.strip() for name in target.on.removeprefix("ssh:").split(",")]
         self._hosts = {label(name): name for name in names if name}

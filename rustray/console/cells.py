@@ -31,7 +31,7 @@ from rustray.client.cancellation import Stop, finish_stop, unfinished_tasks
 from rustray.client.records import Task
 from rustray.client.threads import numbers_alive, present
 from rustray.console import output, tracebacks
-from rustray.console.transcript import COMMS, STREAMS, Shown, Source, Transcript
+from rustray.console.transcript import COMMS, STREAMS, OutputSource, Shown, Transcript
 from rustray.errors import SessionError
 from rustray.model.ids import is_internal_code
 
@@ -120,7 +120,7 @@ class CellOutput:
         self._parent = parent
         self._transcript = Transcript(logs)
 
-    def take(self, kind: str, text: str, source: Source | None = None) -> None:
+    def take(self, kind: str, text: str, source: OutputSource | None = None) -> None:
         """Show text, with its source in front of each line. Any thread may call this."""
         with self._lock:
             self._show(self._transcript.take(time.monotonic(), kind, text, source))
@@ -178,7 +178,7 @@ def attach(session: Session) -> None:
     def show(kind: str, text: str, name: str, pid: int, task: Task | None) -> None:
         cell = table.latest() if task is None else table.cell_of(task.number, task.thread)
         if cell is not None:
-            cell.take(kind, text, Source(name, pid))
+            cell.take(kind, text, OutputSource(name, pid))
 
     def end(result: ExecutionResult | None) -> None:
         CellOutput.show_due(float("inf"))

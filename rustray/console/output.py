@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from rustray.client.records import OutputReceiver, Task
 from rustray.console import bars
-from rustray.console.transcript import STREAMS, UNENDED, Shown, Source, Transcript, counted
+from rustray.console.transcript import STREAMS, UNENDED, OutputSource, Shown, Transcript, counted
 from rustray.model.ids import is_internal_code
 
 if TYPE_CHECKING:
@@ -106,7 +106,7 @@ class Terminal:
             if kind not in STREAMS:
                 kind, text = "stdout", plain_text(kind, text)
             self._show(
-                self._transcript.take(time.monotonic(), kind, text, Source(name, pid) if name else None)
+                self._transcript.take(time.monotonic(), kind, text, OutputSource(name, pid) if name else None)
             )
 
     def tick(self) -> None:

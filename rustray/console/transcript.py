@@ -41,7 +41,7 @@ Shown = list[tuple[str, str]]
 """Kind and text, in order."""
 
 
-class Source(NamedTuple):
+class OutputSource(NamedTuple):
     name: str
     pid: int
 
@@ -94,7 +94,7 @@ class _Repeated:
     """A line that was shown, and how often other processes have printed it since."""
 
     report_at: float
-    source: Source
+    source: OutputSource
     pids: set[int] = field(default_factory=set)
     count: int = 0
 
@@ -114,10 +114,10 @@ class Transcript:
         # The repeated lines by stream, function and text, the oldest first.
         self._repeated: dict[tuple[str, str, str], _Repeated] = {}
         self._limit = _cell_limit()
-        self._hidden: deque[tuple[str, str, Source | None]] = deque(maxlen=LAST_SHOWN)
-        self._bars: dict[tuple[str, Source | None], str] = {}
+        self._hidden: deque[tuple[str, str, OutputSource | None]] = deque(maxlen=LAST_SHOWN)
+        self._bars: dict[tuple[str, OutputSource | None], str] = {}
         """The last state of each unfinished progress bar, by stream and source."""
-        self._open: tuple[str, Source | None] | None = None
+        self._open: tuple[str, OutputSource | None] | None = None
         """The stream and source of the unfinished line."""
         self._is_bar = False
         self._width = 0
@@ -127,7 +127,7 @@ class Transcript:
     def waits(self) -> bool:
         return bool(self._repeated) or self._limit.hides
 
-    def take(self, now: float, kind: str, text: str, source: Source | None) -> Shown:
+    def take(self, now: float, kind: str, text: str, source: OutputSource | None) -> Shown:
         """Add output, and return what to show now. Each line starts with the name of its `source`."""
         self._latest = now
         shown = self._reports(now)
@@ -152,7 +152,7 @@ class Transcript:
 
     # -- repeated and hidden lines ---------------------------------------------------------------------
 
-    def _is_repeated(self, now: float, stream: str, line: str, source: Source) -> bool:
+    def _is_repeated(self, now: float, stream: str, line: str, source: OutputSource) -> bool:
         """Return whether another process has just printed the same line, and count it if so."""
         if not line.strip():
             return False
@@ -200,7 +200,9 @@ class Transcript:
 
     # -- lines and displays ----------------------------------------------------------------------------
 
-    def _add_piece(self, now: float, stream: str, piece: str, source: Source | None, shown: Shown) -> None:
+    def _add_piece(
+        self, now: float, stream: str, piece: str, source: OutputSource | None, shown: Shown
+    ) -> None:
         unended = piece.endswith(UNENDED)
         whole = piece.endswith("\n") and not (unended and source is None)
         text = piece.removesuffix("\n").removesuffix("\r")
@@ -227,7 +229,7 @@ class Transcript:
         now: float,
         stream: str,
         text: str,
-        source: Source | None,
+        source: OutputSource | None,
         shown: Shown,
         replaces: bool = False,
         whole: bool = True,
@@ -242,7 +244,7 @@ class Transcript:
         self,
         stream: str,
         text: str,
-        source: Source | None,
+        source: OutputSource | None,
         shown: Shown,
         replaces: bool = False,
         whole: bool = True,
@@ -272,7 +274,7 @@ def _cell_limit() -> RateLimit:
     return RateLimit(burst=400_000, per_second=4_000)
 
 
-def prefix(source: Source | None) -> str:
+def prefix(source: OutputSource | None) -> str:
     """Return the prefix of a task's line, such as "(train pid=4711) "."""
     return "" if source is None else f"({source.name} pid={source.pid}) "
 

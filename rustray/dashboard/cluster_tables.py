@@ -11,7 +11,7 @@ from rustray.dashboard.columns import (
     BYTES,
     UNKNOWN,
     Columns,
-    Table,
+    PanelTable,
     axis,
     byte_rate,
     cluster_columns,
@@ -41,7 +41,7 @@ CONNECTIONS = 6
 TITLE_HEIGHT_PX = 22
 
 
-def cluster_table(answers: Answers, now: float) -> Table:
+def cluster_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "heads" and "network"."""
     heads = sorted(answers["heads"], key=lambda row: str(row["address"]))
     leader = next((row for row in heads if row["state"] == "leader"), None)
@@ -104,7 +104,7 @@ def _connection(row: Mapping[str, Any]) -> str:
     return f"{short_node(row['from'], 18)} → {short_node(row['to'], 18)}"
 
 
-def _log_bar(y: int, row: Mapping[str, Any], leader: Mapping[str, Any] | None) -> list[tuple[Any, ...]]:
+def _log_bar(y: int, row: Mapping[str, Any], leader: Mapping[str, Any] | None) -> list[tuple[object, ...]]:
     """Show how much of the leader's log a head has."""
     label, color = row["state"], HEAD_COLOURS[row["state"]]
     total = leader["committed"] if leader else 0
@@ -149,7 +149,7 @@ class Tile:
     details: str = ""
 
 
-def nodes_table(answers: Answers, now: float) -> Table:
+def nodes_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "nodes", "node_metrics" and "gone_nodes"."""
     metrics = answers["node_metrics"]
     tiles = [_tile(row, metrics.get(row["name"], ())) for row in answers["nodes"] if row["resources"]]
@@ -240,7 +240,7 @@ RESOURCES = (
 """Keys of samples."""
 
 
-def resources_table(answers: Answers, now: float) -> Table:
+def resources_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "metrics" and "node_metrics"."""
     samples, nodes = answers["metrics"], answers["node_metrics"]
     cluster = cluster_columns(samples, now, RESOURCES)
@@ -263,7 +263,7 @@ def resources_table(answers: Answers, now: float) -> Table:
     }
 
 
-def summary_table(answers: Answers, now: float) -> Table:
+def summary_table(answers: Answers, now: float) -> PanelTable:
     """Return the data of JupyterLab's sidebar from "metrics" and "resources"."""
     samples = cluster_columns(answers["metrics"], now, ("cpu", "memory", "memory_total", "tasks_per_s"))
     total = answers["resources"][0]
@@ -311,7 +311,7 @@ OBJECTS_SHOWN = 8
 IN_MEMORY, SPILLED, FREE = ("in memory", BLUE), ("spilled to disk", ORANGE), ("free", TRACK)
 
 
-def store_table(answers: Answers, now: float) -> Table:
+def store_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "metrics" and "objects"."""
     nodes = answers["objects"]
     copies: dict[str, list[tuple[str, Mapping[str, Any]]]] = {}

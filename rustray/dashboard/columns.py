@@ -17,8 +17,10 @@ from typing import Any
 from rustray.text import byte_size
 from rustray.text.colours import FUNCTIONS, GREY, Colours
 
-Columns = dict[str, list[Any]]
-Table = dict[str, Any]
+Columns = Mapping[str, Sequence[object]]
+Properties = dict[str, dict[str, object]]
+PanelTable = dict[str, Mapping[str, object]]
+"""`Columns` by the name of their source, and `Properties` under "set"."""
 Value = tuple[str, str, str, str, float | None]
 """(key, label, text, details, number)"""
 UNKNOWN = "–"
@@ -50,13 +52,15 @@ def note(text: str) -> Columns:
     return {"text": [text] if text else []}
 
 
-def columns(names: Sequence[str], rows: Iterable[Sequence[Any]]) -> Columns:
+def columns(names: Sequence[str], rows: Iterable[Sequence[object]]) -> Columns:
     """Transpose rows into named columns."""
     rows = list(rows)
     return {name: [row[index] for row in rows] for index, name in enumerate(names)}
 
 
-def stacked_bar(row: int, total: float, parts: Iterable[tuple[Any, ...]]) -> list[tuple[Any, ...]]:
+def stacked_bar(
+    row: int, total: float, parts: Iterable[tuple[float, *tuple[object, ...]]]
+) -> list[tuple[object, ...]]:
     """Divide the bar of one row into parts; return (row, left, right, ...) for each part that is not empty.
 
     Each part is (amount, ...), and `total` fills the bar. The other items of a part are copied to the result.
@@ -70,7 +74,7 @@ def stacked_bar(row: int, total: float, parts: Iterable[tuple[Any, ...]]) -> lis
     return bar
 
 
-def plot_rows(plot: str, count: int, title_px: int = TITLE_PX) -> Table:
+def plot_rows(plot: str, count: int, title_px: int = TITLE_PX) -> Properties:
     """Return the entries of "set" that make room for `count` rows in a plot from `plots.bar_rows`."""
     count = max(1, count)
     return {
@@ -128,7 +132,7 @@ COUNTS = tuple(float(part * 10**power) for power in range(13) for part in (2, 4,
 MARGIN = 1.03
 
 
-def axis(name: str, values: Iterable[float], ends: tuple[float, ...] = COUNTS) -> Table:
+def axis(name: str, values: Iterable[float], ends: tuple[float, ...] = COUNTS) -> Properties:
     """Return the entries of "set" for the value axis of the plot `name` from `plots.over_time`.
 
     The axis ends at the first of `ends` above all values, or at the largest value if `ends` is empty.
@@ -148,7 +152,9 @@ NODE_POINTS = 60
 NODE_COLUMNS = ("cpu", "memory", "store")
 
 
-def cluster_columns(samples: Sequence[Mapping[str, Any]], now: float, names: Collection[str]) -> Columns:
+def cluster_columns(
+    samples: Sequence[Mapping[str, Any]], now: float, names: Collection[str]
+) -> dict[str, list[float]]:
     """Return one row per sample.
 
     The columns are "time" (milliseconds since the epoch), "ago" (seconds, 0 is now), and `names`.
@@ -160,13 +166,15 @@ def cluster_columns(samples: Sequence[Mapping[str, Any]], now: float, names: Col
     }
 
 
-def node_columns(nodes: Mapping[str, Sequence[Mapping[str, Any]]], now: float, colours: Colours) -> Columns:
+def node_columns(
+    nodes: Mapping[str, Sequence[Mapping[str, Any]]], now: float, colours: Colours
+) -> dict[str, list[Any]]:
     """Return one row per node: "name", "color", and lists of points in "ago", "cpu", "memory" and "store".
 
     A single node has no row, because its line would equal the cluster's. If there are more nodes than colours, all are
     grey.
     """
-    lines: Columns = {name: [] for name in ("name", "color", "ago", *NODE_COLUMNS)}
+    lines: dict[str, list[Any]] = {name: [] for name in ("name", "color", "ago", *NODE_COLUMNS)}
     if len(nodes) < 2:
         return lines
     busiest = sorted(nodes, key=lambda name: -nodes[name][-1]["cpu"] if nodes[name] else 0.0)[:NODE_LINES]

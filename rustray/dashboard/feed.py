@@ -17,8 +17,16 @@ from rustray.dashboard.cluster_tables import (
     store_table,
     summary_table,
 )
-from rustray.dashboard.columns import SPAN_S
-from rustray.dashboard.readers import Answers, History, Latest, NodeHistory, Progress, Reader, TaskStream
+from rustray.dashboard.columns import SPAN_S, PanelTable
+from rustray.dashboard.readers import (
+    AnswerReader,
+    Answers,
+    Latest,
+    NodeHistory,
+    Progress,
+    SampleHistory,
+    TaskTimeline,
+)
 from rustray.dashboard.task_tables import progress_table, queues_table, tasks_table
 from rustray.errors import OptionError
 from rustray.model.option_checks import unknown_name
@@ -30,12 +38,12 @@ INTERVALS_S = {"objects": 2.0, "nodes": 1.0, "gone_nodes": 1.0, "network": 1.0, 
 """Minimum time between two runs of a query whose answer is expensive or changes slowly. Others run at each update."""
 
 
-def new_readers() -> dict[str, Reader]:
+def new_readers() -> dict[str, AnswerReader]:
     """Return the readers of the queries whose answers accumulate. `Latest` reads all other answers."""
     return {
-        "metrics": History(SPAN_S),
+        "metrics": SampleHistory(SPAN_S),
         "node_metrics": NodeHistory(SPAN_S),
-        "task_events": TaskStream(),
+        "task_events": TaskTimeline(),
         "function_metrics": Progress(),
     }
 
@@ -50,7 +58,7 @@ class Feed:
         self._queried: dict[str, float] = {}
         self._colours, self._node_colours = Colours(), Colours()
 
-    def fetch(self, query: Query, panels: Iterable[str]) -> dict[str, dict[str, Any]]:
+    def fetch(self, query: Query, panels: Iterable[str]) -> dict[str, PanelTable]:
         """Query the cluster and return the current tables: {panel: {source: columns}}. Errors of `query` propagate."""
         selected = {name: SUMMARY if name == SUMMARY.name else PANELS[name] for name in panels}
         with self._lock:
@@ -70,7 +78,7 @@ class Feed:
         return reader.current(now)
 
 
-def empty_table(panel: str) -> dict[str, Any]:
+def empty_table(panel: str) -> PanelTable:
     """Return the table of a panel before the first query."""
     readers = new_readers()
     answers = Answers(Colours(), Colours())
@@ -92,7 +100,7 @@ class Panel:
     name: str
     title: str
     queries: tuple[str, ...]
-    table: Callable[[Answers, float], dict[str, Any]]
+    table: Callable[[Answers, float], PanelTable]
 
 
 PANELS = {

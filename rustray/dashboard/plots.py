@@ -7,9 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, TypeVar
 
 from bokeh.core.properties import value
+from bokeh.core.property.vectorization import Field, Value
 from bokeh.embed import json_item
 from bokeh.models import (
     ColumnDataSource,
@@ -18,19 +19,24 @@ from bokeh.models import (
     HoverTool,
     InlineStyleSheet,
     LayoutDOM,
+    Line,
     NumeralTickFormatter,
     Range1d,
 )
 from bokeh.models.annotations import Title
+from bokeh.models.glyph import Glyph
+from bokeh.models.renderers.glyph_renderer import GlyphRenderer
 from bokeh.plotting import figure, row
 from bokeh.resources import Resources
 from bokeh.transform import dodge
 
-from rustray.dashboard.columns import SPAN_S
+from rustray.dashboard.columns import SPAN_S, PanelTable
 from rustray.dashboard.feed import PANELS, empty_table
 from rustray.dashboard.readers import STREAM_S
 from rustray.dashboard.task_tables import LEVEL_NAMES
 from rustray.text.colours import BLUE, FAILED, GREEN, GREY, LEVELS, ORANGE, PURPLE, SKY, SUSPENDED
+
+G = TypeVar("G", bound=Glyph)
 
 FONT = "system-ui, sans-serif"
 BYTE_FORMAT = "0[.]0 b"
@@ -110,7 +116,7 @@ def over_time(title: str, name: str, unit: str = "0[.]0a", end: float = 2.0, hei
     return plot
 
 
-def add_area(plot: figure, source: Source, column: str, color: str) -> Any:
+def add_area(plot: figure, source: Source, column: str, color: str) -> GlyphRenderer[Line]:
     """Add a line over time with a filled area below it, and return the line."""
     plot.varea("ago", y1=0, y2=column, source=source, color=color, alpha=0.2)
     return plot.line("ago", column, source=source, color=color, line_width=1.6)
@@ -121,7 +127,7 @@ def add_dashed_line(plot: figure, source: Source, column: str, color: str) -> No
 
 
 def add_tooltip(
-    plot: figure, renderer: Any, tooltip: Tooltip, mode: Literal["mouse", "vline"] = "mouse"
+    plot: figure, renderer: GlyphRenderer[G], tooltip: Tooltip, mode: Literal["mouse", "vline"] = "mouse"
 ) -> None:
     """Show (label, text) rows while the pointer is over the renderer; with "vline", anywhere above or below it."""
     plot.add_tools(HoverTool(renderers=[renderer], tooltips=list(tooltip), mode=mode))
@@ -161,9 +167,9 @@ def bar_rows(title: str, name: str, sources: Sources, prefix: str, tooltip: Tool
 def add_text(
     plot: figure,
     source: Source,
-    column: Any,
-    x: Any,
-    y: Any,
+    column: str | Value[str],
+    x: float | Field,
+    y: Field,
     align: str,
     baseline: str = "bottom",
     px: int = 12,
@@ -380,7 +386,7 @@ NOT_PLOTTED = ("values", "legend", "note", "set")
 """Entries of a table that are not sources of a plot."""
 
 
-def sources(table: dict[str, Any]) -> dict[str, ColumnDataSource]:
+def sources(table: PanelTable) -> dict[str, ColumnDataSource]:
     return {
         name: ColumnDataSource(columns, name=name)
         for name, columns in table.items()
@@ -388,7 +394,7 @@ def sources(table: dict[str, Any]) -> dict[str, ColumnDataSource]:
     }
 
 
-def items(names: list[str]) -> list[dict[str, Any]]:
+def items(names: list[str]) -> list[dict[str, object]]:
     """Return {"name", "title", "figure"} for each panel: an empty plot in the format of BokehJS's `embed_item`."""
     return [
         {

@@ -21,28 +21,28 @@ class Answers(dict[str, Any]):
         self.node_colours = node_colours
 
 
-class Reader:
+class AnswerReader:
     """Combines the successive answers to one query into the data that a panel shows."""
 
-    def arguments(self, now: float) -> tuple[Any, ...]:
+    def arguments(self, now: float) -> tuple[object, ...]:
         """Return the arguments of the next query. `now` is in seconds since the epoch, here and below."""
         return ()
 
     def add(self, answer: Any, now: float) -> None:
         raise NotImplementedError
 
-    def current(self, now: float) -> Any:
+    def current(self, now: float) -> object:
         raise NotImplementedError
 
 
-class Latest(Reader):
+class Latest(AnswerReader):
     def __init__(self) -> None:
-        self._answer: Any = None
+        self._answer: object = None
 
-    def add(self, answer: Any, now: float) -> None:
+    def add(self, answer: object, now: float) -> None:
         self._answer = answer
 
-    def current(self, now: float) -> Any:
+    def current(self, now: float) -> object:
         return self._answer
 
 
@@ -52,7 +52,7 @@ LATE_S = 5.0
 make every answer longer."""
 
 
-class History(Reader):
+class SampleHistory(AnswerReader):
     """Samples of the last `span` seconds in time order."""
 
     def __init__(self, span: float) -> None:
@@ -72,12 +72,12 @@ class History(Reader):
         return list(self.samples)
 
 
-class NodeHistory(Reader):
-    """A `History` for each node. A node that left the cluster is removed together with its last sample."""
+class NodeHistory(AnswerReader):
+    """A `SampleHistory` for each node. A node that left the cluster is removed together with its last sample."""
 
     def __init__(self, span: float) -> None:
         self._span = span
-        self._nodes: dict[str, History] = {}
+        self._nodes: dict[str, SampleHistory] = {}
 
     def arguments(self, now: float) -> tuple[float]:
         times = [history.samples[-1]["time"] for history in self._nodes.values()] or [0.0]
@@ -85,7 +85,7 @@ class NodeHistory(Reader):
 
     def add(self, answer: Mapping[str, Sequence[Sample]], now: float) -> None:
         for name, samples in answer.items():
-            self._nodes.setdefault(name, History(self._span)).add(samples, now)
+            self._nodes.setdefault(name, SampleHistory(self._span)).add(samples, now)
         for name, history in list(self._nodes.items()):
             if name not in answer:
                 history.add((), now)
@@ -114,7 +114,7 @@ Worker = tuple[str, int]
 
 
 @dataclass
-class Bar:
+class TaskBar:
     """One task, or several consecutive short tasks of one function with the same outcome.
 
     `start` and `end` are in seconds since the epoch, and `busy` is the sum of the run times in seconds.
@@ -142,7 +142,7 @@ class Bar:
         )
 
 
-class TaskStream(Reader):
+class TaskTimeline(AnswerReader):
     """The bars of the last STREAM_S seconds by worker, from the answers to "task_events".
 
     The bars of running tasks end at the time of the answer.
@@ -150,8 +150,8 @@ class TaskStream(Reader):
 
     def __init__(self) -> None:
         self.cursor = -FIRST_EVENTS
-        self.workers: dict[Worker, deque[Bar]] = {}
-        self.running: dict[Worker, list[Bar]] = {}
+        self.workers: dict[Worker, deque[TaskBar]] = {}
+        self.running: dict[Worker, list[TaskBar]] = {}
 
     def arguments(self, now: float) -> tuple[int]:
         return (self.cursor,)
@@ -164,14 +164,14 @@ class TaskStream(Reader):
         self.running = {}
         for since, node, pid, function, _task in answer["running"]:
             if not is_internal_code(function):
-                bar = Bar(min(since, now), now, max(0.0, now - since), function, RUNNING, 1)
+                bar = TaskBar(min(since, now), now, max(0.0, now - since), function, RUNNING, 1)
                 self.running.setdefault((node, pid), []).append(bar)
         self._remove_older(now - STREAM_S)
 
-    def current(self, now: float) -> TaskStream:
+    def current(self, now: float) -> TaskTimeline:
         return self
 
-    def of(self, worker: Worker) -> list[Bar]:
+    def of(self, worker: Worker) -> list[TaskBar]:
         return [*self.workers.get(worker, ()), *self.running.get(worker, ())]
 
     def _add_finished(
@@ -184,7 +184,7 @@ class TaskStream(Reader):
             last.busy += seconds
             last.tasks += 1
         else:
-            bars.append(Bar(start, start + seconds, seconds, function, outcome, 1))
+            bars.append(TaskBar(start, start + seconds, seconds, function, outcome, 1))
 
     def _remove_older(self, limit: float) -> None:
         for worker, bars in list(self.workers.items()):
@@ -200,7 +200,7 @@ class TaskStream(Reader):
             counts[getattr(bar, attribute)] += bar.tasks
         return counts
 
-    def bars(self) -> Iterable[Bar]:
+    def bars(self) -> Iterable[TaskBar]:
         return (bar for worker in {**self.workers, **self.running} for bar in self.of(worker))
 
 
@@ -222,7 +222,7 @@ REPORT_S = 2.5
 
 
 @dataclass(frozen=True)
-class Row:
+class ProgressRow:
     """The progress of one function.
 
     Attributes
@@ -250,7 +250,7 @@ class Row:
 
 
 @dataclass
-class _Function:
+class _FunctionProgress:
     last_active: float
     counters: Mapping[str, Any] = field(default_factory=dict)
     """The latest answer."""
@@ -281,9 +281,9 @@ class _Function:
         return max(0, running - max(0, ahead - waiting)), max(0, waiting - ahead)
 
 
-class Progress(Reader):
+class Progress(AnswerReader):
     def __init__(self) -> None:
-        self._functions: dict[str, _Function] = {}
+        self._functions: dict[str, _FunctionProgress] = {}
 
     def arguments(self, now: float) -> tuple[bool]:
         """Ask for answers without histograms."""
@@ -293,18 +293,18 @@ class Progress(Reader):
         known, self._functions = self._functions, {}
         for row in answer:
             if not is_internal_code(row["name"]):
-                function = known.get(row["name"]) or _Function(min(now, row["last"]))
+                function = known.get(row["name"]) or _FunctionProgress(min(now, row["last"]))
                 self._functions[row["name"]] = function
                 _count(function, row, now)
 
-    def current(self, now: float) -> list[Row]:
+    def current(self, now: float) -> list[ProgressRow]:
         """Return active functions first, then recently active ones."""
         rows = [_row(name, function, now) for name, function in self._functions.items()]
         shown = (row for row in rows if row.active or now - row.last_active < SHOWN_S)
         return sorted(shown, key=lambda row: (not row.active, -row.last_active, row.name))
 
 
-def _count(function: _Function, row: Mapping[str, Any], now: float) -> None:
+def _count(function: _FunctionProgress, row: Mapping[str, Any], now: float) -> None:
     previous = function.counters or row
     has_changed = any(row[name] != previous[name] for name in ENDS)
     if row["running"] or row["waiting"] or has_changed:
@@ -323,7 +323,7 @@ def _count(function: _Function, row: Mapping[str, Any], now: float) -> None:
         function.points.popleft()
 
 
-def _row(name: str, function: _Function, now: float) -> Row:
+def _row(name: str, function: _FunctionProgress, now: float) -> ProgressRow:
     (first, ended_first), (last, ended_last) = function.points[0], function.points[-1]
     rate = 0.0
     if last > first and now - function.last_active < RATE_S:
@@ -335,7 +335,7 @@ def _row(name: str, function: _Function, now: float) -> Row:
         remaining_s = (running + waiting) / rate
     elif running and mean:
         remaining_s = (running + waiting) * mean / running
-    return Row(
+    return ProgressRow(
         name=name,
         done=function.ended("finished"),
         failed=function.ended("failed"),

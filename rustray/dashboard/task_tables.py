@@ -9,7 +9,7 @@ from typing import Any
 from rustray.dashboard.columns import (
     UNKNOWN,
     Columns,
-    Table,
+    PanelTable,
     axis,
     cluster_columns,
     columns,
@@ -26,7 +26,7 @@ from rustray.dashboard.columns import (
     stacked_bar,
     values,
 )
-from rustray.dashboard.readers import SHOWN_S, STREAM_S, Answers, Bar, Row, TaskStream, Worker
+from rustray.dashboard.readers import SHOWN_S, STREAM_S, Answers, ProgressRow, TaskBar, TaskTimeline, Worker
 from rustray.text import duration, short_duration
 from rustray.text.colours import CANCELLED, DONE, FAILED, GREY, LEVELS, RUNNING, SUSPENDED, WAITING
 
@@ -39,9 +39,9 @@ RUNNING_ALPHA = 0.4
 LANE_PX, TIME_AXIS_PX = 17, 30
 
 
-def tasks_table(answers: Answers, now: float) -> Table:
+def tasks_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "task_events", "function_metrics" and "metrics"."""
-    stream: TaskStream = answers["task_events"]
+    stream: TaskTimeline = answers["task_events"]
     busiest = nlargest(
         LANES,
         {**stream.workers, **stream.running},
@@ -92,7 +92,7 @@ def _lane_names(workers: list[Worker]) -> dict[Worker, str]:
     return names
 
 
-def _function_legend(answers: Answers, stream: TaskStream) -> list[tuple[str, str]]:
+def _function_legend(answers: Answers, stream: TaskTimeline) -> list[tuple[str, str]]:
     """Return the most frequent functions. If several have the same colour, only the first is listed."""
     by_colour: dict[str, str] = {}
     for function, _count in stream.count("function").most_common():
@@ -102,7 +102,7 @@ def _function_legend(answers: Answers, stream: TaskStream) -> list[tuple[str, st
     return [(short_function(function), colour) for colour, function in by_colour.items()]
 
 
-def _outcome_legend(stream: TaskStream) -> list[tuple[str, str]]:
+def _outcome_legend(stream: TaskTimeline) -> list[tuple[str, str]]:
     outcomes = stream.count("outcome")
     rows = (
         ("running", "pale: running", GREY),
@@ -112,13 +112,13 @@ def _outcome_legend(stream: TaskStream) -> list[tuple[str, str]]:
     return [(label, color) for outcome, label, color in rows if outcomes[outcome]]
 
 
-def _outline(bar: Bar, answers: Answers) -> str | None:
+def _outline(bar: TaskBar, answers: Answers) -> str | None:
     if bar.is_running:
         return answers.colours[bar.function]
     return {"failed": FAILED, "cancelled": CANCELLED}.get(bar.outcome)
 
 
-def _run_time(bar: Bar) -> str:
+def _run_time(bar: TaskBar) -> str:
     if bar.is_running:
         return f"{duration(bar.busy)} so far"
     if bar.tasks == 1:
@@ -126,8 +126,8 @@ def _run_time(bar: Bar) -> str:
     return f"{number(bar.tasks)} tasks, {duration(bar.busy / bar.tasks)} each"
 
 
-def _task_values(answers: Answers, stream: TaskStream) -> Columns:
-    rows: list[Row] = answers["function_metrics"]
+def _task_values(answers: Answers, stream: TaskTimeline) -> Columns:
+    rows: list[ProgressRow] = answers["function_metrics"]
     sample = latest_sample(answers["metrics"])
     finished = sample["tasks_per_s"] if sample else None
     failed = stream.count("outcome")["failed"]
@@ -143,12 +143,12 @@ def _task_values(answers: Answers, stream: TaskStream) -> Columns:
 
 FUNCTIONS_SHOWN = 12
 TASK_STATES = {"done": DONE, "failed": FAILED, "cancelled": CANCELLED, "running": RUNNING, "waiting": WAITING}
-"""Attributes of `Row`, with their colours."""
+"""Attributes of `ProgressRow`, with their colours."""
 
 
-def progress_table(answers: Answers, now: float) -> Table:
+def progress_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "function_metrics"."""
-    rows: list[Row] = [row for row in answers["function_metrics"] if row.total]
+    rows: list[ProgressRow] = [row for row in answers["function_metrics"] if row.total]
     shown = rows[:FUNCTIONS_SHOWN]
     return {
         "parts": columns(
@@ -172,7 +172,7 @@ def progress_table(answers: Answers, now: float) -> Table:
     }
 
 
-def _task_bar(y: int, row: Row) -> list[tuple[object, ...]]:
+def _task_bar(y: int, row: ProgressRow) -> list[tuple[object, ...]]:
     counts = {state: getattr(row, state) for state in TASK_STATES}
     return stacked_bar(
         y,
@@ -181,7 +181,7 @@ def _task_bar(y: int, row: Row) -> list[tuple[object, ...]]:
     )
 
 
-def _progress_details(row: Row) -> str:
+def _progress_details(row: ProgressRow) -> str:
     """Return, for example, "120/300 · 52/s · 4 s left"."""
     details = [f"{number(row.done)}/{number(row.total)}"]
     if row.failed:
@@ -204,7 +204,7 @@ SLOT_STATES = {
 LEVEL_NAMES = tuple(f"level{level}" for level in range(len(LEVELS)))
 
 
-def queues_table(answers: Answers, now: float) -> Table:
+def queues_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "metrics" and "levels"."""
     samples, levels = answers["metrics"], answers["levels"]
     largest = max([1, *(sum(row[state] for state in SLOT_STATES) for row in levels)])

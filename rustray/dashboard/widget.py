@@ -14,7 +14,6 @@ import uuid
 from functools import cache
 from html import escape
 from pathlib import Path
-from typing import Any
 
 import anywidget
 import bokeh
@@ -24,6 +23,7 @@ from IPython.display import display
 from rustray.client.session import Session, current
 from rustray.clusters import registry
 from rustray.console.cells import kernel_shell
+from rustray.dashboard.columns import PanelTable
 from rustray.dashboard.feed import Feed
 from rustray.dashboard.plots import bokehjs, items
 from rustray.errors import RustRayError, UnsupportedError
@@ -53,7 +53,7 @@ class PanelsWidget(anywidget.AnyWidget):
     _esm = SCRIPTS
     bokeh_version = traitlets.Unicode(bokeh.__version__).tag(sync=True)
     bokehjs_gz = traitlets.Bytes().tag(sync=True)
-    items: traitlets.List[Any] = traitlets.List().tag(sync=True)
+    items: traitlets.List[object] = traitlets.List().tag(sync=True)
     tables = traitlets.Dict().tag(sync=True)
     problem = traitlets.Unicode().tag(sync=True)
     ended = traitlets.Unicode().tag(sync=True)
@@ -81,7 +81,9 @@ class Dashboard:
     seen: when its page last reported that it is visible, in monotonic seconds.
     """
 
-    def __init__(self, panels: list[str], tables: dict[str, Any], updater: _Updater, cluster: str) -> None:
+    def __init__(
+        self, panels: list[str], tables: dict[str, PanelTable], updater: _Updater, cluster: str
+    ) -> None:
         self.panels = panels
         self.seen = time.monotonic()
         self.in_marimo = False
@@ -90,7 +92,7 @@ class Dashboard:
             bokehjs_gz=_bokehjs(), items=items(panels), tables=tables, cluster=cluster, key=self._key
         )
 
-        def on_message(_widget: object, message: dict[str, Any], _buffers: object) -> None:
+        def on_message(_widget: object, message: dict[str, str], _buffers: object) -> None:
             updater.on_visible(self)
             if (picture := message.get("picture")) and kernel_shell() is not None:
                 self._show_picture(picture, update=True)
@@ -179,10 +181,10 @@ class _Updater:
             self._shell.events.unregister("pre_run_cell", self._on_cell_begin)
             self._shell.events.unregister("post_run_cell", self._on_cell_end)
 
-    def _on_cell_begin(self, _info: Any) -> None:
+    def _on_cell_begin(self, _info: object) -> None:
         self._cell_began = time.monotonic()
 
-    def _on_cell_end(self, _result: Any) -> None:
+    def _on_cell_end(self, _result: object) -> None:
         self._cell_began = None
         for dashboard in list(self._dashboards):
             dashboard.seen = time.monotonic()
@@ -212,7 +214,7 @@ class _Updater:
             self._show(dashboard, tables)
         return True
 
-    def _fetch(self, panels: set[str]) -> tuple[dict[str, Any], dict[str, str]]:
+    def _fetch(self, panels: set[str]) -> tuple[dict[str, PanelTable], dict[str, str]]:
         """Return the new tables, and the problem of each panel without a new table."""
         try:
             return self._feed.fetch(self.session.requests.query, panels), {}
@@ -230,7 +232,7 @@ class _Updater:
                 self._ended.set()
             return {}, dict.fromkeys(panels, problem)
 
-    def _show(self, dashboard: Dashboard, tables: dict[str, Any]) -> None:
+    def _show(self, dashboard: Dashboard, tables: dict[str, PanelTable]) -> None:
         try:
             problems = [self._problems[panel] for panel in dashboard.panels if panel in self._problems]
             dashboard.widget.problem = problems[0].partition("\n")[0] if problems else ""

@@ -75,7 +75,7 @@ class StagedValue(NamedTuple):
     data: bytes | None
 
 
-class _Version(NamedTuple):
+class _RecordStamp(NamedTuple):
     """Identifies the state of a record."""
 
     time: float
@@ -88,7 +88,7 @@ class _Index(NamedTuple):
     id: bytes
     revision: int
     total: int
-    records: dict[tuple[str, str], _Version]
+    records: dict[tuple[str, str], _RecordStamp]
 
     @property
     def checksum(self) -> int:
@@ -100,7 +100,7 @@ class _Index(NamedTuple):
         for record, checksum in rows:
             name = record["namespace"], record["name"]
             total += checksum - (records[name].checksum if name in records else 0)
-            records[name] = _Version(record["time"], checksum)
+            records[name] = _RecordStamp(record["time"], checksum)
         return _Index(self.id, revision, total, records)
 
 

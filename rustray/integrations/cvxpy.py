@@ -34,7 +34,7 @@ Origin = tuple[bytes, int]
 
 
 @dataclass
-class _Received:
+class _ForeignNumber:
     """The number of an object of another process. It exists as long as a copy of the object exists here."""
 
     origin: Origin
@@ -48,8 +48,8 @@ class _Numbers:
         self._process = os.urandom(12)
         self._earlier = range(count)
         self._first = self._count = max(count, secrets.choice(_FIRST_NUMBERS))
-        self._by_origin: weakref.WeakValueDictionary[Origin, _Received] = weakref.WeakValueDictionary()
-        self._by_number: weakref.WeakValueDictionary[int, _Received] = weakref.WeakValueDictionary()
+        self._by_origin: weakref.WeakValueDictionary[Origin, _ForeignNumber] = weakref.WeakValueDictionary()
+        self._by_number: weakref.WeakValueDictionary[int, _ForeignNumber] = weakref.WeakValueDictionary()
 
     @property
     def count(self) -> int:
@@ -75,7 +75,7 @@ class _Numbers:
             if number in self._earlier or self._first <= number <= self.count or number in self._by_number:
                 number = self.count
                 self.count += 1
-            received = self._by_origin[origin] = self._by_number[number] = _Received(origin, number)
+            received = self._by_origin[origin] = self._by_number[number] = _ForeignNumber(origin, number)
         weakref.finalize(owner, id, received)  # keeps `received` as long as `owner`
         return received.number
 

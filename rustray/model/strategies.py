@@ -16,7 +16,7 @@ from rustray.model.resources import ABSENT, EXISTS, IN, NOT_IN, Match, check_key
 DEFAULT, SPREAD = "DEFAULT", "SPREAD"
 
 
-class Group(Protocol):
+class GroupHandle(Protocol):
     id: PlacementGroupID
 
     @property
@@ -40,7 +40,7 @@ class PlacementGroupSchedulingStrategy:
 
     def __init__(
         self,
-        placement_group: Group | None,
+        placement_group: GroupHandle | None,
         placement_group_bundle_index: int = -1,
         placement_group_capture_child_tasks: bool | None = None,
     ) -> None:

@@ -21,7 +21,7 @@ from rustray.client.records import Task
 from rustray.client.session import Session
 from rustray.console import cells, output
 from rustray.console.output import TaskLog
-from rustray.console.transcript import Source
+from rustray.console.transcript import OutputSource
 from rustray.errors import ActorError, RustRayError, TaskError, UnsupportedError
 from rustray.model import ids
 from rustray.model.ids import CELL_SERVER_PREFIX, is_internal_name
@@ -133,7 +133,7 @@ def output_here(name: str, named: bool) -> Show:
     if shell is None:
         return lambda kind, text, pid: output.terminal.take(kind, text, name if named else "", pid, None)
     cell = cells.CellOutput(shell, shell.get_parent(), f"%rustray logs {shlex.quote(name)}")
-    return lambda kind, text, pid: cell.take(kind, text, Source(name, pid) if named else None)
+    return lambda kind, text, pid: cell.take(kind, text, OutputSource(name, pid) if named else None)
 
 
 class CallOutputs:

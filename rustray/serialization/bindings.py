@@ -37,7 +37,7 @@ class _Container(Protocol):
     def __len__(self) -> int: ...
 
 
-class _Reader:
+class _RawEntries:
     """Reads the entries of an object without running its own methods. Those of a `defaultdict` would add entries."""
 
     def __init__(self, read: Callable[[Any], object], size: Callable[[], int]) -> None:
@@ -133,10 +133,10 @@ class Bindings:
         """Watch the entries if the class of the value is derived from dict, list or tuple."""
         kind = type(value)
         if issubclass(kind, dict) and dict.__len__(value) <= SMALL:
-            reader = _Reader(lambda key: dict.get(value, key, _UNSET), lambda: dict.__len__(value))
+            reader = _RawEntries(lambda key: dict.get(value, key, _UNSET), lambda: dict.__len__(value))
             return self._watch_entries(reader, dict(dict.items(value)))
         if issubclass(kind, list) and list.__len__(value) <= SMALL:
-            reader = _Reader(lambda at: list.__getitem__(value, at), lambda: list.__len__(value))
+            reader = _RawEntries(lambda at: list.__getitem__(value, at), lambda: list.__len__(value))
             return self._watch_entries(reader, dict(enumerate(list.__iter__(value))))
         if issubclass(kind, tuple) and tuple.__len__(value) <= SMALL:
             return list(tuple.__iter__(value))
@@ -150,7 +150,7 @@ class Bindings:
             for slot in vars(cls).values()
             if type(slot) is MemberDescriptorType and slot.__objclass__ is cls
         }
-        reader = _Reader(functools.partial(_read_slot, value), slots.__len__)
+        reader = _RawEntries(functools.partial(_read_slot, value), slots.__len__)
         return self._watch_entries(reader, slots) if slots else []
 
     def _watch_function(self, function: FunctionType) -> list[object]:

@@ -283,7 +283,7 @@ class DigestPickler(ByValuePickler):
 
     def __init__(self, digest: _Hash) -> None:
         pickle.Pickler.__init__(
-            self, _Feed(digest), 5, buffer_callback=lambda buffer: digest.update(buffer.raw())
+            self, _HashWriter(digest), 5, buffer_callback=lambda buffer: digest.update(buffer.raw())
         )
 
     def reducer_override(self, value: Any) -> object:
@@ -299,7 +299,7 @@ class _TrialPickler(DigestPickler):
         return False  # functions may name each other
 
 
-class _Feed:
+class _HashWriter:
     def __init__(self, digest: _Hash) -> None:
         self.write = digest.update
 

@@ -7,8 +7,8 @@ the modules `queue`, `state` and `scheduling_strategies`.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator, Sequence
-from typing import Any
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, TypedDict, Unpack
 
 from rustray.api.core import get, wait
 from rustray.api.functions import RemoteFunction
@@ -72,8 +72,17 @@ CHUNK = 10
 PENDING = 100
 
 
+class _WaitKeywords(TypedDict, total=False):
+    timeout: float | None
+    fetch_local: bool
+
+
 def as_completed(
-    refs: Sequence[ObjectRef], *, chunk_size: int = CHUNK, yield_obj_refs: bool = False, **waiting: Any
+    refs: Sequence[ObjectRef],
+    *,
+    chunk_size: int = CHUNK,
+    yield_obj_refs: bool = False,
+    **waiting: Unpack[_WaitKeywords],
 ) -> Iterator[Any]:
     """Return the values of `refs` in the order of completion.
 
@@ -100,12 +109,12 @@ def as_completed(
 
 def map_unordered(
     fn: RemoteFunction,
-    items: Iterable[Any],
+    items: Iterable[object],
     *,
     backpressure_size: int | None = PENDING,
     chunk_size: int = CHUNK,
     yield_obj_refs: bool = False,
-    **waiting: Any,
+    **waiting: Unpack[_WaitKeywords],
 ) -> Iterator[Any]:
     """Call ``fn.remote(item)`` for each item, and return the values in the order of completion.
 
@@ -136,7 +145,7 @@ def map_unordered(
     yield from as_completed(pending, chunk_size=chunk_size, yield_obj_refs=yield_obj_refs, **waiting)
 
 
-def _check(chunk_size: int, waiting: dict[str, Any]) -> None:
+def _check(chunk_size: int, waiting: Mapping[str, object]) -> None:
     if chunk_size < 1:
         raise ValueError(f"chunk_size={chunk_size!r} is not allowed. Use a whole number >= 1.")
     if "num_returns" in waiting:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from typing import Any, NamedTuple
 
 from rustray.api.actors import ActorHandle
 from rustray.api.core import get, wait
@@ -12,6 +12,12 @@ from rustray.client.objects import ObjectRef
 from rustray.errors import ActorDiedError
 
 Work = Callable[[ActorHandle, Any], ObjectRef | list[ObjectRef]]
+
+
+class _Call(NamedTuple):
+    number: int
+    actor: ActorHandle
+    result: ObjectRef | list[ObjectRef]
 
 
 class ActorPool:
@@ -31,38 +37,38 @@ class ActorPool:
 
     def __init__(self, actors: Iterable[ActorHandle]) -> None:
         self._idle = list(actors)
-        self._running: dict[ObjectRef, tuple[int, ActorHandle, ObjectRef | list[ObjectRef]]] = {}
-        """{first ref of a call: (number of the call, its actor, all its refs)}"""
+        self._running: dict[ObjectRef, _Call] = {}
+        """The calls by their first ref."""
         self._ordered: dict[int, ObjectRef] = {}
-        self._waiting: deque[tuple[Work, Any]] = deque()
+        self._waiting: deque[tuple[Work, object]] = deque()
         self._submitted = 0
         self._next = 0
 
-    def map(self, work: Work, values: Iterable[Any]) -> Iterator[Any]:
+    def map(self, work: Work, values: Iterable[object]) -> Iterator[Any]:
         """Return the results of ``work(actor, value)`` in the order of `values`.
 
         `work` must call a method of the actor and return the result of `remote`.
         """
         return self._map(work, values, self.get_next)
 
-    def map_unordered(self, work: Work, values: Iterable[Any]) -> Iterator[Any]:
+    def map_unordered(self, work: Work, values: Iterable[object]) -> Iterator[Any]:
         """Return the results of ``work(actor, value)`` in the order of completion. See `map`."""
         return self._map(work, values, self.get_next_unordered)
 
-    def _map(self, work: Work, values: Iterable[Any], take: Callable[[], Any]) -> Iterator[Any]:
+    def _map(self, work: Work, values: Iterable[object], take: Callable[[], object]) -> Iterator[object]:
         self._waiting.clear()
         for ref in list(self._running):  # results of earlier calls that were not taken
             self._idle_again(self._take(ref))
         for value in values:
             self.submit(work, value)
 
-        def results() -> Iterator[Any]:
+        def results() -> Iterator[object]:
             while self.has_next():
                 yield take()
 
         return results()
 
-    def submit(self, work: Work, value: Any) -> None:
+    def submit(self, work: Work, value: object) -> None:
         """Call ``work(actor, value)`` as soon as an actor is idle. Take the result with `get_next`."""
         if not self._idle:
             self._waiting.append((work, value))
@@ -70,7 +76,7 @@ class ActorPool:
         actor = self._idle.pop()
         result = work(actor, value)
         ref = result[0] if isinstance(result, list) else result
-        self._running[ref] = self._submitted, actor, result
+        self._running[ref] = _Call(self._submitted, actor, result)
         self._ordered[self._submitted] = ref
         self._submitted += 1
 
@@ -107,12 +113,12 @@ class ActorPool:
         ready, rest = wait(list(self._running), timeout=timeout)
         return self._result((ready or rest)[0], bool(ready), ignore_if_timedout)
 
-    def _result(self, ref: ObjectRef, ready: bool, ignore: bool) -> Any:
+    def _result(self, ref: ObjectRef, ready: bool, ignore: bool) -> object:
         if not ready:
             if ignore:
                 self._idle_again(self._take(ref))
             raise TimeoutError("The result is not ready yet." + " It will be skipped." * ignore)
-        result = self._running[ref][2]
+        result = self._running[ref].result
         actor = self._take(ref)
         try:
             value = get(result)
@@ -145,7 +151,7 @@ class ActorPool:
 
     def push(self, actor: ActorHandle) -> None:
         """Add an actor to the pool."""
-        busy = any(actor == other for _number, other, _result in self._running.values())
+        busy = any(actor == call.actor for call in self._running.values())
         if actor in self._idle or busy:
             raise ValueError("The actor is already in the pool.")
         self._idle_again(actor)

@@ -17,7 +17,7 @@ class FailureTuple(NamedTuple):
 
 
 def inspect_serializability(
-    base_obj: Any, name: str | None = None, depth: int = 3, print_file: TextIO | None = None
+    base_obj: object, name: str | None = None, depth: int = 3, print_file: TextIO | None = None
 ) -> tuple[bool, set[FailureTuple]]:
     """Check whether a value can be sent to tasks, and print the part that prevents it.
 

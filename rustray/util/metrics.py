@@ -22,7 +22,7 @@ __all__ = ["Counter", "Gauge", "Histogram"]
 _VALID_NAME = re.compile(r"[a-zA-Z_:][a-zA-Z0-9_:]*")
 
 
-class _Reporter:
+class _MetricSender:
     """Collects the values of this process, and sends them to the node about ten times a second."""
 
     def __init__(self) -> None:
@@ -49,7 +49,7 @@ class _Reporter:
             session.send(("custom_metrics", rows))
 
 
-_reporter = _Reporter()
+_reporter = _MetricSender()
 
 
 class _Metric:
@@ -109,7 +109,7 @@ class _Metric:
                 Series(self._name, self.kind, self._description, pairs, float(value), tuple(bounds), counts)
             )
 
-    def __reduce__(self) -> tuple[Any, ...]:
+    def __reduce__(self) -> tuple[object, ...]:
         return type(self), (self._name, self._description, self._tag_keys)
 
 
@@ -180,5 +180,5 @@ class Histogram(_Metric):
     def info(self) -> dict[str, Any]:
         return {**super().info, "boundaries": self.boundaries}
 
-    def __reduce__(self) -> tuple[Any, ...]:
+    def __reduce__(self) -> tuple[object, ...]:
         return type(self), (self._name, self._description, self.boundaries, self._tag_keys)

@@ -73,7 +73,7 @@ class PlacementGroup:
     def __hash__(self) -> int:
         return hash(self.id)
 
-    def __reduce__(self) -> Any:
+    def __reduce__(self) -> tuple[object, ...]:
         return PlacementGroup, (self.id.binary(), self.bundle_cache)
 
     def __repr__(self) -> str:

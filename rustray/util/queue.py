@@ -70,7 +70,7 @@ class Queue:
         """Return whether the queue has no room."""
         return bool(get(self._actor().full.remote()))
 
-    def put(self, item: Any, block: bool = True, timeout: float | None = None) -> None:
+    def put(self, item: object, block: bool = True, timeout: float | None = None) -> None:
         """Add an item. If `block`, wait for room, for at most `timeout` seconds.
 
         Raises Full if the queue has no room, and ValueError if `timeout` is negative.
@@ -87,7 +87,7 @@ class Queue:
         if not has_room:
             raise Full
 
-    async def put_async(self, item: Any, block: bool = True, timeout: float | None = None) -> None:
+    async def put_async(self, item: object, block: bool = True, timeout: float | None = None) -> None:
         """Like `put`, as a coroutine."""
         ref = self._actor().put.remote(item, _wait_s(block, timeout))
         try:
@@ -98,7 +98,7 @@ class Queue:
         if not has_room:
             raise Full
 
-    def put_nowait(self, item: Any) -> None:
+    def put_nowait(self, item: object) -> None:
         """Do ``put(item, block=False)``."""
         self.put(item, block=False)
 
@@ -138,7 +138,7 @@ class Queue:
         """Do ``get(block=False)``."""
         return self.get(block=False)
 
-    def put_nowait_batch(self, items: Iterable[Any]) -> None:
+    def put_nowait_batch(self, items: Iterable[object]) -> None:
         """Add all of `items` in order, or raise Full and add none if there is no room for all."""
         batch = list(items)
         room = get(self._actor().put_batch.remote(batch))
@@ -149,7 +149,7 @@ class Queue:
         """Remove and return the first `num_items` items, or raise Empty and remove none if there are fewer."""
         if num_items < 0:
             raise ValueError(f"get_nowait_batch({num_items}) is not allowed. Use a number >= 0.")
-        items: list[Any] | int = get(self._actor().get_batch.remote(num_items))
+        items: list[object] | int = get(self._actor().get_batch.remote(num_items))
         if isinstance(items, int):
             raise Empty(f"The queue has {items} items, not {num_items}.")
         return items
@@ -190,7 +190,7 @@ def _give_back(actor: ActorHandle, ref: ObjectRef) -> concurrent.futures.Future[
     cancel(ref)
     done: concurrent.futures.Future[None] = concurrent.futures.Future()
 
-    def settled(answer: concurrent.futures.Future[Any]) -> None:
+    def settled(answer: concurrent.futures.Future[object]) -> None:
         try:
             if not answer.cancelled() and answer.exception() is None and answer.result():
                 get(actor.give_back.remote(answer.result()))
@@ -216,7 +216,7 @@ class QueueActor:
 
     def __init__(self, maxsize: int) -> None:
         self._maxsize = maxsize
-        self._items: deque[Any] = deque()
+        self._items: deque[object] = deque()
         self._takers: Turns = deque()
         self._givers: Turns = deque()
 
@@ -230,7 +230,7 @@ class QueueActor:
     def full(self) -> bool:
         return 0 < self._maxsize <= len(self._items)
 
-    async def put(self, item: Any, timeout: float | None) -> bool:
+    async def put(self, item: object, timeout: float | None) -> bool:
         """Add an item. Return False if there was no room within `timeout` seconds."""
         if not await _wait_until(self._givers, lambda: not self.full(), timeout):
             return False
@@ -238,7 +238,7 @@ class QueueActor:
         _wake(self._takers)
         return True
 
-    async def get(self, timeout: float | None) -> tuple[Any, ...]:
+    async def get(self, timeout: float | None) -> tuple[object, ...]:
         """Remove the first item and return (item,), or () if there was none within `timeout` seconds."""
         if not await _wait_until(self._takers, lambda: bool(self._items), timeout):
             return ()
@@ -246,7 +246,7 @@ class QueueActor:
         _wake(self._givers)
         return (item,)
 
-    def put_batch(self, items: list[Any]) -> int:
+    def put_batch(self, items: list[object]) -> int:
         """Add all of `items` and return -1. If there is no room for all, add none and return how many fit."""
         room = self._maxsize - len(self._items)
         if self._maxsize > 0 and len(items) > room:
@@ -256,7 +256,7 @@ class QueueActor:
             _wake(self._takers)
         return -1
 
-    def get_batch(self, count: int) -> list[Any] | int:
+    def get_batch(self, count: int) -> list[object] | int:
         """Remove and return the first `count` items, or return the number of items if there are fewer."""
         if count > len(self._items):
             return len(self._items)
@@ -265,7 +265,7 @@ class QueueActor:
             _wake(self._givers)
         return items
 
-    def give_back(self, items: tuple[Any, ...]) -> None:
+    def give_back(self, items: tuple[object, ...]) -> None:
         """Put items back at the front, even if the queue is full. Their `get` was cancelled."""
         self._items.extendleft(reversed(items))
         for _item in items:

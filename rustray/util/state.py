@@ -11,7 +11,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import islice
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from rustray.client.cancellation import unfinished_tasks
 from rustray.client.session import Session, current
@@ -22,12 +22,14 @@ from rustray.model.option_checks import unknown_name
 from rustray.text import amounts, byte_size, duration
 from rustray.text.table import Column, Row, Table
 
+T = TypeVar("T")
+
 LIMIT = 100
 TIMEOUT_S = 30.0
 EVENTS = 2_000
 """Minimum number of task events to request. Not all of them become rows: see `filters` and `detail`."""
 
-Filters = Sequence[tuple[str, str, Any]]
+Filters = Sequence[tuple[str, str, object]]
 
 
 def list_nodes(
@@ -242,18 +244,18 @@ def _table(
     detail: bool,
     if_empty: str,
 ) -> Table:
-    kept = [{name: field.value(row) for name, field in fields.items()} for row in rows]
+    selected = [{name: field.value(row) for name, field in fields.items()} for row in rows]
     for one in filters:
-        kept = _kept(kept, one)
+        selected = _filtered(selected, one)
     columns = {
         name: Column(field.heading, field.show)
         for name, field in fields.items()
         if detail or not field.detail
     }
-    return Table(kept[:limit], columns, if_empty)
+    return Table(selected[:limit], columns, if_empty)
 
 
-def _kept(rows: list[dict[str, Any]], one: tuple[str, str, Any]) -> list[dict[str, Any]]:
+def _filtered(rows: list[dict[str, object]], one: tuple[str, str, object]) -> list[dict[str, object]]:
     try:
         field, relation, value = one
     except (TypeError, ValueError):
@@ -265,7 +267,7 @@ def _kept(rows: list[dict[str, Any]], one: tuple[str, str, Any]) -> list[dict[st
     return [row for row in rows if (_plain(row[field]) == _plain(value)) == (relation == "=")]
 
 
-def _plain(value: Any) -> Any:
+def _plain(value: object) -> object:
     return value.lower() if isinstance(value, str) else value
 
 
@@ -277,7 +279,7 @@ def _count(number: int) -> str:
     return f"{number:,}"
 
 
-def _if_any(show: Callable[[Any], str]) -> Callable[[Any], str]:
+def _if_any(show: Callable[[T], str]) -> Callable[[T], str]:
     """Show "" instead of 0."""
     return lambda number: show(number) if number else ""
 
@@ -290,7 +292,7 @@ def _hex(number: int) -> str:
     return f"{number:08x}"
 
 
-_yes = _if_any(lambda _detached: "yes")
+_yes: Callable[[bool], str] = _if_any(lambda _detached: "yes")
 
 NODES = {
     "node_id": _Field("name", "node"),

@@ -12,7 +12,7 @@ import pytest
 
 from rustray.clusters.autoscaler import LaunchedNode
 from rustray.clusters.kubernetes import Kubernetes
-from rustray.clusters.launchers import Membership, Target
+from rustray.clusters.launchers import ClusterAccess, LaunchTarget
 from rustray.errors import ClusterStartError, OptionError
 from tests.launchers.kubernetes_cluster import IMAGE, KubernetesCluster, missing_programs
 from tests.support import eventually, ticks
@@ -71,8 +71,8 @@ def launcher(folder: Path, *arguments: str) -> Kubernetes:
     (folder / "token").write_text("0123456789abcdef")
     for name in ("ca.pem", "cert.pem", "key.pem"):
         (folder / "tls" / name).write_text(name)
-    target = Target("kubernetes", "pods", (f"--image={IMAGE}", *arguments))
-    return Kubernetes(target, Membership("my_work-12345678", ["10.0.0.1:6380"], str(folder), tls=True))
+    target = LaunchTarget("kubernetes", "pods", (f"--image={IMAGE}", *arguments))
+    return Kubernetes(target, ClusterAccess("my_work-12345678", ["10.0.0.1:6380"], str(folder), tls=True))
 
 
 TASKS_DURING_A_DRAIN = """
@@ -171,7 +171,8 @@ def test_refused_pods_show_the_reason(server: KubernetesCluster, namespace: str,
 def test_errors(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(OptionError, match="--image"):
         Kubernetes(
-            Target("kubernetes"), Membership("work-12345678", ["10.0.0.1:6380"], str(tmp_path), tls=True)
+            LaunchTarget("kubernetes"),
+            ClusterAccess("work-12345678", ["10.0.0.1:6380"], str(tmp_path), tls=True),
         )
     monkeypatch.setenv("KUBECONFIG", str(tmp_path / "missing"))
     with pytest.raises(ClusterStartError, match="No Kubernetes cluster"):

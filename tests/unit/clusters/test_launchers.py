@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from rustray.clusters.launchers import Membership, Slurm, Ssh, Target, reason_text, run
+from rustray.clusters.launchers import ClusterAccess, LaunchTarget, Slurm, Ssh, reason_text, run
 from rustray.errors import ClusterStartError, OptionError
 
-MEMBERSHIP = Membership("work-1234", ["head:6380"], "/home/me/.rustray/work-1234", tls=True)
+MEMBERSHIP = ClusterAccess("work-1234", ["head:6380"], "/home/me/.rustray/work-1234", tls=True)
 
 
 def test_targets_have_names_in_configuration_files(tmp_path: Path) -> None:
@@ -19,17 +19,18 @@ def test_targets_have_names_in_configuration_files(tmp_path: Path) -> None:
     own.write_text('[gpu]\non = "slurm"\narguments = ["--partition=gpu"]\nsetup = "module load cuda"\n')
     site.write_text('[gpu]\non = "kubernetes"\n[slurm]\narguments = ["--account=lab"]\n')
     paths = (str(own), str(site))
-    gpu = Target.read("gpu", ["--time=60"], paths)
+    gpu = LaunchTarget.read("gpu", ["--time=60"], paths)
     assert (gpu.on, gpu.name, gpu.setup) == ("slurm", "gpu", "module load cuda")
     assert gpu.arguments == ("--partition=gpu", "--time=60")
-    assert Target.read("slurm", (), paths).arguments == ("--account=lab",)
+    assert LaunchTarget.read("slurm", (), paths).arguments == ("--account=lab",)
     with pytest.raises(OptionError, match="Did you mean 'slurm'"):
-        Target.read("slrum", (), paths)
+        LaunchTarget.read("slrum", (), paths)
 
 
 def test_job_script() -> None:
     script = Slurm(
-        Target("slurm", "gpu", ["--comment=two words"], "module load python", "/env/bin/python"), MEMBERSHIP
+        LaunchTarget("slurm", "gpu", ["--comment=two words"], "module load python", "/env/bin/python"),
+        MEMBERSHIP,
     )
     assert (
         script.script()
@@ -68,7 +69,7 @@ def test_reasons_of_slurm_in_words(row: tuple[str, str, str], text: str) -> None
 def test_ssh_needs_valid_hosts() -> None:
     for on in ("ssh:", "ssh:-oProxyCommand=x", "ssh:a,-b"):
         with pytest.raises(OptionError):
-            Ssh(Target(on), MEMBERSHIP)
+            Ssh(LaunchTarget(on), MEMBERSHIP)
 
 
 def test_programs_get_no_variables_of_the_own_job(monkeypatch: pytest.MonkeyPatch) -> None:

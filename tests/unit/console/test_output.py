@@ -16,8 +16,8 @@ from rustray.console.transcript import (
     MAX_REPORT_S,
     REPORT_S,
     STREAMS,
+    OutputSource,
     RateLimit,
-    Source,
     Transcript,
     counted,
 )
@@ -28,8 +28,8 @@ from rustray.worker.output import BAR_S, OpenLine
 FOREVER = float("inf")
 
 
-def worker(pid: int) -> Source:
-    return Source("f", pid)
+def worker(pid: int) -> OutputSource:
+    return OutputSource("f", pid)
 
 
 def text(shown: list[tuple[str, str]]) -> str:
@@ -60,7 +60,7 @@ class TestRepeatedLines:
         for kind, line, source in (
             ("stderr", "x\n", worker(2)),
             ("stdout", "y\n", worker(2)),
-            ("stdout", "x\n", Source("g", 2)),
+            ("stdout", "x\n", OutputSource("g", 2)),
             ("stdout", "\n", worker(2)),
         ):
             assert cell.take(0, kind, line, source) != []

@@ -10,11 +10,11 @@ from rustray.dashboard.readers import (
     PAUSE_S,
     SHOWN_S,
     STREAM_S,
-    History,
     NodeHistory,
     Progress,
-    Row,
-    TaskStream,
+    ProgressRow,
+    SampleHistory,
+    TaskTimeline,
 )
 from rustray.text.colours import FUNCTIONS, Colours
 from rustray.wire.messages.tables import QUESTIONS
@@ -22,7 +22,7 @@ from tests.support.dashboard_rows import ANSWERS, NOW, function
 
 
 def test_history_requests_only_new_samples() -> None:
-    history = History(10.0)
+    history = SampleHistory(10.0)
     assert history.arguments(100.0) == (90.0,)
     history.add([{"time": 99.0}, {"time": 99.5}], 100.0)
     assert history.arguments(100.0) == (99.5,)
@@ -50,7 +50,7 @@ def answer(*events: tuple[Any, ...], running: Any = ()) -> dict[str, Any]:
 
 
 def test_bar_of_a_running_task_grows_until_the_task_ends() -> None:
-    stream = TaskStream()
+    stream = TaskTimeline()
     internal = (10.0, "node", 2, "CellServer.news", "k")
     stream.add(answer(running=[(10.0, "node", 1, "f", "id"), internal]), 12.0)
     stream.add(answer(running=[(10.0, "node", 1, "f", "id")]), 200.0)
@@ -62,7 +62,7 @@ def test_bar_of_a_running_task_grows_until_the_task_ends() -> None:
 
 
 def test_consecutive_short_tasks_share_a_bar() -> None:
-    stream = TaskStream()
+    stream = TaskTimeline()
     stream.add(answer(*(event(10.0 + at * 0.02, 0.01) for at in range(100))), 12.0)
     (bar,) = stream.bars()
     assert (bar.start, bar.tasks, round(bar.busy, 6)) == (10.0, 100, 1.0)
@@ -70,7 +70,7 @@ def test_consecutive_short_tasks_share_a_bar() -> None:
 
 
 def test_tasks_with_other_functions_outcomes_or_lengths_have_separate_bars() -> None:
-    stream = TaskStream()
+    stream = TaskTimeline()
     stream.add(answer(event(10, 0.01), event(10.02, 0.01, "g"), event(10.04, 0.01, "g", "failed")), 12.0)
     stream.add(answer(event(11.0, 0.01, "g", "failed"), event(11.02, 0.5, "g", "failed")), 12.0)
     assert [bar.tasks for bar in stream.bars()] == [1, 1, 1, 1, 1]
@@ -78,7 +78,7 @@ def test_tasks_with_other_functions_outcomes_or_lengths_have_separate_bars() -> 
 
 
 def test_task_stream_is_bounded_in_time_and_number() -> None:
-    stream = TaskStream()
+    stream = TaskTimeline()
     stream.add(answer(*(event(float(at), 0.5, f"f{at}") for at in range(1000))), 1000.0)
     assert len(list(stream.bars())) <= min(STREAM_S + 1, BARS_PER_WORKER)
     stream.add(answer(), 1000.0 + STREAM_S + 1.0)
@@ -86,7 +86,7 @@ def test_task_stream_is_bounded_in_time_and_number() -> None:
 
 
 def test_internal_tasks_are_not_shown() -> None:
-    stream, progress = TaskStream(), Progress()
+    stream, progress = TaskTimeline(), Progress()
     stream.add(answer(event(10.0, 1.0, "CellServer.news")), 12.0)
     progress.add([function("CellServer.news", running=1)], 12.0)
     assert (stream.workers, progress.current(12.0)) == ({}, [])
@@ -100,7 +100,7 @@ def test_names_keep_their_colour() -> None:
     assert colours["new"] == first[0]
 
 
-def row(progress: Progress, now: float) -> Row:
+def row(progress: Progress, now: float) -> ProgressRow:
     (found,) = progress.current(now)
     return found
 
