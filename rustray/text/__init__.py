@@ -34,8 +34,8 @@ def time_left(seconds: float | None) -> str:
     return "" if seconds is None or seconds < 0.1 else f"about {short_duration(seconds)} left"
 
 
-def rate_text(per_second: float, unit: str = "") -> str:
-    """Return a rate such as "1,234/s", "12/min" or "3 rows/h"."""
+def rate_text(per_second: float) -> str:
+    """Return a rate such as "1,234/s" or "12/min"."""
     if per_second >= 1:
         period, rate = "s", per_second
     elif per_second * 60 >= 1:
@@ -43,7 +43,7 @@ def rate_text(per_second: float, unit: str = "") -> str:
     else:
         period, rate = "h", per_second * 3600
     number = f"{rate:,.0f}" if rate >= 99.95 else f"{rate:.3g}"
-    return f"{number} {unit}/{period}" if unit else f"{number}/{period}"
+    return f"{number}/{period}"
 
 
 def byte_size(count: float) -> str:

@@ -19,7 +19,6 @@ from tests.support import ROOT
 PREAMBLE = """
 import os, sys, time
 import rustray
-from rustray.util.tqdm import tqdm, trange
 
 @rustray.remote
 def nap(seconds):
@@ -46,22 +45,18 @@ def test_each_bar_closes_once_even_if_its_worker_dies() -> None:
         """
         @rustray.remote(max_retries=0)
         def dies():
-            bar = tqdm(total=10, desc="dies")
-            bar.update()
-            time.sleep(0.3)
-            bar.update()
+            rustray.progress(nap.remote(600), desc="dies", block=False)
+            print("the bar is sent before this line", flush=True)
             os._exit(1)
 
         @rustray.remote
         def inner():
-            for _ in trange(3, desc="inner"):
-                pass
+            rustray.progress([], desc="inner")
 
         @rustray.remote
         class Trainer:
             def train(self):
-                for _ in tqdm("abc", desc="actor"):
-                    pass
+                rustray.progress([], desc="actor")
                 rustray.get(inner.remote())
 
         rustray.get(Trainer.remote().train.remote())
@@ -75,6 +70,32 @@ def test_each_bar_closes_once_even_if_its_worker_dies() -> None:
     )
     assert ran.returncode == 0, ran.stderr
     assert [line[:5] for line in ran.stderr.splitlines()] == ["actor", "inner", "dies:"]
+
+
+@pytest.mark.slow
+def test_bars_of_tqdm_in_tasks_reach_the_terminal() -> None:
+    ran = run(
+        """
+        import tqdm
+        from rustray.experimental import tqdm_ray
+
+        @rustray.remote
+        def plain():
+            return list(tqdm.tqdm("abc", desc="plain"))
+
+        @rustray.remote
+        def like_ray():
+            with tqdm_ray.tqdm(None, "like Ray", 4, "row", position=2, flush_interval_s=0.5) as bar:
+                bar.update(4)
+
+        assert rustray.get([plain.remote(), like_ray.remote()]) == [["a", "b", "c"], None]
+        """
+    )
+    assert ran.returncode == 0, ran.stderr
+    assert re.search(r"plain: 100%.* 3/3", ran.stderr) and re.search(
+        r"like Ray: 100%.* 4/4 .*row", ran.stderr
+    )
+    assert "\x1b" not in ran.stderr
 
 
 def test_progress_returns_the_refs_and_counts_failures() -> None:

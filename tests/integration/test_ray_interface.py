@@ -19,7 +19,6 @@ from rustray.client.session import current
 from rustray.metrics import prometheus
 from rustray.runtime_env import RuntimeEnv
 from rustray.util import inspect_serializability, placement_group, remove_placement_group
-from rustray.util.actor_group import ActorGroup
 from rustray.util.metrics import Counter, Gauge, Histogram
 from rustray.util.queue import Queue
 from rustray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
@@ -362,21 +361,8 @@ def test_small_arrays_are_aligned() -> None:
 
 
 def test_helpers_of_ray_util(capsys: pytest.CaptureFixture[str]) -> None:
-    class Adder:
-        def __init__(self, start: int) -> None:
-            self.start = start
-
-        def add(self, x: int) -> int:
-            return self.start + x
-
-        def get_actor_metadata(self) -> str:
-            return "ready"
-
-    group = ActorGroup(Adder, num_actors=2, num_cpus_per_actor=0, init_args=[10])
-    assert rustray.get(group.add.remote(1)) == [11, 11] and group.actor_metadata == ["ready"] * 2
-    group.shutdown()
-    with pytest.raises(RuntimeError):
-        group.add.remote(1)
+    with pytest.raises(ImportError, match="ActorGroup.*Use a list of actors"):
+        __import__("rustray.util.actor_group")
 
     lock = __import__("threading").Lock()
     works, failures = inspect_serializability({"a": [lock]}, name="settings")

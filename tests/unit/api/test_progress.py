@@ -20,7 +20,6 @@ from rustray.errors import OptionError
 from rustray.errors.error_packing import pack_error
 from rustray.text import rate_text, time_left
 from rustray.text.colours import CANCELLED, DONE, FAILED, RUNNING
-from rustray.util.tqdm import tqdm, trange
 from tests.support.leases import scheduling_class
 
 # -- estimates -----------------------------------------------------------------------------------------------
@@ -111,17 +110,11 @@ def test_the_html_of_a_bar_has_coloured_parts_and_escapes_names() -> None:
 
 
 @pytest.mark.parametrize(
-    ("per_second", "unit", "text"),
-    [
-        (12.5, "", "12.5/s"),
-        (2000, "row", "2,000 row/s"),
-        (999.7, "", "1,000/s"),
-        (0.2, "", "12/min"),
-        (0.01, "", "36/h"),
-    ],
+    ("per_second", "text"),
+    [(2.5, "2.5/s"), (1234.4, "1,234/s"), (999.7, "1,000/s"), (0.2, "12/min"), (0.01, "36/h")],
 )
-def test_a_pace(per_second: float, unit: str, text: str) -> None:
-    assert rate_text(per_second, unit) == text
+def test_a_pace(per_second: float, text: str) -> None:
+    assert rate_text(per_second) == text
 
 
 @pytest.mark.parametrize(
@@ -214,61 +207,3 @@ def test_a_closed_bar_is_not_closed_again() -> None:
         assert message is not None
         opened.take(message, "task")
     assert not opened and opened.end("task") == []
-
-
-# -- tqdm ----------------------------------------------------------------------------------------------------
-
-
-@pytest.fixture
-def shown(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, bool]]:
-    """The texts that bars of this process have shown, and whether each was the last one."""
-    texts: list[tuple[str, bool]] = []
-    monkeypatch.setattr(output.terminal, "show_bar", lambda _id, text, over: texts.append((text, over)))
-    return texts
-
-
-def test_a_loop_moves_and_closes_its_bar(shown: list[tuple[str, bool]]) -> None:
-    assert list(tqdm("abc", desc="letters")) == ["a", "b", "c"]
-    assert shown[0] == (f"letters:   0 % │{draw_bar(0)}│ 0 of 3 done", False)
-    text, over = shown[-1]
-    assert text.startswith(f"letters: 100 % │{draw_bar(1)}│ 3 of 3 done, ") and over
-    assert sum(over for _text, over in shown) == 1
-
-
-def test_leaving_a_loop_closes_its_bar(shown: list[tuple[str, bool]]) -> None:
-    for number in trange(10):
-        if number == 2:
-            break
-    assert shown[-1][1]
-    with pytest.raises(ZeroDivisionError):
-        for number in tqdm([1, 0]):
-            number = 1 // number
-    assert shown[-1][1]
-
-
-def test_update_moves_a_bar(shown: list[tuple[str, bool]]) -> None:
-    with tqdm(total=10, unit="batch") as steps:
-        steps.update(4)
-        steps.set_description("second")
-        steps.set_postfix(loss=0.12345)
-        assert (steps.n, len(steps)) == (4, 10)
-    assert "second:  40 %" in shown[-1][0] and "loss 0.123" in shown[-1][0] and "batch" in shown[-1][0]
-
-
-def test_a_disabled_bar_shows_nothing(shown: list[tuple[str, bool]]) -> None:
-    assert list(tqdm([1, 2], disable=True)) == [1, 2]
-    assert shown == []
-
-
-def test_arguments_of_tqdm_are_accepted(shown: list[tuple[str, bool]]) -> None:
-    assert list(tqdm(range(3), desc="f", leave=False, ncols=80, mininterval=1)) == [0, 1, 2]
-    assert shown[-1][0].startswith("f: 100 %")
-    with pytest.raises(OptionError, match="'dsc' is not an argument of tqdm.*Did you mean 'desc'"):
-        tqdm(range(3), dsc="f")
-
-
-def test_a_bar_without_steps_or_length_raises_type_errors() -> None:
-    with pytest.raises(TypeError, match="without an iterable"):
-        iter(tqdm(total=3, disable=True)).__next__()
-    with pytest.raises(TypeError, match="no length"):
-        len(tqdm(iter([]), disable=True))
