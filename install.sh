@@ -167,7 +167,7 @@ add_pytorch() {
 as_root() { if [ "$(id -u)" -eq 0 ]; then DEBIAN_FRONTEND=noninteractive "$@"; else sudo -n "$@"; fi; }
 
 # Four test files run in parallel, even on two cores, because tests with processes often wait.
-# If a test hangs, its pytest process exits (see tests/conftest.py). No new process replaces it, because xdist could
+# If a test hangs, its pytest process exits (see faulthandler_timeout in pyproject.toml). No new process replaces it, because xdist could
 # then wait forever with --dist loadfile (pytest-xdist issue 1378).
 in_parallel=(-n 4 --dist loadfile --max-worker-restart=0)
 

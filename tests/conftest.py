@@ -1,11 +1,10 @@
-"""Every test has a time limit. At the end, no process of the tests may be left."""
+"""Tests have their own folders and ports. At the end, no process of the tests may be left."""
 
 from __future__ import annotations
 
 import atexit
 import compileall
 import contextlib
-import faulthandler
 import gc
 import itertools
 import os
@@ -18,21 +17,18 @@ import time
 import uuid
 from collections.abc import Generator
 from pathlib import Path
-from typing import IO, Any
+from typing import Any
 
 import psutil
 import pytest
 
-TIME_LIMIT = 180.0  # seconds for one test with its fixtures. @pytest.mark.timeout(seconds) changes this limit
 PACKAGE = Path(__file__).parents[1] / "rustray"
-GRACE = 15.0  # seconds for the cleanup of a test that has reached its limit. Then pytest is killed
 SETTLE = 30.0  # seconds after the last test in which all its processes must end
 
 # All processes of the tests inherit this environment variable. So daemons are found too.
 MARK = "RUSTRAY_TEST_SESSION"
 
 Report = pytest.CollectReport | pytest.TestReport
-real_stderr: IO[str]
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -44,12 +40,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    # Stack traces of a test that hangs go to the terminal. Pytest captures the normal error output.
-    global real_stderr
-    capture = config.pluginmanager.getplugin("capturemanager")
-    with capture.global_and_fixture_disabled():
-        real_stderr = os.fdopen(os.dup(2), "w")
-    config.add_cleanup(real_stderr.close)
     # If a shell starts pytest in the background, pytest and all its children would ignore interrupts.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGHUP, signal.SIG_DFL)  # nohup ignores it
@@ -128,27 +118,6 @@ def pytest_collection_finish() -> None:
     # The modules and tests are never freed. Without this call, each full garbage collection would visit all of them.
     gc.collect()
     gc.freeze()
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    """Fail a test at its time limit. If the test still does not end, kill pytest."""
-    marker = item.get_closest_marker("timeout")
-    limit = float(marker.args[0]) if marker else TIME_LIMIT
-
-    def out_of_time(signum: int, frame: object) -> None:
-        faulthandler.dump_traceback(real_stderr)  # of all threads
-        pytest.fail(f"the test took longer than {limit:g} s")
-
-    before = signal.signal(signal.SIGALRM, out_of_time)
-    signal.setitimer(signal.ITIMER_REAL, limit)
-    faulthandler.dump_traceback_later(limit + GRACE, exit=True, file=real_stderr)
-    try:
-        return (yield)
-    finally:
-        faulthandler.cancel_dump_traceback_later()
-        signal.setitimer(signal.ITIMER_REAL, 0)
-        signal.signal(signal.SIGALRM, before)
 
 
 @pytest.fixture(scope="session", autouse=True)

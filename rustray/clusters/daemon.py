@@ -24,7 +24,7 @@ from rustray.clusters import registry
 from rustray.clusters.processes import Settings
 from rustray.errors import RustRayError
 from rustray.system.limits import raise_file_limit
-from rustray.system.processes import set_process_name
+from rustray.system.processes import set_process_title
 
 if TYPE_CHECKING:
     import asyncio
@@ -166,7 +166,7 @@ class Daemon(Generic[S]):
 
     def run(self) -> None:
         """Run until `stop` is called. Then exit, with status 1 after a failure."""
-        set_process_name(f"rustray-{self._role}")
+        set_process_title(f"rustray-{self._role}")
         gc.set_threshold(*GC_THRESHOLDS)
         gc.freeze()  # the imported modules are never freed, so the garbage collector need not visit them
         gc.enable()

@@ -33,7 +33,7 @@ from rustray.clusters.launchers import ClusterAccess, Launcher, LaunchTarget, Ro
 from rustray.clusters.registry import Process
 from rustray.errors import ClusterStartError, OptionError, RustRayError
 from rustray.system.files import write_private
-from rustray.system.processes import set_process_name
+from rustray.system.processes import set_process_title
 from rustray.text import counted
 from rustray.wire.security import (
     CA_FILE,
@@ -261,7 +261,7 @@ def main() -> None:
     gc.enable()
     name, folder, group = json.load(sys.stdin)
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
-    set_process_name("rustray-launcher")
+    set_process_title("rustray-launcher")
     # The lock ends with the process. It also protects the folder from programs that delete old files in /tmp.
     lock = os.open(folder, os.O_RDONLY)
     try:

@@ -44,7 +44,7 @@ from rustray.system.children import (
     reap_orphans,
     signal_group,
 )
-from rustray.system.processes import set_process_name
+from rustray.system.processes import set_process_title
 from rustray.wire.builds import BUILD
 from rustray.wire.frames import SHORTAGE_PAUSE_S, Connection, ConnectionClosed
 
@@ -107,7 +107,7 @@ class Zygote:
 
     def run(self) -> NoReturn:
         """Fork workers until the node has ended. Then kill them and everything that they have started."""
-        set_process_name("rustray-zygote")
+        set_process_title("rustray-zygote")
         adopt_orphans()
         signal.signal(signal.SIGINT, signal.SIG_IGN)
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
@@ -212,7 +212,7 @@ def _become_worker(fd: int, place: dict[str, Any], zygote: int) -> NoReturn:
         die_with_parent()
         if os.getppid() != zygote:
             os._exit(1)  # the zygote ended before the line above took effect
-        set_process_name("rustray-worker")
+        set_process_title("rustray-worker")
         raise_oom_score()
         os.setpgid(0, 0)  # processes that a task starts are killed with the worker
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)

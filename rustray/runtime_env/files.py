@@ -18,7 +18,7 @@ import sysconfig
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
-from hashlib import blake2b
+from hashlib import blake2b, file_digest
 
 from rustray.errors import RuntimeEnvSetupError
 
@@ -105,7 +105,7 @@ def _create_once(folder: str, digest: str, create: Callable[[str], object]) -> s
 
 def _files(top: str, excludes: Sequence[str]) -> Iterator[str]:
     """Yield the files below `top` as relative paths, in a fixed order. Each folder is visited once, despite links."""
-    rules = [_parse_rule(pattern) for pattern in excludes if pattern.strip() and not pattern.startswith("#")]
+    is_excluded = _matcher(excludes)
     folders = [""]
     visited = set()
     while folders:
@@ -117,7 +117,7 @@ def _files(top: str, excludes: Sequence[str]) -> Iterator[str]:
         for entry in sorted(os.scandir(os.path.join(top, folder)), key=lambda entry: entry.name):
             name = f"{folder}/{entry.name}" if folder else entry.name
             is_dir = entry.is_dir()
-            if entry.name in NEVER_COPIED or _is_excluded(name, is_dir, rules):
+            if entry.name in NEVER_COPIED or is_excluded(f"{name}/" if is_dir else name):
                 continue
             if is_dir:
                 folders.append(name)
@@ -125,47 +125,25 @@ def _files(top: str, excludes: Sequence[str]) -> Iterator[str]:
                 yield name
 
 
-_Rule = tuple["re.Pattern[str]", bool, bool]
-"""The pattern, whether it only matches folders, and whether it includes files again."""
+def _matcher(excludes: Sequence[str]) -> Callable[[str], bool]:
+    """Return a function that tests relative paths. The path of a folder ends with "/"."""
+    if not excludes:
+        return lambda _path: False  # workers of Ray and Dask may not have pathspec
+    from pathspec import GitIgnoreSpec
 
-
-def _is_excluded(name: str, is_dir: bool, rules: Sequence[_Rule]) -> bool:
-    excluded = False
-    for pattern, only_folders, includes in rules:
-        if (is_dir or not only_folders) and pattern.fullmatch(name):
-            excluded = not includes
-    return excluded
-
-
-def _parse_rule(pattern: str) -> _Rule:
-    """Convert a line of .gitignore to a regular expression for relative paths, see gitignore(5)."""
-    includes = pattern.startswith("!")
-    pattern = pattern.removeprefix("!").strip()
-    only_folders = pattern.endswith("/")
-    pattern = pattern.rstrip("/")
-    is_anchored = "/" in pattern
-    parts = []
-    for token in re.findall(r"\*\*/|/\*\*$|\*|\?|\[[^\]]*\]|.", pattern.removeprefix("/")):
-        if token == "**/":
-            parts.append("(?:.*/)?")
-        elif token == "/**":
-            parts.append("/.*")
-        elif token in "*?":
-            parts.append("[^/]*" if token == "*" else "[^/]")
-        elif len(token) > 1:
-            parts.append("[^" + token[2:] if token[1] == "!" else token)
-        else:
-            parts.append(re.escape(token))
-    prefix = "" if is_anchored else "(?:.*/)?"
-    return re.compile(prefix + "".join(parts)), only_folders, includes
+    # In pathspec, "data/**" also matches the folder itself. Then "!data/keep" could not include a file again.
+    patterns = [f"{pattern}/*" if pattern.endswith("/**") else pattern for pattern in excludes]
+    try:
+        return GitIgnoreSpec.from_lines(patterns).match_file
+    except (ValueError, re.error) as error:
+        raise RuntimeEnvSetupError(
+            f"runtime_env['excludes'] needs patterns of .gitignore: {error}."
+        ) from None
 
 
 def _file_digest(path: str) -> bytes:
-    digest = blake2b(digest_size=16)
     with open(path, "rb") as file:
-        while block := file.read(2**20):
-            digest.update(block)
-    return digest.digest()
+        return file_digest(file, lambda: blake2b(digest_size=16)).digest()
 
 
 def _check_size(path: str, sizes: Iterator[tuple[str, int]], max_bytes: int) -> None:
@@ -249,17 +227,14 @@ def _install(tool: str, requirements: Sequence[str], target: str, report: Callab
         command = [program] if program else [sys.executable, "-P", "-m", "uv"]
         command += ["pip", "install", "--python", python]
     else:
-        command = [
-            sys.executable,
-            "-P",
-            "-m",
-            "pip",
-            "--python",
-            python,
-            "install",
+        command = [sys.executable, "-P", "-m", "pip", "--python", python, "install"]
+        command += [
             "--disable-pip-version-check",
+            "--no-input",
+            "--progress-bar",
+            "off",
+            "--no-warn-conflicts",
         ]
-        command += ["--no-input", "--progress-bar", "off", "--no-warn-conflicts"]
     _run([*command, "-r", path], report)
     report(f"Installed the packages in {time.monotonic() - start:.0f} s\n")
 

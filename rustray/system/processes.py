@@ -11,6 +11,7 @@ import os
 import resource
 import socket
 import sys
+from collections.abc import Callable
 from dataclasses import dataclass
 
 
@@ -87,30 +88,25 @@ def create_time(pid: int) -> float | None:
     return int(fields[19]) / os.sysconf("SC_CLK_TCK")
 
 
-def set_process_name(name: str) -> None:
-    """Set the name that `ps -o comm` and `top` show, of up to 15 characters. This only works on Linux."""
-    with contextlib.suppress(OSError), open("/proc/self/comm", "w") as file:  # /proc can be read-only
-        file.write(name)
+def set_process_title(title: str) -> None:
+    """Set the name and the command line that `ps` and `top` show, up to the length of the original command line.
+
+    This only works on Linux. On macOS, setproctitle loads system libraries that crash in forks of the process.
+    """
+    if sys.platform == "linux":
+        _load_setproctitle()(title.replace("\0", " ").encode(errors="replace").decode())
 
 
 @functools.cache
-def _title_place(_pid: int) -> tuple[int, int]:
-    """Return the address and the size of this process's command line in memory."""
-    with open("/proc/self/stat", "rb") as file:
-        fields = file.read().rpartition(b")")[2].split()
-    return int(fields[45]), int(fields[46]) - int(fields[45])
+def _load_setproctitle() -> Callable[[str], None]:
+    """Call this before the process replaces its environment variables. setproctitle finds the title next to them."""
+    import setproctitle
 
-
-def set_process_title(title: str) -> None:
-    """Replace the command line that `ps` shows, up to its present length. This only works on Linux."""
-    import ctypes
-
-    try:
-        address, size = _title_place(os.getpid())
-    except (OSError, IndexError):
-        return
-    if address and size > 0:
-        ctypes.memmove(address, title.encode(errors="replace")[: size - 1].ljust(size, b"\0"), size)
+    # Without this variable, a title overwrites /proc/PID/environ. Only the first call reads the variable.
+    os.environ["SPT_NOENV"] = "1"
+    setproctitle.getproctitle()
+    del os.environ["SPT_NOENV"]
+    return setproctitle.setproctitle
 
 
 def has_file_lock(group: int) -> bool:

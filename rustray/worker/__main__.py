@@ -12,7 +12,7 @@ import socket
 import sys
 
 from rustray import serialization
-from rustray.system.processes import set_process_name
+from rustray.system.processes import set_process_title
 from rustray.wire.builds import BUILD, FOLDER
 from rustray.wire.frames import Connection
 from rustray.worker import process
@@ -28,6 +28,6 @@ if __name__ == "__main__":
     os.close(null)
     os.set_inheritable(settings["fd"], False)
     serialization.preload()
-    set_process_name("rustray-worker")
+    set_process_title("rustray-worker")
     gc.enable()
     process.main(**settings)

@@ -10,7 +10,6 @@ import shutil
 import signal
 import socket
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -21,6 +20,7 @@ import rustray
 from rustray.clusters import registry
 from rustray.clusters.processes import free_ports
 from rustray.wire.security import reachable_host, resolves_to_loopback
+from tests.conftest import is_marked
 from tests.support import eventually, rustray_command
 
 HERE = Path(__file__).parent
@@ -135,9 +135,9 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[rustray
 
 
 def launcher_processes() -> list[int]:
-    """Return the pids of the launcher processes of this Python environment."""
+    """Return the pids of the launcher processes of these tests."""
     return [
         process.pid
         for process in psutil.process_iter(["cmdline"])
-        if {sys.executable, "rustray.clusters.launcher_process"} <= set(process.info["cmdline"] or ())
+        if "rustray-launcher" in (process.info["cmdline"] or ()) and is_marked(process)
     ]

@@ -183,6 +183,19 @@ def test_a_pattern_can_include_files_again(project: Path, session: str) -> None:
     assert "main.py" in names(plain["cwd"]) and "pkg/__init__.py" not in names(plain["cwd"])
 
 
+@pytest.mark.parametrize(("pattern", "is_copied"), [("pkg/**", True), ("pkg/*", True), ("pkg/", False)])
+def test_as_in_git_an_excluded_folder_is_not_searched(
+    pattern: str, is_copied: bool, project: Path, session: str
+) -> None:
+    plain = prepare(RuntimeEnv(working_dir=str(project), excludes=[pattern, "!pkg/__init__.py"]), session)
+    assert ("pkg/__init__.py" in names(plain["cwd"])) == is_copied
+
+
+def test_a_pattern_that_is_not_valid(project: Path, session: str) -> None:
+    with pytest.raises(RuntimeEnvSetupError, match="patterns of .gitignore"):
+        prepare(RuntimeEnv(working_dir=str(project), excludes=["!"]), session)
+
+
 def test_merge(project: Path, session: str) -> None:
     job = prepare(RuntimeEnv(env_vars={"A": "1", "B": "1"}, working_dir=str(project)), session)
     task = prepare(RuntimeEnv(env_vars={"B": "2"}, py_modules=[str(project / "pkg")]), session)

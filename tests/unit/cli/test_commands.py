@@ -64,11 +64,18 @@ def test_status_shows_stopped_nodes_for_a_minute_and_dead_ones_longer() -> None:
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="only Linux has names of processes")
 def test_the_name_of_a_process() -> None:
-    program = (
-        "from rustray.system import processes; processes.set_process_name('rustray-node'); "
-        "print(open('/proc/self/comm').read())"
-    )
-    assert subprocess.check_output([sys.executable, "-c", program], text=True).strip() == "rustray-node"
+    program = r"""
+import os
+from rustray.system.processes import set_process_title
+read = lambda name: open(f"/proc/self/{name}", "rb").read()
+variables = read("environ")
+set_process_title("rustray-node")
+assert read("comm") == b"rustray-node\n" and "SPT_NOENV" not in os.environ
+os.environ.clear()
+set_process_title("rustray::a\0b\udcff")
+assert read("cmdline").rstrip(b"\0") == b"rustray::a b?" and read("environ") == variables
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
 
 
 @pytest.mark.parametrize(

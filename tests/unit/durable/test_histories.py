@@ -2,7 +2,7 @@
 
 The histories contain kills, losses of power, errors of the disk, a full disk, damaged files and new leaders. Run many:
 
-    RUSTRAY_TEST_HISTORIES=10000 pytest tests/unit/durable/test_histories.py
+    RUSTRAY_TEST_HISTORIES=10000 pytest -o faulthandler_timeout=0 tests/unit/durable/test_histories.py
 """
 
 from __future__ import annotations
