@@ -19,6 +19,7 @@ from rustray.console import bars, cells, output
 from rustray.console.bars import Bar
 from rustray.errors import OptionError
 from rustray.errors.error_packing import read_summary
+from rustray.integrations.ipykernel import kernel_shell
 from rustray.model.option_checks import type_text
 from rustray.text import rate_text, short_duration, time_left
 
@@ -241,7 +242,7 @@ class Screen:
     def __init__(self, session: Session | None) -> None:
         self._id = uuid.uuid4().hex
         self._publish = session.hooks.publish if session is not None else None
-        if self._publish is None and cells.kernel_shell() is not None:
+        if self._publish is None and kernel_shell() is not None:
             self._publish = _to_cell()
         self._bar: Bar | None = None
         self._shown = float("-inf")

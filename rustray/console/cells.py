@@ -33,6 +33,7 @@ from rustray.client.threads import numbers_alive, present
 from rustray.console import output, tracebacks
 from rustray.console.transcript import COMMS, STREAMS, OutputSource, Shown, Transcript
 from rustray.errors import SessionError
+from rustray.integrations.ipykernel import kernel_shell
 from rustray.model.ids import is_internal_code
 
 if TYPE_CHECKING:
@@ -240,15 +241,6 @@ def publish(shell: ZMQInteractiveShell, cell: Mapping[str, object], kind: str, t
     )
 
 
-def kernel_shell() -> ZMQInteractiveShell | None:
-    """Return the shell of this process's Jupyter kernel, or None outside a notebook."""
-    ipykernel = sys.modules.get("ipykernel.zmqshell")
-    if ipykernel is None:
-        return None
-    shell_class = ipykernel.ZMQInteractiveShell
-    return shell_class.instance() if shell_class.initialized() else None
-
-
 _readers: dict[str, int] = {}
 """For each question of a task, the thread that waits for the answer. 0 if the task has already ended."""
 _readers_lock = threading.Lock()
@@ -356,9 +348,8 @@ def _receive_comm(kind: str, content: dict[str, Any]) -> None:
     elif identity in _comms and kind == "comm_msg":
         _comms[identity].send(data, buffers=buffers)
         with contextlib.suppress(Exception):  # as above; the page has received the message in any case
-            from ipywidgets.widgets import widget
+            from rustray.integrations.ipywidgets import update_copy
 
-            widget._put_buffers(data["state"], data["buffer_paths"], buffers)
-            widget._instances[identity].set_state(data["state"])
+            update_copy(identity, data, buffers)
     elif identity in _comms:
         _comms.pop(identity).close()

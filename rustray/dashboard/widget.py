@@ -22,11 +22,11 @@ from IPython.display import display
 
 from rustray.client.session import Session, current
 from rustray.clusters import registry
-from rustray.console.cells import kernel_shell
 from rustray.dashboard.columns import PanelTable
 from rustray.dashboard.feed import Feed
 from rustray.dashboard.plots import bokehjs, items
 from rustray.errors import RustRayError, UnsupportedError
+from rustray.integrations.ipykernel import kernel_shell
 from rustray.text import clock
 
 log = logging.getLogger(__name__)

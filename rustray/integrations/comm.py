@@ -5,10 +5,10 @@ from __future__ import annotations
 import comm
 from comm.base_comm import BaseComm
 
-from rustray.integrations import Publish
+from rustray.integrations import host
 
 
-def set_up_worker(publish: Publish) -> None:
+def set_up_worker() -> None:
     class TaskComm(BaseComm):
         def publish_msg(
             self,
@@ -19,6 +19,6 @@ def set_up_worker(publish: Publish) -> None:
             **others: object,
         ) -> None:
             content = {"comm_id": self.comm_id, "data": data or {}, "metadata": metadata or {}}
-            publish(msg_type, {**content, "buffers": buffers or [], **others})
+            host.publish(msg_type, {**content, "buffers": buffers or [], **others})
 
     comm.create_comm = TaskComm

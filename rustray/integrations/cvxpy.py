@@ -21,7 +21,7 @@ import weakref
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from rustray.integrations import Publish, Reduced, Reducer, pickles_like, set_attributes
+from rustray.integrations import Reduced, Reducer, pickles_like, set_attributes
 
 if TYPE_CHECKING:
     from cvxpy import Problem
@@ -94,7 +94,7 @@ def _numbers() -> _Numbers:
     return numbers
 
 
-def set_up_worker(_publish: Publish) -> None:
+def set_up_worker() -> None:
     _numbers()
 
 

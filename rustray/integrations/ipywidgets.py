@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import sys
+from typing import Any
+
 from ipywidgets import Widget
 
 from rustray.integrations import Reduced, Reducer
@@ -19,3 +22,10 @@ def _reduce_widget(widget: Widget) -> Reduced:
 
 def _widget(kind: type[Widget], values: dict[str, object]) -> Widget:
     return kind(**values)
+
+
+def update_copy(identity: str, message: dict[str, Any], buffers: list[bytes]) -> None:
+    """Apply an update to the kernel's copy of a task's widget. See `console.cells`."""
+    module = sys.modules[Widget.__module__]
+    module._put_buffers(message["state"], message["buffer_paths"], buffers)
+    module._instances[identity].set_state(message["state"])

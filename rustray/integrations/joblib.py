@@ -5,9 +5,7 @@ from __future__ import annotations
 import sys
 from functools import partial
 
-from rustray.integrations import Publish
 
-
-def set_up_worker(_publish: Publish) -> None:
+def set_up_worker() -> None:
     backends = getattr(sys.modules["joblib.parallel"], "EXTERNAL_BACKENDS", {})
     backends["rustray"] = backends["ray"] = partial(__import__, "rustray.util.joblib")

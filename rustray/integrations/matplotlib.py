@@ -7,9 +7,9 @@ from typing import Any
 
 import matplotlib
 
-from rustray.integrations import Publish, Settings, SettingsAccess
+from rustray.integrations import Settings, SettingsAccess
 
-BACKEND = "module://rustray.worker.plots"
+BACKEND = "module://rustray.integrations.matplotlib_backend"
 INLINE = "matplotlib_inline.backend_inline"
 
 _NOT_THE_LOOK = ("backend", "interactive", "savefig.directory", "tk.", "toolbar", "webagg.")
@@ -18,7 +18,7 @@ _NOT_THE_LOOK = ("backend", "interactive", "savefig.directory", "tk.", "toolbar"
 _parameters: Any = matplotlib.rcParams
 
 
-def set_up_worker(_publish: Publish) -> None:
+def set_up_worker() -> None:
     # Workers inherit the variable from the driver. Keep a backend that the user has chosen, but not the inline backend
     # of the driver's kernel.
     if os.environ.get("MPLBACKEND", "").removeprefix("module://") in ("", "inline", INLINE):

@@ -13,7 +13,7 @@ from weakref import WeakKeyDictionary
 
 import pint
 
-from rustray.integrations import NotSendable, Reduced, Reducer, class_name
+from rustray.integrations import NotSendable, Reduced, Reducer, class_name, host
 from rustray.integrations.cloudpickle import by_identity, identity_of, track
 
 
@@ -80,13 +80,23 @@ def _units(identity: str, definitions: frozenset[str], number_format: str) -> pi
     if registry is not None and identity not in _received_units:
         return registry
     registry = pint.application_registry.get()
-    registry.formatter.default_format = number_format
+    _adopt_format(registry, number_format)
     track(identity, registry)
     defined = _received_units.setdefault(identity, set())
     for definition in definitions - defined:
         registry.define(definition)
     defined |= definitions
     return registry
+
+
+_adopted_format = ""
+
+
+def _adopt_format(registry: pint.UnitRegistry, number_format: str) -> None:
+    """Let a task print quantities as its caller does. A driver keeps its format, and so does a worker with its own."""
+    global _adopted_format
+    if host.is_worker and registry.formatter.default_format == _adopted_format:
+        registry.formatter.default_format = _adopted_format = number_format
 
 
 def _reduce_measured(value: pint.Quantity | pint.Unit) -> Reduced:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import torch
 
-from rustray.integrations import SMALL_BYTES, Reduced, Reducer, Settings, SettingsAccess
+from rustray.integrations import SMALL_BYTES, Reduced, Reducer
 
 if TYPE_CHECKING:
     import numpy as np
@@ -77,16 +77,3 @@ def _tensor(
     if axes is not None:
         tensor = tensor.permute([axes.index(axis) for axis in range(len(axes))])
     return tensor.detach().requires_grad_(requires_grad)
-
-
-def _read_settings() -> Settings:
-    # Send the name, because a worker would import PyTorch to load the dtype itself.
-    name = str(torch.get_default_dtype()).removeprefix("torch.")
-    return {} if name == "float32" else {"dtype": name}
-
-
-def _apply_settings(settings: Settings) -> None:
-    torch.set_default_dtype(getattr(torch, settings.get("dtype", "float32")))
-
-
-SETTINGS = SettingsAccess(_read_settings, _apply_settings)

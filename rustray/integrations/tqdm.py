@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from tqdm import notebook, std
 
-from rustray.integrations import Publish
 
-
-def set_up_worker(_publish: Publish) -> None:
+def set_up_worker() -> None:
     notebook.tqdm = notebook.tqdm_notebook = std.tqdm
     notebook.trange = notebook.tnrange = std.trange

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import rustray.clusters
-from rustray.console import cells
 from rustray.errors import RustRayError
+from rustray.integrations.ipykernel import kernel_shell
 from rustray.notebook import connect
 from rustray.notebook.cell_card import RUNNING, CellCard, CellState
 from rustray.notebook.cell_client import CellClient, earlier_clients
@@ -49,7 +49,7 @@ class Attached(dict[str, Any]):
         return text
 
     def _ipython_display_(self) -> None:
-        if cells.kernel_shell() is None or not self._cells:
+        if kernel_shell() is None or not self._cells:
             print(self)
             return
         for client, card, _results in self._cells.values():
@@ -81,7 +81,7 @@ def attach() -> Attached:
     found.sort(key=lambda item: item[1].started)
     names = labels([state.name for _client, state in found])
     attached = {name: _attached(*item, name) for name, item in zip(names, found, strict=True)}
-    if (shell := cells.kernel_shell()) is not None:
+    if (shell := kernel_shell()) is not None:
         named_cells(shell.user_ns).update(Attached(attached))
         for cell in reversed(attached.values()):
             for variable, ref in zip(cell.card.state.wanted, cell.results[1:], strict=False):

@@ -15,6 +15,7 @@ from html import escape
 
 from rustray.console import cells
 from rustray.console.bars import colour_bar, laid_out, task_counts
+from rustray.integrations.ipykernel import kernel_shell
 from rustray.text import clock, colours, rate_text, short_duration, time_left
 
 RUNNING, DONE, FAILED, STOPPED, TIMED_OUT = "running", "done", "failed", "stopped", "timed out"
@@ -146,7 +147,7 @@ class CellCard:
         from IPython.display import display
 
         self.is_shown = True
-        if self._from_before and (shell := cells.kernel_shell()) is not None:
+        if self._from_before and (shell := kernel_shell()) is not None:
             self._parent = shell.get_parent()
         display(self, display_id=self._display_id)
 
@@ -160,7 +161,7 @@ class CellCard:
             if self.state.ended is not None and state.ended is None:
                 return
             self.state = state
-            shell = cells.kernel_shell()
+            shell = kernel_shell()
             if shell is None or not self.is_shown:
                 return  # a terminal cannot change printed text
             content = {

@@ -23,6 +23,7 @@ from rustray.console import cells, output
 from rustray.console.output import TaskLog
 from rustray.console.transcript import OutputSource
 from rustray.errors import ActorError, RustRayError, TaskError, UnsupportedError
+from rustray.integrations.ipykernel import is_restarting, kernel_shell
 from rustray.model import ids
 from rustray.model.ids import CELL_SERVER_PREFIX, is_internal_name
 from rustray.notebook import connect
@@ -129,7 +130,7 @@ def output_here(name: str, named: bool) -> Show:
 
     If `named`, each line starts with the name of the cell and the pid. The lines of several tasks need this.
     """
-    shell = cells.kernel_shell()
+    shell = kernel_shell()
     if shell is None:
         return lambda kind, text, pid: output.terminal.take(kind, text, name if named else "", pid, None)
     cell = cells.CellOutput(shell, shell.get_parent(), f"%rustray logs {shlex.quote(name)}")
@@ -205,7 +206,7 @@ def _new_client(session: Session) -> CellClient:
 
 def _leave(client: CellClient) -> None:
     """Handle the end of the session: stop the cells of this kernel, unless the kernel restarts."""
-    restarts = connect.is_restarting()
+    restarts = is_restarting()
     client.cards.close(LEFT if restarts else STOPPED)
     if not restarts:
         client.server._channel.kill(True)
@@ -262,7 +263,7 @@ class CardUpdater:
         self._changed: dict[str, CellCard] = {}
         """The cards that were updated since the end of the last notebook cell."""
         self._wake = threading.Event()
-        self._shell = cells.kernel_shell()
+        self._shell = kernel_shell()
         if self._shell is not None:
             self._shell.events.register("post_run_cell", self._on_cell_end)
         threading.Thread(target=self._poll, name="rustray-cards", daemon=True).start()

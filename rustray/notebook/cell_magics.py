@@ -23,6 +23,7 @@ import rustray
 from rustray.api.functions import changed_surroundings
 from rustray.client.session import Session
 from rustray.errors import ActorAlreadyExistsError, ActorDiedError, OptionError, SerializationError, TaskError
+from rustray.integrations.cell_settings import read_settings
 from rustray.model.option_checks import suggestion, unknown_name
 from rustray.model.options import TaskOptions
 from rustray.notebook.cell_card import FAILED, SENDING, CellCard, CellState
@@ -37,7 +38,6 @@ from rustray.notebook.sent_variables import begin_cell, pickled
 from rustray.notebook.worker_cell import GLOBALS_NAME, PickledValue
 from rustray.serialization.global_names import names_in_text
 from rustray.text.command_line import Parser, parse_line
-from rustray.worker import library_settings
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import ExecutionResult, InteractiveShell
@@ -443,7 +443,7 @@ def _nothing() -> None:
 
 
 def _library_settings(session: Session) -> PickledValue | None:
-    settings = library_settings.read_settings()
+    settings = read_settings()
     if not settings:
         return None
     try:

@@ -21,7 +21,7 @@ from rustray.client.losses import grouped_failures
 from rustray.client.objects import ObjectRef
 from rustray.console import cells
 from rustray.errors import GetTimeoutError, RustRayError, TaskCancelledError, TaskError
-from rustray.notebook import connect
+from rustray.integrations.ipykernel import is_ending, is_restarting, kernel_shell
 from rustray.notebook.cell_card import FAILED, STOPPED, TIMED_OUT, CellCard, CellState
 from rustray.notebook.cell_client import CellClient, result_of
 from rustray.notebook.cell_server import CellOutcome, Rows
@@ -250,9 +250,9 @@ class _LastOutput:
 
 def _is_restart(until: float) -> bool:
     """Return whether the kernel is about to restart. Wait for the request until this monotonic time."""
-    while cells.kernel_shell() is not None and not connect.is_ending() and time.monotonic() < until:
+    while kernel_shell() is not None and not is_ending() and time.monotonic() < until:
         time.sleep(CHECK_EVERY_S)
-    return connect.is_restarting()
+    return is_restarting()
 
 
 @dataclass(frozen=True)

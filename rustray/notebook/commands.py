@@ -18,10 +18,10 @@ from rustray.client.objects import ObjectRef
 from rustray.client.session import Session, current, current_or_none
 from rustray.client.streams import ObjectRefGenerator
 from rustray.clusters import Cluster
-from rustray.console.cells import kernel_shell
 from rustray.console.output import TaskLog
 from rustray.console.tracebacks import running_shell
 from rustray.errors import OptionError, RustRayError, UnsupportedError
+from rustray.integrations.ipykernel import kernel_shell
 from rustray.model.ids import is_internal_code, is_internal_name, make_object_id, task_of
 from rustray.model.option_checks import type_text, unknown_name
 from rustray.notebook.cell_card import RUNNING

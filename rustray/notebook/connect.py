@@ -16,8 +16,8 @@ from rustray.client.session import Session, auto_init, current, current_or_none,
 from rustray.clusters import Cluster, discovery, registry
 from rustray.clusters.registry import ADDRESS_VARIABLE, MAX_NAME
 from rustray.console import cells
-from rustray.console.cells import kernel_shell
 from rustray.errors import ClusterStartError, OptionError, RustRayError, VersionMismatchError
+from rustray.integrations.ipykernel import is_restarting, kernel_shell
 from rustray.text import counted, short_duration
 from rustray.wire.builds import changed_files
 
@@ -248,18 +248,3 @@ def grace_s() -> float:
         return max(1.0, float(os.environ[GRACE_VARIABLE]))
     except (KeyError, ValueError):
         return GRACE_S
-
-
-def is_ending() -> bool:
-    """Return whether this kernel has received a request to stop or restart. Works while a cell runs."""
-    return _shutdown_request() is not None
-
-
-def is_restarting() -> bool:
-    """Return whether this kernel is stopping for a restart, and not for a shutdown."""
-    return bool((_shutdown_request() or {}).get("restart"))
-
-
-def _shutdown_request() -> dict[str, object] | None:
-    message = getattr(getattr(kernel_shell(), "kernel", None), "_shutdown_message", None)
-    return None if message is None else message["content"]

@@ -17,7 +17,7 @@ from rustray.notebook.cell_magics import ACTOR, REMOTE, CellMagics, print_hint
 from rustray.notebook.cell_run import named_cells
 from rustray.notebook.commands import Text
 from rustray.notebook.connect import already_connected
-from rustray.notebook.kept_outputs import keep_outputs
+from rustray.notebook.kept_outputs import keep_outputs, stop_keeping_outputs
 from rustray.notebook.line_magic import RUSTRAY, ConsoleMagics
 from rustray.text.command_line import Parser
 
@@ -44,6 +44,7 @@ def load(ipython: InteractiveShell) -> None:
 
 def unload(ipython: InteractiveShell) -> None:
     """Remove the magics from this shell. The connection to the cluster stays."""
+    stop_keeping_outputs()
     detach_completer(ipython)
     _unregister(ipython)
     manager = ipython.magics_manager

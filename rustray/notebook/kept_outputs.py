@@ -10,12 +10,11 @@ from __future__ import annotations
 import re
 import threading
 import time
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, TypedDict
 
-from rustray.console.cells import kernel_shell
 from rustray.console.transcript import CLEAR, UPDATE
+from rustray.integrations.ipykernel import Interception, kernel_shell
 
 TARGET = "rustray.outputs"
 MARKER = "rustray_outputs"
@@ -125,12 +124,11 @@ class KeptOutputs:
 
     def __init__(self, kernel: Any) -> None:
         self._kernel = kernel
-        self._send: Callable[..., JupyterMessage | None] = kernel.session.send
-        self._answer_comms: Callable[..., object] = kernel.control_handlers["comm_info_request"]
+        self.interception = Interception(kernel)
+        self._send, self._answer_comms = self.interception.send, self.interception.answer_comms
         self._lock = threading.RLock()  # a signal handler may print
         self._cells: dict[str, KeptCell] = {}
-        kernel.session.send = self.send
-        kernel.control_handlers["comm_info_request"] = self.answer
+        self.interception.begin(self.send, self.answer)
 
     def send(
         self,
@@ -205,3 +203,9 @@ def keep_outputs() -> None:
     shell = kernel_shell()
     if _kept is None and shell is not None:
         _kept = KeptOutputs(shell.kernel)
+
+
+def stop_keeping_outputs() -> None:
+    global _kept
+    if _kept is not None and _kept.interception.end():
+        _kept = None

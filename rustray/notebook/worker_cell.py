@@ -9,22 +9,18 @@ import inspect
 import linecache
 import sys
 import traceback
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from types import CodeType
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from rustray import serialization
 from rustray.client.objects import ObjectRef
 from rustray.client.records import VALUE, Packed
-from rustray.client.session import current_or_none
 from rustray.errors import OptionError
+from rustray.integrations.cell_settings import use_settings
 from rustray.worker.channel import running
 from rustray.worker.executor import PartialFailure
-from rustray.worker.library_settings import use_settings
 from rustray.worker.process_state import after_task
-
-if TYPE_CHECKING:
-    from matplotlib.figure import Figure
 
 VALUE_NAME = "__cell_value__"
 ELEMENT_NAME = "__cell_element__"
@@ -45,7 +41,7 @@ def task(
     """Run a cell as a task. Return its value, or a tuple of its value and the `wanted` variables.
 
     `element` is assigned to the loop variable `target` of `--map`. If a notebook waits for the cell, the value does not
-    contain parts of figures, see `is_drawing`.
+    contain parts of figures, see `show_figures`.
     """
     variables = names.open() if isinstance(names, PickledValue) else names
     space = getattr(variables.get(GLOBALS_NAME), "__globals__", {})
@@ -72,11 +68,11 @@ def task(
                 raise PartialFailure(error, values) from None
             raise
         finally:
-            show_figures(value)  # before the settings are reset
+            is_drawing = show_figures(value)  # before the settings are reset
     for name in space.keys() - own:
         # Functions keep `space` until the next garbage collection, and this value may be large.
         del space[name]
-    if waited_for and is_drawing(value):
+    if waited_for and is_drawing:
         value = None
     return (value, *(variables[name] for name in wanted)) if wanted else value
 
@@ -100,9 +96,9 @@ def run(
     space = names
     space |= {"__name__": "__main__", "__builtins__": builtins}
     if "get_ipython()" in source:
-        import IPython  # noqa: F401  # here, because it takes a second. `worker.displays` then imports `task_shell`
+        import IPython  # noqa: F401  # here, because it takes a second. The worker then imports its file for IPython
 
-        from rustray.worker.task_shell import CellShell
+        from rustray.integrations.ipython import CellShell
 
         CellShell(space)
     pending = eval(code, space)
@@ -121,16 +117,23 @@ def run(
     return value, {name: space[name] for name in wanted}
 
 
-def show_figures(value: object) -> None:
-    """Show the figures in the value. Also show and close all open figures, so that the kernel does not repeat them."""
+def show_figures(value: object) -> bool:
+    """Show the figures in the value. Also show and close all open figures, so that the kernel does not repeat them.
+
+    Return whether the value contains only parts of figures.
+    """
+    if "matplotlib.figure" not in sys.modules:
+        return False
+    from rustray.integrations import matplotlib_backend
+
     try:
         try:
-            show_closed(value)
+            matplotlib_backend.show_closed(value)
         finally:
-            if (plots := sys.modules.get("rustray.worker.plots")) is not None:
-                plots.show_open(running.get())
+            matplotlib_backend.show_open(running.get())
     except Exception:  # an error in matplotlib or in the user's artists: print it where the figure would be
         traceback.print_exc()
+    return matplotlib_backend.is_drawing(value)
 
 
 @functools.lru_cache(maxsize=8)
@@ -170,69 +173,3 @@ def value_or_ref(ref: ObjectRef) -> PickledValue | ObjectRef:
     if entry.state == VALUE and not entry.contains:
         return PickledValue(entry.payload)
     return ref
-
-
-# -- figures of matplotlib -----------------------------------------------------------------------------------
-#
-# If a value contains only parts of a figure, such as the result of `plt.plot()`, the figure is shown and the value is
-# not returned. The kernel would draw a returned copy a second time. Any other value is returned, and its closed figures
-# are shown too.
-
-LEVELS = 2
-"""Maximum number of levels of nested lists that are searched. `plt.subplots()` returns arrays in a tuple."""
-SEARCHED = 10_000
-"""Longer lists are not searched, because they contain data."""
-_PART_MODULES = ("matplotlib.colorbar", "matplotlib.container", "matplotlib.contour", "matplotlib.streamplot")
-"""Modules whose classes are parts of figures, but not subclasses of Artist in all versions of matplotlib."""
-
-
-def is_drawing(value: object, levels: int = LEVELS) -> bool:
-    """Return whether a value is part of a matplotlib figure, or a list or array that contains only such parts."""
-    if _is_part(value):
-        return True
-    parts = _parts(value)
-    return levels > 0 and bool(parts) and all(is_drawing(part, levels - 1) for part in parts)
-
-
-def show_closed(value: object) -> None:
-    """Show the closed figures in a value."""
-    if "matplotlib.figure" not in sys.modules:
-        return
-    from matplotlib._pylab_helpers import Gcf
-
-    from rustray.worker import plots
-
-    session = current_or_none()
-    if session is None or session.hooks.publish is None:
-        return
-    managers = (manager for manager in Gcf.get_all_fig_managers() if isinstance(manager, plots.FigureManager))
-    open_figures = {id(manager.canvas.figure) for manager in managers}
-    for figure in {id(figure): figure for figure in _figures(value, LEVELS)}.values():
-        if id(figure) not in open_figures:
-            data, metadata = plots.image(figure)
-            session.hooks.publish("display_data", {"data": data, "metadata": metadata, "transient": {}})
-
-
-def _is_part(value: object) -> bool:
-    matplotlib = sys.modules.get("matplotlib.artist")
-    if matplotlib is None:
-        return False
-    return issubclass(type(value), matplotlib.Artist) or type(value).__module__ in _PART_MODULES
-
-
-def _parts(value: Any) -> Sequence[object]:
-    """Return the elements of a list, a tuple or an array of objects; () for anything else."""
-    if isinstance(value, list | tuple):
-        return value if len(value) <= SEARCHED else ()
-    numpy = sys.modules.get("numpy")
-    if numpy is not None and type(value) is numpy.ndarray and value.dtype == object:
-        return list(value.flat) if value.size <= SEARCHED else ()
-    return ()
-
-
-def _figures(value: object, levels: int) -> Iterator[Figure]:
-    if isinstance(value, sys.modules["matplotlib.figure"].Figure):
-        yield value
-    elif levels > 0:
-        for part in _parts(value):
-            yield from _figures(part, levels - 1)

@@ -29,7 +29,7 @@ from hashlib import blake2b
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
-from rustray.integrations import Reduced, check_class, integration
+from rustray.integrations import Reduced
 from rustray.integrations.cloudpickle import (
     by_identity,
     class_arguments,
@@ -40,6 +40,7 @@ from rustray.integrations.cloudpickle import (
     track,
     travels_by_name,
 )
+from rustray.integrations.registry import check_class, integration
 from rustray.serialization.annotations import add_class_annotations
 from rustray.serialization.hooks import collecting
 from rustray.serialization.snapshots import (

@@ -10,7 +10,6 @@ from __future__ import annotations
 import copyreg
 import dataclasses
 import functools
-import importlib
 import linecache
 import os
 import pickle
@@ -24,7 +23,7 @@ from weakref import WeakValueDictionary
 import cloudpickle
 
 from rustray.errors.exception_state import create_exception, read_state
-from rustray.integrations import Reduced, Reducer, find_reducer, integration, pickles_like, set_attributes
+from rustray.integrations import Reduced, Reducer, pickles_like, set_attributes
 from rustray.integrations.cloudpickle import (
     REDUCERS,
     function_slots,
@@ -33,6 +32,7 @@ from rustray.integrations.cloudpickle import (
     reduce_code,
     with_cells,
 )
+from rustray.integrations.registry import find_reducer, integration
 from rustray.serialization.annotations import (
     LAZY_REDUCERS,
     add_lazy_parts,
@@ -118,11 +118,13 @@ def _reduce_method(method: MethodType) -> Reduced:
     return MethodType, (method.__func__, method.__self__)
 
 
-_SHELLS = ("ipykernel.", "IPython.", "rustray.worker.task_shell")
+_SHELLS = ("ipykernel.", "IPython.", "rustray.integrations.ipython")
 
 
 def _shell_of_receiver() -> object:
-    return importlib.import_module("rustray.worker.displays").get_ipython
+    from rustray.integrations.worker_setup import get_ipython
+
+    return get_ipython
 
 
 def _reduce_exception(error: BaseException) -> Reduced:

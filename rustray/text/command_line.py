@@ -34,7 +34,7 @@ class Parser(argparse.ArgumentParser):
     Attributes
     ----------
     commands: the parsers of its subcommands, by name.
-    live_names: the names that completion offers for an argument: {argument: a key of `notebook.commands.KINDS`}.
+    live_names: the names that completion offers for an argument: {argument: a kind of `notebook.commands.names`}.
     takes_expression: whether its argument is Python code. `parse_line` returns the code unchanged.
     """
 

@@ -16,6 +16,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from rustray.console.transcript import UNENDED, RateLimit, counted
+from rustray.integrations import worker_setup
 from rustray.system.files import path_of
 from rustray.worker import displays
 from rustray.worker.channel import Channel, Running, running
@@ -144,7 +145,7 @@ class TaskOutput:
 
     def install(self) -> None:
         sys.stdout, sys.stderr = self._streams
-        displays.install(self.publish)
+        worker_setup.install(self.publish, running.get)
 
     def after_fork(self) -> None:
         """Write to the worker's log in a process that a task has forked. The worker sends this text for the task."""
@@ -204,7 +205,7 @@ class TaskOutput:
         task.channel.flush()
 
     def show_figures(self, task: Running) -> None:
-        plots = sys.modules.get("rustray.worker.plots")
+        plots = sys.modules.get("rustray.integrations.matplotlib_backend")
         if plots is None:
             return  # the task has not used matplotlib
         try:
@@ -217,7 +218,7 @@ class TaskOutput:
             self._send_updates()
         if text := self._log.read_new():
             self._streams[0].write_for(task, text)
-        if "rustray.worker.plots" in sys.modules:
+        if "rustray.integrations.matplotlib_backend" in sys.modules:
             self.show_figures(task)
         for stream in self._streams:
             if stream.tasks:

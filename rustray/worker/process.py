@@ -26,6 +26,7 @@ from rustray.client.surroundings import Changes, Surroundings
 from rustray.console import wait_warnings
 from rustray.console.output import Output
 from rustray.errors import RuntimeEnvSetupError, TaskCancelledError, error_packing
+from rustray.integrations.task_settings import task_settings
 from rustray.model.ids import is_internal_code
 from rustray.runtime_env import set_warning_filters
 from rustray.serialization.hooks import opened_files
@@ -41,7 +42,6 @@ from rustray.worker.function_cache import FUNCTIONS_KEPT, FunctionCache
 from rustray.worker.interruption import Interruption
 from rustray.worker.output import TaskOutput
 from rustray.worker.process_state import ProcessState
-from rustray.worker.task_settings import task_settings
 
 NO_THREAD = 75
 """Exit status of a worker that could not start its thread and has read nothing from its sockets (EX_TEMPFAIL)."""
@@ -218,7 +218,7 @@ class Worker:
             value = target(*args, **kwargs) if kwargs else target(*args)
         finally:
             interruption.allowed = False
-            if "rustray.worker.plots" in sys.modules:
+            if "rustray.integrations.matplotlib_backend" in sys.modules:
                 self._output.show_figures(task)  # before packing, because the result may contain a figure
         if actor is not None:
             self._executor.check_not_cancelled(task.channel.client, task.number, task.name)

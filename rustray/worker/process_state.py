@@ -20,7 +20,9 @@ from typing import Any
 from rustray.client import surroundings
 from rustray.client.surroundings import Changes, Surroundings, counted, working_directory
 from rustray.errors import RuntimeEnvSetupError
-from rustray.worker.task_settings import task_settings
+from rustray.integrations.asyncio import forget_closed_loop
+from rustray.integrations.random_seeds import RandomSeeds
+from rustray.integrations.task_settings import task_settings
 
 after_task: list[Callable[[], object]] = []
 """Functions that are called once, after the result of the current task is packed."""
@@ -44,13 +46,7 @@ class ProcessState:
         self._revision = surroundings.revision
         for name in ("signal", "alarm", "setitimer"):
             setattr(signal, name, counted(getattr(signal, name), "signal"))
-        self._gauss: object = self
-        """The next value of `random.gauss` after the last seed. Only `seed`, `setstate` and `gauss` replace it."""
-        self._numpy_key: Any = None
-        """The view of the state of NumPy's global generator: see `_numpy_state`."""
-        self._numpy_word = 0
-        self._numpy_bits: object = None
-        self._torch_seed: int | None = None
+        self._seeds = RandomSeeds()
 
     def enter(self, changes: Changes) -> None:
         """Use the working directory and the variables of the program that submits the next tasks.
@@ -122,59 +118,6 @@ class ProcessState:
                     signal.signal(number, handler)
             self._set_folder()
             self._revision = surroundings.revision
-        modules = sys.modules
-        if "random" in modules and modules["random"]._inst.gauss_next is not self._gauss:
-            self._seed_random(modules["random"])
-        if "numpy.random" in modules:
-            self._check_numpy(modules["numpy.random"])
-        if "torch" in modules:
-            self._check_torch(modules["torch"])
-        if "asyncio" in modules:
-            _reset_event_loop(modules["asyncio"])
-
-    # A new seed costs much more than a check. So each check uses a part of the state that a seed always replaces. This
-    # part may also change when a task only draws numbers. Then the new seed does no harm.
-
-    def _seed_random(self, random: Any) -> None:
-        random.seed()
-        random._inst.gauss_next = self._gauss = random.gauss(0.0, 1.0)
-
-    def _check_numpy(self, numpy_random: Any) -> None:
-        bits = numpy_random.mtrand._rand._bit_generator
-        if (
-            bits is not self._numpy_bits
-        ):  # this is the first check, or the task has called `set_bit_generator`
-            if type(bits) is not numpy_random.MT19937:
-                numpy_random.set_bit_generator(bits := numpy_random.MT19937())
-            self._numpy_bits, self._numpy_key = bits, _numpy_state(bits)
-        elif self._numpy_key[1] == self._numpy_word:
-            return
-        numpy_random.seed()
-        self._numpy_word = self._numpy_key[1]
-
-    def _check_torch(self, torch: Any) -> None:
-        generator = getattr(torch, "default_generator", None)  # None while another thread imports PyTorch
-        if generator is not None and generator.initial_seed() != self._torch_seed:
-            self._torch_seed = torch.seed()
-
-
-def _numpy_state(bits: Any) -> Any:
-    """Return the words of the state of NumPy's global generator, without copying them.
-
-    The state of MT19937 begins with an array of 624 numbers of 32 bits. A seed replaces all of them, and so does every
-    624th number that is drawn. Different seeds often give the same first number, so compare the second word.
-    """
-    import ctypes
-
-    return ctypes.cast(bits.ctypes.state_address, ctypes.POINTER(ctypes.c_uint64))
-
-
-def _reset_event_loop(asyncio: Any) -> None:
-    """Forget a closed event loop. After `asyncio.run`, `asyncio.get_event_loop` would fail otherwise."""
-    policy = asyncio.events._event_loop_policy
-    if policy is None:
-        return
-    state = getattr(policy, "_local", None)
-    loop = getattr(state, "_loop", None)
-    if getattr(state, "_set_called", False) if loop is None else loop.is_closed():
-        asyncio.events._event_loop_policy = None  # `set_event_loop_policy` warns since Python 3.14
+        self._seeds.renew()
+        if "asyncio" in sys.modules:
+            forget_closed_loop()

@@ -219,3 +219,13 @@ def test_a_named_cluster_from_start_to_stop() -> None:
             if cluster.name == "console-test":
                 cluster.stop()
         opened.close()
+
+
+def test_unloading_the_extension_removes_its_patches_of_the_kernel(notebook: Notebook) -> None:
+    patches = (
+        "kernel = get_ipython().kernel\n"
+        "{f.__module__.partition('.')[0] for f in (kernel.session.send, kernel.control_handlers['comm_info_request'])}"
+        " & {'rustray'}"
+    )
+    assert notebook.run(f"%unload_ext rustray\n{patches}").value == "set()"
+    assert notebook.run(f"%load_ext rustray\n{patches}").value == "{'rustray'}"

@@ -105,7 +105,11 @@ CLIENTS = (
     "rustray.worker",
 )
 # Workers import these after asyncio, IPython or matplotlib.
-LATE = ("rustray.worker.coroutines", "rustray.worker.plots", "rustray.worker.task_shell")
+LATE = (
+    "rustray.worker.coroutines",
+    "rustray.integrations.matplotlib_backend",
+    "rustray.integrations.ipython",
+)
 
 # Drivers and workers must not load these. The threads of gRPC do not survive a fork. The others cost start-up time
 # and memory in every process.

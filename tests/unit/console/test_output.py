@@ -21,6 +21,7 @@ from rustray.console.transcript import (
     Transcript,
     counted,
 )
+from rustray.integrations.worker_setup import AfterImport
 from rustray.worker import displays
 from rustray.worker.channel import Channel
 from rustray.worker.output import BAR_S, OpenLine
@@ -284,7 +285,7 @@ class TestDisplays:
 
     def test_the_import_hook_runs_once_after_the_first_import(self, monkeypatch: pytest.MonkeyPatch) -> None:
         seen: list[str] = []
-        hook = displays.AfterImport({"this": lambda: seen.append(sys.modules["this"].__name__)})
+        hook = AfterImport({"this": lambda: seen.append(sys.modules["this"].__name__)})
         monkeypatch.setattr(sys, "meta_path", [hook, *sys.meta_path])
         monkeypatch.setattr(sys, "stdout", SimpleNamespace(write=lambda _text: None))
         for _ in range(2):

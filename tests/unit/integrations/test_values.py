@@ -130,6 +130,23 @@ assert abs((length + pint.Quantity(1, "m")).to("m").magnitude - 6.1) < 1e-9
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    ("is_worker", "own", "expected"), [(False, "", ""), (False, "L", "L"), (True, "L", "L"), (True, "", "~P")]
+)
+def test_only_a_worker_without_a_format_takes_the_format_of_pint(
+    is_worker: bool, own: str, expected: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    formatter = pytest.importorskip("pint").application_registry.get().formatter
+    from rustray.integrations import host, pint
+
+    monkeypatch.setattr(formatter, "default_format", own)
+    monkeypatch.setattr(host, "is_worker", is_worker)
+    monkeypatch.setattr(pint, "_adopted_format", "")
+    pint._units("a registry of another process", frozenset(), "~P")
+    assert formatter.default_format == expected
+
+
+@pytest.mark.slow
 def test_astropy() -> None:
     units = pytest.importorskip("astropy.units")
     from astropy.table import MaskedColumn, Table

@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 
 from rustray import serialization
+from rustray.integrations.matplotlib_backend import is_drawing
 from rustray.notebook import worker_cell
 
 pytest.importorskip("matplotlib")
@@ -40,11 +41,11 @@ def test_values_that_contain_only_parts_of_a_figure() -> None:
     (line,) = axes[0, 0].plot([1, 2])
     bars = axes[0, 1].bar([1, 2], [3, 4])
     for value in (figure, line, [line], bars, axes, (figure, axes), (figure, list(axes.flat))):
-        assert worker_cell.is_drawing(value)
+        assert is_drawing(value)
     knot: list[object] = []
     knot.append(knot)
     for mixed in ([], (), 1, [1, line], [line, 1], (figure, 42), ([line], {"a": 1}), np.arange(3), knot):
-        assert not worker_cell.is_drawing(mixed)
+        assert not is_drawing(mixed)
 
 
 def test_other_values_are_returned() -> None:

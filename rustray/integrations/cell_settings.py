@@ -10,16 +10,28 @@ import contextlib
 import sys
 from collections.abc import Iterator, Mapping
 
-from rustray.integrations import WITH_SETTINGS, Settings, SettingsAccess, integration
+from rustray.integrations import Settings, SettingsAccess, call_settings
+from rustray.integrations.registry import WITH_SETTINGS, integration
+
+MODULES = tuple(dict.fromkeys((*WITH_SETTINGS, *call_settings.LIBRARIES)))
+"""The modules that have settings. A cell also gets the settings that each task gets."""
+
+
+def _access(name: str) -> SettingsAccess:
+    if name in WITH_SETTINGS:
+        access: SettingsAccess = integration(name).SETTINGS
+        return access
+    library = call_settings.LIBRARIES[name](sys.modules[name])
+    return SettingsAccess(library.read, lambda settings: library.apply(**settings))
 
 
 def read_settings() -> dict[str, Settings]:
     by_name = {}
-    for name in WITH_SETTINGS:
+    for name in MODULES:
         if name in sys.modules:
             # The library may be half imported, or have other names for these settings in this version.
             with contextlib.suppress(Exception):
-                by_name[name] = integration(name).SETTINGS.read()
+                by_name[name] = _access(name).read()
     return {name: settings for name, settings in by_name.items() if settings}
 
 
@@ -40,7 +52,7 @@ def use_settings(settings: Mapping[str, Settings]) -> Iterator[None]:
         _wanted = {}
         while _earlier:
             name, earlier = _earlier.popitem()
-            integration(name).SETTINGS.apply(earlier)
+            _access(name).apply(earlier)
 
 
 def on_import(name: str) -> None:
@@ -49,7 +61,7 @@ def on_import(name: str) -> None:
         return
     # The worker may have another version of the library, without some of these settings.
     with contextlib.suppress(Exception):
-        access: SettingsAccess = integration(name).SETTINGS  # its first import calls this function, too
+        access = _access(name)  # the first import of its file calls this function, too
         if name not in _earlier:
             wanted, read_one = _wanted[name], access.read_one
             _earlier[name] = access.read() if read_one is None else {key: read_one(key) for key in wanted}

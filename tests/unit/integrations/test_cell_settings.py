@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import decimal
+
 import pytest
 
-from rustray.worker.library_settings import read_settings, use_settings
+from rustray.integrations.cell_settings import read_settings, use_settings
 
 
 @pytest.mark.slow
@@ -15,3 +17,11 @@ def test_tasks_use_the_settings_of_scikit_learn() -> None:
     with use_settings(settings):
         assert sklearn.get_config()["transform_output"] == "pandas"
     assert sklearn.get_config()["transform_output"] == "default"
+
+
+def test_a_cell_gets_the_settings_of_tasks() -> None:
+    with decimal.localcontext(prec=7):
+        settings = {"decimal": read_settings()["decimal"]}
+    with use_settings(settings):
+        assert decimal.getcontext().prec == 7
+    assert decimal.getcontext().prec == 28

@@ -1,0 +1,11 @@
+"""What a worker offers to the files of this package. `worker_setup.install` sets these names."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+is_worker = False
+publish: Callable[..., None]
+"""Sends a Jupyter message to the cell of a task. It takes the type, the content, and optionally the task."""
+current_task: Callable[[], object]
+"""Returns the task that the calling thread runs, or None."""

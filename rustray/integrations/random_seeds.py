@@ -1,0 +1,67 @@
+"""random, NumPy and PyTorch: a seed that one task sets must not repeat the random numbers of later tasks.
+
+The checks run after each task. This file imports none of the libraries.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+
+
+class RandomSeeds:
+    def __init__(self) -> None:
+        self._gauss: object = self
+        """The next value of `random.gauss` after the last seed. Only `seed`, `setstate` and `gauss` replace it."""
+        self._numpy_key: Any = None
+        """The view of the state of NumPy's global generator: see `_numpy_state`."""
+        self._numpy_word = 0
+        self._numpy_bits: object = None
+        self._torch_seed: int | None = None
+
+    def renew(self) -> None:
+        """Give each global generator a new seed, if a task may have set one."""
+        modules = sys.modules
+        if "random" in modules and modules["random"]._inst.gauss_next is not self._gauss:
+            self._seed_random(modules["random"])
+        if "numpy.random" in modules:
+            self._check_numpy(modules["numpy.random"])
+        if "torch" in modules:
+            self._check_torch(modules["torch"])
+
+    # A new seed costs much more than a check. So each check uses a part of the state that a seed always replaces. This
+    # part may also change when a task only draws numbers. Then the new seed does no harm.
+
+    def _seed_random(self, random: Any) -> None:
+        random.seed()
+        random._inst.gauss_next = self._gauss = random.gauss(0.0, 1.0)
+
+    def _check_numpy(self, numpy_random: Any) -> None:
+        try:
+            bits = numpy_random.get_bit_generator()
+        except AttributeError:  # another thread is importing NumPy
+            return
+        if bits is not self._numpy_bits:  # the first check, or the task has called `set_bit_generator`
+            if type(bits) is not numpy_random.MT19937:
+                numpy_random.set_bit_generator(bits := numpy_random.MT19937())
+            self._numpy_bits, self._numpy_key = bits, _numpy_state(bits)
+        elif self._numpy_key[1] == self._numpy_word:
+            return
+        numpy_random.seed()
+        self._numpy_word = self._numpy_key[1]
+
+    def _check_torch(self, torch: Any) -> None:
+        generator = getattr(torch, "default_generator", None)  # None while another thread imports PyTorch
+        if generator is not None and generator.initial_seed() != self._torch_seed:
+            self._torch_seed = torch.seed()
+
+
+def _numpy_state(bits: Any) -> Any:
+    """Return the words of the state of NumPy's global generator, without copying them.
+
+    The state of MT19937 begins with an array of 624 numbers of 32 bits. A seed replaces all of them, and so does every
+    624th number that is drawn. Different seeds often give the same first number, so compare the second word.
+    """
+    import ctypes
+
+    return ctypes.cast(bits.ctypes.state_address, ctypes.POINTER(ctypes.c_uint64))
