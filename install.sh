@@ -3,7 +3,7 @@
 #
 #   ./install.sh           install, with JupyterLab
 #   ./install.sh demo      install what notebooks/quickstart.ipynb needs, then run it with a new cluster
-#   ./install.sh test      install with the test tools, then run ruff, mypy and the tests that are not marked as slow
+#   ./install.sh test      install with the test tools, then run the linters and the tests that are not marked as slow
 #   ./install.sh test all  run all tests, also with other libraries and with real clusters of Ray, Dask, Slurm and Kubernetes
 #
 # It uses the newest Python on PATH, from 3.11 to 3.15. The variable PYTHON chooses another one. pip downloads the packages
@@ -172,20 +172,21 @@ as_root() { if [ "$(id -u)" -eq 0 ]; then DEBIAN_FRONTEND=noninteractive "$@"; e
 in_parallel=(-n 4 --dist loadfile --max-worker-restart=0)
 
 check_source() {
-    local failed=0
+    local layers failed=0
     "$venv/bin/ruff" check --quiet . || failed=1
     "$venv/bin/ruff" format --check --quiet . || failed=1
+    layers=$("$venv/bin/lint-imports" --no-cache --no-logo) || { say "$layers"; failed=1; }
     "$venv/bin/mypy" --no-error-summary || failed=1
     return "$failed"
 }
 
-# run_tests ARGUMENTS: runs ruff, mypy, and pytest with these arguments.
+# run_tests ARGUMENTS: runs check_source, and pytest with these arguments.
 run_tests() {
     local checks failed=0
     check_source &  # in the background, because mypy uses only one core
     checks=$!
     "$venv/bin/python" -m pytest "${in_parallel[@]}" "$@" || failed=$?
-    wait "$checks" || { failed=1; say "ruff or mypy reported errors, see above"; }
+    wait "$checks" || { failed=1; say "ruff, import-linter or mypy reported errors, see above"; }
     return "$failed"
 }
 

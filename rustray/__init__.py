@@ -115,6 +115,9 @@ ONLY_IN_RAY = frozenset(
     "rllib serve train tune widgets workflow".split()
 )
 """The parts of `ray` that `rustray` does not have."""
+LOADED_ON_USE = frozenset(
+    "actor cloudpickle clusters dashboard experimental runtime_env testing util".split()
+)
 
 if TYPE_CHECKING:  # with `__getattr__`, type checkers would accept every misspelt name
     from rustray import actor as actor
@@ -132,17 +135,7 @@ if TYPE_CHECKING:  # with `__getattr__`, type checkers would accept every misspe
 else:
 
     def __getattr__(name: str) -> object:
-        # Load these packages on first use.
-        if name in (
-            "actor",
-            "cloudpickle",
-            "clusters",
-            "dashboard",
-            "experimental",
-            "runtime_env",
-            "testing",
-            "util",
-        ):
+        if name in LOADED_ON_USE:
             return importlib.import_module(f"rustray.{name}")
         message = f"module 'rustray' has no attribute {name!r}"
         if name in ONLY_IN_RAY:

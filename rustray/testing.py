@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import secrets
 import signal
 import tempfile
 import time
@@ -94,7 +93,7 @@ class Cluster:
         self.nodes: list[Node] = []
         self._object_store_memory = object_store_memory
         self._tls_folder = tls_folder
-        self._head_settings: dict[str, tuple[processes.HeadSettings, Host]] = {}
+        self._head_settings: dict[str, processes.HeadSettings] = {}
         self._exit = ExitStack()
         try:
             self._start_heads(hosts[:heads])
@@ -106,28 +105,18 @@ class Cluster:
 
     def _start_heads(self, hosts: Sequence[Host]) -> None:
         storage = self._exit.enter_context(tempfile.TemporaryDirectory(prefix="rustray-heads-"))
-        self.token = secrets.token_hex(32)
-        ports = processes.free_ports(len(hosts))
-        addresses = [f"{host.address}:{port}" for host, port in zip(hosts, ports, strict=True)]
-        for host, port, address in zip(hosts, ports, addresses, strict=True):
-            settings = processes.HeadSettings(
-                host=host.address,
-                port=port,
-                heads=addresses,
-                token=self.token,
-                tls_folder=self._tls_folder,
-                insecure=True,
-                storage=os.path.join(storage, str(port)),
-                lifeline=True,
-            )
-            self._head_settings[address] = (settings, host)
+        shared = processes.HeadSettings(tls_folder=self._tls_folder, insecure=True, lifeline=True)
+        for host, settings in zip(
+            hosts, processes.new_heads([host.address for host in hosts], shared), strict=True
+        ):
+            settings.storage, settings.within = os.path.join(storage, str(settings.port)), host.within
+            self.token, address = settings.token, f"{settings.host}:{settings.port}"
+            self._head_settings[address] = settings
             self._start_head(address)
 
     def _start_head(self, address: str) -> Head:
-        settings, host = self._head_settings[address]
-        head = Head(processes.start(settings, host.within))
-        self.heads.append(head)
-        return head
+        self.heads.append(Head(processes.start(self._head_settings[address])))
+        return self.heads[-1]
 
     @property
     def address(self) -> str:
@@ -168,8 +157,9 @@ class Cluster:
             tls_folder=self._tls_folder,
             insecure=True,
             lifeline=True,
+            within=host.within,
         )
-        node = Node(processes.start(settings, host.within))
+        node = Node(processes.start(settings))
         self.nodes.append(node)
         return node
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import secrets
 import signal
 import threading
 import time
@@ -13,7 +12,7 @@ from contextlib import contextmanager
 from rustray.api.status import ClusterStatus, cluster_status
 from rustray.clusters import processes, registry
 from rustray.clusters.connection import Contact, reach
-from rustray.clusters.processes import HeadSettings, NodeSettings, Settings, StartedProcess
+from rustray.clusters.processes import HeadSettings, NodeSettings, StartedProcess
 from rustray.clusters.registry import LABEL, Process
 from rustray.errors import ClusterStartError, OptionError
 from rustray.model.resources import check_labels
@@ -326,7 +325,6 @@ def _read_lines(path: str, position: int, is_last: bool) -> tuple[list[str], int
 # -- start and stop ------------------------------------------------------------------------------------------
 
 MAX_NODES = 100  # The maximum on one machine. It protects against typing errors.
-PARALLEL_STARTS = 4
 STOP_TIMEOUT_S = 15.0
 DRAIN_TIMEOUT_S = 75.0  # longer than a node waits for its tasks, which is 60 s
 
@@ -363,47 +361,26 @@ def start(name: str, node: registry.NodeTemplate, heads: int, nodes: int) -> Non
     check_counts(heads, nodes)
     registry.check_name(name)
     with registry.changing(name), _undone_on_failure() as started:
-        token = secrets.token_hex(32)
-        # Several heads need to know all addresses before they start.
-        ports = processes.free_ports(heads) if heads > 1 else [0]
-        addresses = [f"127.0.0.1:{port}" for port in ports] if heads > 1 else []
+        head = HeadSettings(storage="state", cluster=name, node=node)
+        # Several heads need to know all addresses before they start. A single head takes any free port.
+        settings = processes.new_heads([head.host] * heads, head) if heads > 1 else [head]
         with registry.naming():
             registry.choose_name(name)
-            settings = [
-                HeadSettings(
-                    port=port, heads=addresses, token=token, storage="state", cluster=name, node=node
-                )
-                for port in ports
-            ]
-            _start_all(settings, started)
-        addresses = list(started[0].registered().heads)
-        _start_all([NodeSettings(addresses, token, **node) for _ in range(nodes)], started)
+            processes.start_all(settings, started)
+        processes.start_all(_new_nodes(started[0].registered(), nodes), started)
 
 
 def add_nodes(group: Sequence[Process], count: int) -> None:
     """Add nodes to a cluster, all or none. The caller holds `registry.changing`."""
     head = next(process for process in group if process.role == "head")
     with _undone_on_failure() as started:
-        settings = [
-            NodeSettings(head.heads, head.token, tls_folder=head.tls_folder, **head.node)
-            for _ in range(count)
-        ]
-        _start_all(settings, started)
+        processes.start_all(_new_nodes(head, count), started)
 
 
-def _start_all(settings: Sequence[Settings], started: list[StartedProcess]) -> None:
-    """Start processes, up to `PARALLEL_STARTS` at a time.
-
-    `started` receives each process at its start, so the caller can stop them after an interruption.
-    """
-    registry.sweep()
-    for first in range(0, len(settings), PARALLEL_STARTS):
-        batch = len(started)
-        for one in settings[first : first + PARALLEL_STARTS]:
-            started.append(StartedProcess(one))
-            started[-1].begin()
-        for process in started[batch:]:
-            process.wait_until_ready()
+def _new_nodes(head: Process, count: int) -> list[NodeSettings]:
+    return [
+        NodeSettings(head.heads, head.token, tls_folder=head.tls_folder, **head.node) for _ in range(count)
+    ]
 
 
 @contextmanager

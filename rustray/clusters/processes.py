@@ -21,7 +21,7 @@ import tempfile
 import time
 import warnings
 from collections.abc import Iterator, Sequence
-from dataclasses import asdict, dataclass, field, fields
+from dataclasses import asdict, dataclass, field, fields, replace
 from typing import ClassVar
 
 from rustray import errors
@@ -38,6 +38,7 @@ STOP_TIMEOUT_S = 10.0
 EXIT_TIMEOUT_S = 3.0
 """Seconds within which a process must end after its connection was closed."""
 JOIN_TIMEOUT_S = 20.0
+PARALLEL_STARTS = 4
 _PACKAGE = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 _RUN = f"""
 import gc, importlib.util, runpy, sys
@@ -88,6 +89,7 @@ class HeadSettings:
     lifeline: bool = False  # stop when the starting program ends or closes the standard input
     cluster: str = ""  # the cluster's name
     node: registry.NodeTemplate = field(default_factory=registry.NodeTemplate)
+    within: Sequence[str] = ()  # a command that runs the process without a fork, such as "ip netns exec NAME"
     folder: str = ""
 
     module: ClassVar[str] = "rustray.head.server"
@@ -111,6 +113,7 @@ class NodeSettings:
     gateway: bool = False  # a node without slots. It stops when its last driver disconnects.
     join_timeout: float = JOIN_TIMEOUT_S  # how long to wait for a head that accepts the node, in seconds
     lifeline: bool = False
+    within: Sequence[str] = ()
     folder: str = ""
     socket: str = ""
 
@@ -161,14 +164,9 @@ def check_spilling_directory(folder: str) -> str:
 
 
 class StartedProcess:
-    """A process of a cluster that this program has started. `begin` and `wait_until_ready` complete the start.
+    """A process of a cluster that this program has started. `begin` and `wait_until_ready` complete the start."""
 
-    Parameters
-    ----------
-    within: words of a command that runs the process, such as ``ip netns exec NAME``. The command must not fork.
-    """
-
-    def __init__(self, settings: Settings, within: Sequence[str] = ()) -> None:
+    def __init__(self, settings: Settings) -> None:
         self.settings = settings
         self.folder = settings.folder = registry.new_session_folder()
         self.socket = registry.socket_path(self.folder)
@@ -182,7 +180,7 @@ class StartedProcess:
         seed = int.from_bytes(hashlib.sha256(settings.token.encode()).digest()[:4], "big")
         with open(self._output, "wb") as output:
             self.process = subprocess.Popen(
-                [*within, *command(settings.module)],
+                [*getattr(settings, "within", ()), *command(settings.module)],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=output,
@@ -325,19 +323,41 @@ def command(module: str) -> list[str]:
     return [sys.executable, "-P", "-c", _RUN, module, *filter(None, sys.path)]
 
 
-def start(settings: Settings, within: Sequence[str] = ()) -> StartedProcess:
-    """Start a process and wait until it is ready. `StartedProcess` describes the parameters and errors."""
+def start_all(settings: Sequence[Settings], started: list[StartedProcess]) -> None:
+    """Start processes, up to `PARALLEL_STARTS` at a time, and wait until they are ready.
+
+    `started` receives each process at its start, so the caller can stop them after an error or an interruption.
+    """
     registry.sweep()
-    if not isinstance(settings, HeadSettings):
+    if not all(isinstance(one, HeadSettings) for one in settings):
         warn_without_memfd()
-    started = StartedProcess(settings, within)
+    for first in range(0, len(settings), PARALLEL_STARTS):
+        batch = len(started)
+        for one in settings[first : first + PARALLEL_STARTS]:
+            started.append(StartedProcess(one))
+            started[-1].begin()
+        for process in started[batch:]:
+            process.wait_until_ready()
+
+
+def start(settings: Settings) -> StartedProcess:
+    """Start one process and wait until it is ready. `StartedProcess` describes the errors."""
+    started: list[StartedProcess] = []
     try:
-        started.begin()
-        started.wait_until_ready()
+        start_all([settings], started)
     except BaseException:
-        started.stop()
+        for process in started:
+            process.stop()
         raise
-    return started
+    return started[0]
+
+
+def new_heads(hosts: Sequence[str], shared: HeadSettings) -> list[HeadSettings]:
+    """Return the settings of a new cluster's heads on this machine: one for each host, with a port and the token."""
+    token, ports = secrets.token_hex(32), free_ports(len(hosts))
+    places = list(zip(hosts, ports, strict=True))
+    heads = [f"{host}:{port}" for host, port in places]
+    return [replace(shared, host=host, port=port, heads=heads, token=token) for host, port in places]
 
 
 _PORTS = range(20_000, 32_000, 2)

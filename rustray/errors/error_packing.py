@@ -126,6 +126,10 @@ def unpack_task_error(data: bytes) -> TaskError:
     return _task_error(fields, callers, packed_cause)
 
 
+# The default of pickle fails if the cause cannot be pickled or restored.
+TaskError.__reduce__ = lambda error: (unpack_task_error, (pack_task_error(error),))  # type: ignore[method-assign, assignment]
+
+
 def read_summary(data: bytes) -> ErrorSummary:
     """Return the text of a packed error. Nothing is unpickled, so no code of the user runs."""
     fields, callers, _cause, (type_name, message) = marshal.loads(data)

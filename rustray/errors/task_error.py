@@ -65,11 +65,7 @@ class TaskError(RustRayError):
         self.task_id = task_id
         self.callers = tuple(callers)
 
-    def __reduce__(self) -> tuple[object, ...]:
-        # The default of pickle fails if the cause cannot be pickled or restored.
-        from rustray.errors.error_packing import pack_task_error, unpack_task_error
-
-        return unpack_task_error, (pack_task_error(self),)
+    # `error_packing` defines `__reduce__`, because it needs the pickler.
 
     def __str__(self) -> str:
         headline = f"{self.function_name}() failed in {worker_text(self.pid)}"

@@ -9,3 +9,4 @@ publish: Callable[..., None]
 """Sends a Jupyter message to the cell of a task. It takes the type, the content, and optionally the task."""
 current_task: Callable[[], object]
 """Returns the task that the calling thread runs, or None."""
+import_joblib_backend: Callable[[], object]

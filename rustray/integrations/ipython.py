@@ -46,7 +46,7 @@ class TaskShell(InteractiveShell):
         self.user_ns: dict[str, Any] = {}
         self.events = EventManager(self, available_events)
         self.display_formatter = DisplayFormatter(parent=self)
-        self.display_pub = TaskPublisher()
+        self.display_pub = TaskPublisher()  # type: ignore[no-untyped-call]
         self.display_formatter.mimebundle_formatter.for_type_by_name("matplotlib.figure", "Figure", _image)
 
     def enable_gui(self, gui: str | None = None) -> None:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import sys
-from functools import partial
+
+from rustray.integrations import host
 
 
 def set_up_worker() -> None:
     backends = getattr(sys.modules["joblib.parallel"], "EXTERNAL_BACKENDS", {})
-    backends["rustray"] = backends["ray"] = partial(__import__, "rustray.util.joblib")
+    backends["rustray"] = backends["ray"] = host.import_joblib_backend

@@ -50,7 +50,7 @@ def integration(module: str) -> ModuleType:
 
 def integration_name(module: str) -> str:
     package = module.partition(".")[0]
-    return f"{__name__}.{_FILES.get(package, package)}"
+    return f"rustray.integrations.{_FILES.get(package, package)}"
 
 
 def find_reducer(kind: type) -> Reducer | None:

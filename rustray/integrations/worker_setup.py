@@ -17,9 +17,14 @@ from rustray.integrations.registry import WITH_SETTINGS, WITH_WORKER_SETUP, inte
 from rustray.integrations.task_settings import task_settings
 
 
-def install(publish: Callable[..., None], current_task: Callable[[], object]) -> None:
+def install(
+    publish: Callable[..., None],
+    current_task: Callable[[], object],
+    import_joblib_backend: Callable[[], object],
+) -> None:
     """Call this once in each worker. `host` describes the parameters."""
     host.is_worker, host.publish, host.current_task = True, publish, current_task
+    host.import_joblib_backend = import_joblib_backend
     # Other renderers of Plotly send 5 MB of JavaScript with the first figure.
     os.environ.setdefault("PLOTLY_RENDERER", "plotly_mimetype")
     os.environ.setdefault("BOKEH_SIMPLE_IDS", "no")  # so that figures of several workers can be in one layout

@@ -8,7 +8,8 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-import rustray.clusters
+from rustray import clusters
+from rustray.api import core
 from rustray.errors import RustRayError
 from rustray.integrations.ipykernel import kernel_shell
 from rustray.notebook import connect
@@ -103,7 +104,7 @@ def _bind_value(variables: dict[str, Any], name: str) -> None:
     """
     refs = variables[name]
     with contextlib.suppress(RustRayError):
-        value = rustray.get(refs)
+        value = core.get(refs)
         if variables.get(name) is refs:
             variables[name] = value
 
@@ -132,6 +133,6 @@ def _other_clusters() -> list[str]:
     connected = connect.connected_cluster()
     return [
         cluster.name
-        for cluster in rustray.clusters.list()
+        for cluster in clusters.list()
         if cluster.heads and (connected is None or cluster.name != connected.name)
     ]

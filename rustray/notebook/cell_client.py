@@ -13,7 +13,7 @@ import uuid
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
-import rustray
+from rustray.api import core
 from rustray.api.actors import ActorHandle
 from rustray.client.cancellation import Stopped
 from rustray.client.objects import ObjectRef
@@ -86,22 +86,22 @@ class CellClient:
 
     def cells(self) -> list[CellState]:
         """Return the states of all cells, the oldest first."""
-        states: dict[str, CellState] = rustray.get(self.server.states.remote(), timeout=ANSWER_S)
+        states: dict[str, CellState] = core.get(self.server.states.remote(), timeout=ANSWER_S)
         return list(states.values())
 
     def results(self, cell: str) -> Rows:
         """Return the refs of a cell, or [] if they are no longer available."""
-        rows: Rows = rustray.get(self.server.results.remote(cell), timeout=ANSWER_S)
+        rows: Rows = core.get(self.server.results.remote(cell), timeout=ANSWER_S)
         return rows
 
     def log_of_cell(self, cell: str) -> TaskLog:
         """Return the output of a cell, or the last part of a long output."""
-        log: TaskLog = rustray.get(self.server.log.remote(cell), timeout=ANSWER_S)
+        log: TaskLog = core.get(self.server.log.remote(cell), timeout=ANSWER_S)
         return log
 
     def stop(self, cell: str) -> Stopped:
         """Stop the tasks of a cell. Raises GetTimeoutError if the cell server does not answer in time."""
-        stopped: Stopped = rustray.get(self.server.stop.remote(cell), timeout=ANSWER_S)
+        stopped: Stopped = core.get(self.server.stop.remote(cell), timeout=ANSWER_S)
         return stopped
 
     # -- the methods of `client.objects.DelegatedTasks` ------------------------------------------------
@@ -113,14 +113,14 @@ class CellClient:
         self.server.cancel.remote(ref.binary(), force, recursive)
 
     def log(self, ref: ObjectRef) -> TaskLog:
-        log: TaskLog = rustray.get(self.server.log_of_object.remote(ref.binary()), timeout=ANSWER_S)
+        log: TaskLog = core.get(self.server.log_of_object.remote(ref.binary()), timeout=ANSWER_S)
         return log
 
 
 def result_of(ref: ObjectRef[T]) -> T:
     """Wait for the result of a call of the cell server. If the call failed, raise the original error."""
     try:
-        return rustray.get(ref)
+        return core.get(ref)
     except TaskError as error:
         raise (error.cause or error) from None
 
@@ -198,7 +198,7 @@ def _new_client(session: Session) -> CellClient:
     if session.local_actor is not None:
         server = session.local_actor(CellServer, math.inf)
     else:
-        server = rustray.remote(**options)(CellServer).remote(connect.grace_s())
+        server = core.remote(**options)(CellServer).remote(connect.grace_s())
     client = CellClient(session, server)
     session.on_leave.append(lambda: _leave(client))
     return client
@@ -229,7 +229,7 @@ def earlier_clients(session: Session) -> list[CellClient]:
     for _namespace, name in names:
         if is_internal_name(name):
             with contextlib.suppress(ActorError):  # the cell server has just stopped
-                server = rustray.get_actor(name, namespace)
+                server = core.get_actor(name, namespace)
                 client = by_server.get(server) or CellClient(session, server)
                 if client is not _own:
                     clients.append(client)
@@ -306,7 +306,7 @@ class CardUpdater:
     def _refresh(self, timeout: float) -> None:
         with self._lock:
             shown = list(self._shown)
-        states: dict[str, CellState] = rustray.get(self._server.states.remote(shown), timeout=timeout)
+        states: dict[str, CellState] = core.get(self._server.states.remote(shown), timeout=timeout)
         for cell, state in states.items():
             with self._lock:
                 card = self._shown.get(cell)

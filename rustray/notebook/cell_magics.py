@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 from IPython.core.magic import Magics, cell_magic, magics_class, output_can_be_silenced
 
-import rustray
+from rustray.api import core
 from rustray.api.functions import changed_surroundings
 from rustray.client.session import Session
 from rustray.errors import ActorAlreadyExistsError, ActorDiedError, OptionError, SerializationError, TaskError
@@ -184,7 +184,7 @@ def actor_magic(shell: InteractiveShell, options: dict[str, Any], body: str) -> 
     actor_class = shell.user_ns[code.classes[0]]
     try:
         handle = actor_class.options(**options).remote(*positional, **by_name)
-        rustray.get(handle.__ray_ready__.remote())
+        core.get(handle.__ray_ready__.remote())
     except KeyboardInterrupt as interrupt:
         # IPython keeps the frames of the traceback, and a handle in one of them would keep the actor alive.
         handle = None
@@ -321,7 +321,7 @@ def define(shell: InteractiveShell, code: CellCode, number: int, options: dict[s
             own_options = dict(options)
             if inspect.isclass(made) and "max_retries" in options:
                 own_options["max_task_retries"] = own_options.pop("max_retries")
-            space[name] = rustray.remote(**own_options)(made) if own_options else rustray.remote(made)
+            space[name] = core.remote(**own_options)(made) if own_options else core.remote(made)
 
 
 # -- a cell that runs --------------------------------------------------------------------------------------

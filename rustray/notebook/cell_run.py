@@ -15,7 +15,7 @@ from collections import UserDict
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-import rustray
+from rustray.api import core
 from rustray.client.cancellation import Stopped
 from rustray.client.losses import grouped_failures
 from rustray.client.objects import ObjectRef
@@ -142,13 +142,13 @@ class CellRun:
         assert self._end is not None
         started = time.time()
         while (left := self._last_output.time + CARD_S - time.monotonic()) > 0:
-            if rustray.wait([self._end], timeout=left)[0]:
+            if core.wait([self._end], timeout=left)[0]:
                 return
         cell = self._request.cell
         state = CellState(cell, self._request.name, started=started)
         with contextlib.suppress(RustRayError):
             states = self._client.server.states.remote([cell])
-            state = rustray.get(states, timeout=FIRST_STATE_S).get(cell, state)
+            state = core.get(states, timeout=FIRST_STATE_S).get(cell, state)
         self._card = CellCard(state)
         self._card.display()
         self._client.cards.show(self._card)
@@ -220,9 +220,9 @@ class CellRun:
     def _outcome(self, stopping: ObjectRef, is_first_try: bool = True) -> str:
         """Wait for the answer of the cell server, and describe it. Only a second interrupt ends the wait."""
         try:
-            stopped: Stopped = rustray.get(stopping, timeout=STOP_S)
-            if self._end is not None and rustray.wait([self._end], timeout=SHOWN_S)[0]:
-                state, rows = rustray.get(self._end)
+            stopped: Stopped = core.get(stopping, timeout=STOP_S)
+            if self._end is not None and core.wait([self._end], timeout=SHOWN_S)[0]:
+                state, rows = core.get(self._end)
                 self._finish_card(state)
                 self._open_rows(rows)
                 cells.CellOutput.show_due(math.inf)  # report suppressed output above the error
@@ -267,7 +267,7 @@ def _with_errors(results: list[object]) -> list[object]:
 
 
 def open_result(sent: Sent) -> object:
-    return sent.open() if isinstance(sent, PickledValue) else rustray.get(sent)
+    return sent.open() if isinstance(sent, PickledValue) else core.get(sent)
 
 
 def _line(error: Exception) -> str:

@@ -7,12 +7,15 @@ from collections.abc import Callable, Sequence
 from html import escape
 from typing import Any
 
-import rustray
-import rustray.clusters
+from rustray import clusters
 from rustray import dashboard as live_panels
+from rustray.api import core
 from rustray.api.actors import ActorHandle
+from rustray.api.connect import is_initialized
 from rustray.api.explain import Explanation
-from rustray.api.named_values import list_names
+from rustray.api.explain import explain as explain_task
+from rustray.api.named_values import alias, list_names
+from rustray.api.status import timeline as write_timeline
 from rustray.client.cancellation import unfinished_tasks
 from rustray.client.objects import ObjectRef
 from rustray.client.session import Session, current, current_or_none
@@ -80,7 +83,7 @@ def logs(source: str = "", lines: int = LOG_LINES) -> Text | TaskLog:
                     return client.log_of_cell(cell.cell)
         shell = kernel_shell()
         if shell is not None and isinstance(ref := shell.user_ns.get(source), ObjectRef):
-            return rustray.logs(ref)
+            return core.logs(ref)
     cluster = _cluster_with_logs()
     if source:
         processes = [name for process in cluster.processes for name in (process.name, str(process.pid))]
@@ -91,15 +94,15 @@ def logs(source: str = "", lines: int = LOG_LINES) -> Text | TaskLog:
 
 def _cluster_with_logs() -> Cluster:
     cluster = connected_cluster()
-    if cluster is None and rustray.is_initialized():
+    if cluster is None and is_initialized():
         raise OptionError(
             f"%rustray logs: this notebook's cluster has no name. Its logs are in {current().info['folder']}/logs"
         )
-    return cluster or rustray.clusters.find()
+    return cluster or clusters.find()
 
 
 def timeline(file: str = TIMELINE_FILE) -> None:
-    rustray.timeline(file)
+    write_timeline(file)
     print(f"Wrote {file}. Open it in ui.perfetto.dev or chrome://tracing.")
 
 
@@ -138,13 +141,13 @@ def store(
     session = notebook_session()
     notebook = session.info["notebook"] = notebook_path()
     for name in names:
-        rustray.put(variables[name], name=name, durable=not no_durable)
+        core.put(variables[name], name=name, durable=not no_durable)
     if notebook.endswith(
         ".ipynb"
     ):  # other notebooks use the same names, and their versions must not push this one out
         for row in list_names():
             if row.name in names and notebook in row.origins:
-                rustray.alias(row.name, notebook, row.origins[notebook])
+                alias(row.name, notebook, row.origins[notebook])
     print(f"Stored: {', '.join(names)}. Other notebooks can read them: rustray.get({names[0]!r})")
     if no_durable and notebook and notebook != session.info["namespace"] and has_own_cluster(session):
         print(
@@ -168,7 +171,7 @@ def _restore(variables: dict[str, object], names: Sequence[str]) -> None:
     restored, failed = [], []
     for name in names:
         try:
-            variables[name] = rustray.get(name, version=own.get(name))
+            variables[name] = core.get(name, version=own.get(name))
         except Exception as error:  # also from the user's code that restores the value
             failed.append(f"{name}: {type(error).__name__}: {error}")
         else:
@@ -184,7 +187,7 @@ def _restore(variables: dict[str, object], names: Sequence[str]) -> None:
 
 def explain(evaluate: Evaluate, what: str) -> Explanation:
     """Explain why a task, an actor call or an actor is waiting. For a list of refs: the first unfinished task."""
-    return rustray.explain(evaluate(what))
+    return explain_task(evaluate(what))
 
 
 def cancel(evaluate: Evaluate, what: str = "", all: bool = False) -> None:
@@ -195,7 +198,7 @@ def cancel(evaluate: Evaluate, what: str = "", all: bool = False) -> None:
     cells = [(client, cell) for client in known_clients(current()) for cell in client.cells()]
     running = [(client, cell) for client, cell in cells if cell.status == RUNNING]
     if all:
-        print(f"rustray: {rustray.cancel_all()}.")
+        print(f"rustray: {core.cancel_all()}.")
     else:
         running = [(client, cell) for client, cell in running if cell.name == what][-1:]
     for client, cell in running:
@@ -211,7 +214,7 @@ def cancel(evaluate: Evaluate, what: str = "", all: bool = False) -> None:
         return
     for ref in refs:
         try:
-            rustray.cancel(ref)
+            core.cancel(ref)
         except ValueError as error:
             raise OptionError(f"%rustray cancel: {error}") from None
     print(f"rustray: Cancelled {counted(len(refs), 'task')}. Finished tasks are not affected.")
@@ -240,7 +243,7 @@ def names(kind: str, space: Space) -> list[str]:
     """Return the names of a kind (CLUSTERS, PANELS, ...), [] if they are not available."""
     try:
         if kind == CLUSTERS:
-            return [cluster.name for cluster in reversed(rustray.clusters.list())]
+            return [cluster.name for cluster in reversed(clusters.list())]
         if kind == PANELS:
             return list(live_panels.PANELS)
         if kind == LOGS:

@@ -9,9 +9,11 @@ import time
 from collections.abc import Sequence
 from pathlib import Path, PurePath
 
-import rustray
-import rustray.clusters
-from rustray.api.connect import init_again
+from rustray import clusters
+from rustray.api import core
+from rustray.api.connect import init as connect_process
+from rustray.api.connect import init_again, is_initialized
+from rustray.api.connect import shutdown as disconnect_process
 from rustray.client.session import Session, auto_init, current, current_or_none, forbid_auto_init
 from rustray.clusters import Cluster, discovery, registry
 from rustray.clusters.registry import ADDRESS_VARIABLE, MAX_NAME
@@ -30,11 +32,11 @@ DEFAULT_NAME = "notebook"
 def init(address: str = "", name: str = "", new: bool = False, num_cpus: float | None = None) -> None:
     """Connect the notebook to a cluster, or start one, and print the result. See `%rustray init --help`."""
     has_options = new or num_cpus is not None
-    if rustray.is_initialized():  # users run the first cell of a notebook many times
+    if is_initialized():  # users run the first cell of a notebook many times
         print(already_connected(address or name, has_options))
         return
     notebook = notebook_path()
-    running = [cluster.name for cluster in rustray.clusters.list() if cluster.heads]
+    running = [cluster.name for cluster in clusters.list() if cluster.heads]
     preferred = os.environ.get(ADDRESS_VARIABLE, "")
     if registry.is_name(preferred) and preferred not in registry.clusters():
         if not (address or name or has_options):
@@ -45,14 +47,14 @@ def init(address: str = "", name: str = "", new: bool = False, num_cpus: float |
     started = time.perf_counter()
     is_previous = False
     if not chosen and name:
-        rustray.clusters.start(name, num_cpus=num_cpus)
+        clusters.start(name, num_cpus=num_cpus)
     try:
         if chosen or name:
             _connect(chosen or name, notebook or None)
         elif notebook:
             is_previous = init_again(notebook, num_cpus, grace_s(), is_restarting, new)
         else:
-            rustray.init("local", num_cpus=num_cpus)
+            connect_process("local", num_cpus=num_cpus)
     except VersionMismatchError as error:
         if changed_files("program"):  # a new cluster would refuse this kernel too
             raise
@@ -107,7 +109,7 @@ def running_cluster(
 
 def _connect(address: str, namespace: str | None) -> None:
     try:
-        rustray.init(address, namespace=namespace)
+        connect_process(address, namespace=namespace)
     except RustRayError as error:
         forbid_auto_init(
             f"%rustray init {address} failed: {error} No other cluster was started instead. Try again, or start a "
@@ -118,8 +120,8 @@ def _connect(address: str, namespace: str | None) -> None:
 
 def _print_connection(duration: float, cluster: Cluster | None) -> None:
     on_cluster = "" if cluster is None else f" on cluster {cluster.name}"
-    if any(node["Alive"] for node in rustray.nodes()):
-        cpus = rustray.cluster_resources().get("CPU", 0)
+    if any(node["Alive"] for node in core.nodes()):
+        cpus = core.cluster_resources().get("CPU", 0)
         cores = f"{cpus:g} CPU{'' if cpus == 1 else 's'}"
         print(f"RustRay is ready with {cores}{on_cluster}, after {short_duration(duration)}.")
         return
@@ -143,7 +145,7 @@ def connected_cluster() -> Cluster | None:
     if session is None or session.ended is not None:
         return None
     name = registry.cluster_of(os.path.dirname(session.info["socket"]))
-    return next((cluster for cluster in rustray.clusters.list() if cluster.name == name), None)
+    return next((cluster for cluster in clusters.list() if cluster.name == name), None)
 
 
 def already_connected(address: str, has_options: bool = False) -> str:
@@ -170,14 +172,14 @@ def stop(name: str = "") -> None:
     cluster = connected
     if name:
         try:
-            cluster = rustray.clusters.find(name)
+            cluster = clusters.find(name)
         except ClusterStartError as error:
             raise OptionError(str(error)) from None
     if cluster is None:
-        if rustray.is_initialized():
+        if is_initialized():
             shutdown()
             return
-        names = ", ".join(cluster.name for cluster in rustray.clusters.list())
+        names = ", ".join(cluster.name for cluster in clusters.list())
         if names:
             raise OptionError(
                 f"%rustray stop: this notebook is not connected. Give the name of a cluster. Running: {names}."
@@ -187,7 +189,7 @@ def stop(name: str = "") -> None:
     parts = [counted(cluster.heads, "head")] if cluster.heads else []
     parts.append(counted(cluster.nodes, "node"))  # count before the cluster stops
     if connected is not None and connected.name == cluster.name:
-        rustray.shutdown()
+        disconnect_process()
     killed = cluster.stop()
     by_force = f" Processes that did not stop in time and were killed: {len(killed)}." if killed else ""
     print(f"Stopped the cluster {cluster.name}: {', '.join(parts)}.{by_force}")
@@ -195,12 +197,12 @@ def stop(name: str = "") -> None:
 
 def shutdown() -> None:
     """Disconnect the notebook. A cluster that was started for this notebook stops."""
-    if not rustray.is_initialized():
+    if not is_initialized():
         print("This notebook is not connected to a cluster.")
         return
     is_own = has_own_cluster(current())
     cluster = None if is_own else connected_cluster()
-    rustray.shutdown()
+    disconnect_process()
     if is_own:
         print("Disconnected. This notebook's cluster has stopped.")
     else:

@@ -11,6 +11,7 @@ from itertools import pairwise
 from typing import TYPE_CHECKING
 
 import rustray
+from rustray.api.connect import is_initialized
 from rustray.console import tracebacks
 from rustray.notebook import commands
 from rustray.notebook.cell_magics import ACTOR, REMOTE, CellMagics, print_hint
@@ -73,7 +74,7 @@ def prepare_connection(shell: InteractiveShell, cluster: str) -> Text:
     Without a connection, this unloads the extension, because the sidebar then adds a cell with `%load_ext rustray`.
     IPython prints a warning if an extension is loaded twice.
     """
-    if rustray.is_initialized():
+    if is_initialized():
         return Text(already_connected(cluster))
     assert shell.extension_manager is not None
     shell.extension_manager.unload_extension("rustray")

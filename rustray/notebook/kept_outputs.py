@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 import threading
 import time
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, TypedDict
 
@@ -125,7 +126,7 @@ class KeptOutputs:
     def __init__(self, kernel: Any) -> None:
         self._kernel = kernel
         self.interception = Interception(kernel)
-        self._send, self._answer_comms = self.interception.send, self.interception.answer_comms
+        self._send: Callable[..., JupyterMessage | None] = self.interception.send
         self._lock = threading.RLock()  # a signal handler may print
         self._cells: dict[str, KeptCell] = {}
         self.interception.begin(self.send, self.answer)
@@ -177,7 +178,7 @@ class KeptOutputs:
         If it is a request for outputs, the answer has the cells whose output has changed after `since`.
         """
         if request["content"].get("target_name") != TARGET:
-            return self._answer_comms(stream, ident, request)
+            return self.interception.answer_comms(stream, ident, request)
         with self._lock:
             self._send(self._kernel.iopub_socket, MARKER, {}, request, b"rustray")
             cells = {

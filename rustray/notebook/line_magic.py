@@ -12,8 +12,10 @@ from typing import TYPE_CHECKING, TypeVar
 from IPython.core.error import UsageError
 from IPython.core.magic import Magics, line_magic, magics_class
 
-import rustray
+from rustray.api import core
 from rustray.api.actors import ActorHandle
+from rustray.api.connect import is_initialized
+from rustray.api.status import status
 from rustray.console.tracebacks import format_frames, name_cell, render_called, running_shell
 from rustray.errors import OptionError, RustRayError, TaskError
 from rustray.model import ids
@@ -58,7 +60,7 @@ RUSTRAY.add_command(
     "Show the background and unfinished cells of this notebook's earlier kernels, and get their results.",
     python="rustray.notebook.attach.attach()",
 )
-RUSTRAY.add_command("status", rustray.status, "Show nodes, resources and tasks.", python="rustray.status()")
+RUSTRAY.add_command("status", status, "Show nodes, resources and tasks.", python="rustray.status()")
 
 stop = RUSTRAY.add_command(
     "stop",
@@ -214,7 +216,7 @@ class ConsoleMagics(Magics):
             if arguments is None:
                 return None
             name, run = arguments.pop("command"), arguments.pop("run")
-            if name not in WITHOUT_CLUSTER and not rustray.is_initialized():
+            if name not in WITHOUT_CLUSTER and not is_initialized():
                 raise OptionError(
                     f"%rustray {name}: this notebook is not connected to a cluster. Run %rustray init first."
                 )
@@ -248,10 +250,10 @@ def evaluator(shell: InteractiveShell) -> commands.Evaluate:
 
 
 def _named_actor(name: str) -> ActorHandle | None:
-    if not rustray.is_initialized():  # `get_actor` would start a cluster
+    if not is_initialized():  # `get_actor` would start a cluster
         return None
     try:
-        return rustray.get_actor(name)
+        return core.get_actor(name)
     except RustRayError:
         return None
 

@@ -19,8 +19,8 @@ from io import BytesIO
 from pickle import PickleBuffer
 from typing import TYPE_CHECKING, Any
 
-import rustray
 from rustray import serialization
+from rustray.api import core
 from rustray.client.functions import load_stored
 from rustray.client.objects import ObjectRef
 from rustray.client.records import INLINE_LIMIT, inline, packed_size
@@ -171,7 +171,7 @@ class SentArrays:
         if sent.items is not None:
             return _equal(array, sent.items)
         try:
-            return _equal(array, rustray.get(sent.ref))
+            return _equal(array, core.get(sent.ref))
         except RustRayError:  # all copies are lost
             return False
 

@@ -145,7 +145,7 @@ class TaskOutput:
 
     def install(self) -> None:
         sys.stdout, sys.stderr = self._streams
-        worker_setup.install(self.publish, running.get)
+        worker_setup.install(self.publish, running.get, lambda: __import__("rustray.util.joblib"))
 
     def after_fork(self) -> None:
         """Write to the worker's log in a process that a task has forked. The worker sends this text for the task."""

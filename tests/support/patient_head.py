@@ -26,8 +26,7 @@ class PatientCluster(Cluster):
     head_settings: ClassVar[type[HeadSettings]] = PatientHead
 
     def _start_head(self, address: str) -> Head:
-        settings, host = self._head_settings[address]
-        self._head_settings[address] = self.head_settings(**asdict(settings)), host
+        self._head_settings[address] = self.head_settings(**asdict(self._head_settings[address]))
         return super()._start_head(address)
 
 

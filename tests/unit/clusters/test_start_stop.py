@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
-from rustray.clusters import cluster
-from rustray.clusters.cluster import PARALLEL_STARTS, add_nodes
+from rustray.clusters import processes
+from rustray.clusters.cluster import add_nodes
+from rustray.clusters.processes import PARALLEL_STARTS
 from tests.support.registry import register
 
 pytestmark = pytest.mark.usefixtures("runtime_folder")
@@ -35,7 +36,7 @@ class Process:
 
 
 def test_an_interrupted_start_stops_all_processes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cluster, "StartedProcess", Process)
+    monkeypatch.setattr(processes, "StartedProcess", Process)
     head = register("head", heads=["h:1"], node={"resources": {}})
     with pytest.raises(KeyboardInterrupt):
         add_nodes([head], PARALLEL_STARTS + 1)

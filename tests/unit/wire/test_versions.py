@@ -137,7 +137,7 @@ def test_kernel_with_another_python_gets_the_option_new(monkeypatch: pytest.Monk
     def refuse(*_args: object, **_options: object) -> None:
         raise VersionMismatchError(version_mismatch(OTHER_PYTHON, "program"))
 
-    monkeypatch.setattr("rustray.is_initialized", lambda: False)
+    monkeypatch.setattr("rustray.notebook.connect.is_initialized", lambda: False)
     monkeypatch.setattr(notebook_connect, "_connect", refuse)
     with pytest.raises(VersionMismatchError, match="Python 3.99.*%rustray init --new"):
         notebook_connect.init("work")

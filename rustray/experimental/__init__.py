@@ -1,0 +1,1 @@
+"""The supported part of `ray.experimental`: the module `tqdm_ray`."""
