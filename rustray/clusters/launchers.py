@@ -350,9 +350,9 @@ class Ssh(Launcher):
         signal = "USR2" if drain else "TERM"
 
         def stop_one(node: LaunchedNode) -> None:
-            # Another process may have the pid if the node has ended.
+            # Another process may have the pid if the node has ended. Only on Linux, the node has its own title.
             script = (
-                f'case "$(ps -o args= -p {node.pid})" in *rustray.node*) kill -{signal} {node.pid};; esac'
+                f'case "$(ps -o args= -p {node.pid})" in *rustray[.-]node*) kill -{signal} {node.pid};; esac'
             )
             run([*self._command(self._hosts[node.id]), f"sh -c {shlex.quote(script)}"])
 

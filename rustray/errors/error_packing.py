@@ -126,8 +126,12 @@ def unpack_task_error(data: bytes) -> TaskError:
     return _task_error(fields, callers, packed_cause)
 
 
-# The default of pickle fails if the cause cannot be pickled or restored.
-TaskError.__reduce__ = lambda error: (unpack_task_error, (pack_task_error(error),))  # type: ignore[method-assign, assignment]
+def _reduce_task_error(error: TaskError) -> tuple[object, ...]:
+    """The default of pickle fails if the cause cannot be pickled or restored."""
+    return unpack_task_error, (pack_task_error(error),)
+
+
+TaskError.__reduce__ = _reduce_task_error  # type: ignore[method-assign, assignment]
 
 
 def read_summary(data: bytes) -> ErrorSummary:
