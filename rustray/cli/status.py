@@ -1,7 +1,7 @@
 """The commands that show the state of a cluster.
 
 `rustray status` shows nodes, heads, the resources in use, and waiting tasks. `explain` shows why a task waits.
-`memory`, `metrics` and `timeline` show or export measurements.
+`memory`, `metrics` and `timeline` show or export measurements. `cache` needs no cluster.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from typing import Any
 import rustray.clusters
 from rustray.api.explain import Explanation
 from rustray.api.status import task_events, write
+from rustray.cache import results
 from rustray.cli.common import Query, add_address, connected, reachable
 from rustray.clusters import registry
 from rustray.clusters.registry import CONNECTION_FILE, Process
@@ -69,6 +70,8 @@ def add_commands(parser: Parser) -> None:
     )
     explain.add_argument("--json", action="store_true", help="print JSON")
     add_address(explain)
+
+    results.add_command(parser, run_cache)
 
     memory = parser.add_command(
         "memory",
@@ -301,6 +304,11 @@ def describe(row: dict[str, Any]) -> str:
         first = ", ".join(sorted({str(other["class"]) for other in row["first_ahead"]}))
         text += f" Requests ahead of it: {row['ahead']} ({first})."
     return text
+
+
+def run_cache(options: argparse.Namespace) -> int:
+    print(results.command(options.action, options.names))
+    return 0
 
 
 def run_memory(options: argparse.Namespace) -> int:

@@ -167,7 +167,7 @@ class ModuleChanges:
             path = getattr(spec, "origin", None)
             if not path or _is_installed(name, path) or not os.path.exists(path):
                 continue
-            current = spec, _code_of(name, attributes)
+            current = spec, code_of(name, attributes)
             if name != "__main__" and name not in cloudpickle.list_registry_pickle_by_value():
                 is_missing = name not in self._before and (self._by_value or not _is_importable(name, path))
                 if is_missing or self._is_hidden(name, path, folder):
@@ -238,7 +238,8 @@ def _has_packages(folder: str) -> bool:
     return False
 
 
-def _code_of(module: str, attributes: dict[str, Any]) -> list[CodeType]:
+def code_of(module: str, attributes: dict[str, Any]) -> list[CodeType]:
+    """Return the code of the functions and methods that a module has defined."""
     code = []
     for value in list(attributes.values()):
         # Attributes of other objects may have side effects, such as a warning.

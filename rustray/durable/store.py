@@ -4,6 +4,7 @@
     files/KEY       the bytes of a large value. Clients map these files, and nobody changes them
     incoming/KEY    a large value that is being written
     reserve         space that is given up to delete values on a full disk
+    cache-1.sqlite  the cached results of tasks: see `results`
 
 1. A commit is one transaction of SQLite. Large values are complete on disk before it, and are deleted after it.
 2. SQLite has no checksums. So each value and each record has one, and the index has the sum of the checksums of all
@@ -189,7 +190,7 @@ class DurableStore:
     def stage(self, key: bytes, source: int, offset: int, size: int) -> StagedValue:
         """Prepare a range of the file `source` for `commit`. Other processes do not wait for this step."""
         with self._errors():
-            self._create()
+            self.create()
             if size <= MAX_IN_INDEX:
                 data = b"".join(_pieces(source, offset, size))
                 return StagedValue(key, size, _checksum(key, [data]), data)
@@ -219,7 +220,7 @@ class DurableStore:
         also means that nothing was changed. Raises OutcomeUnknownError if the disk has failed in the last step.
         """
         with self._errors():
-            self._create()
+            self.create()
             if values:
                 self._allocate_reserve()
                 return self._commit(write, values)
@@ -284,7 +285,8 @@ class DurableStore:
         knows_store = write["store"] == self.id or not write["store"] and not records
         return not knows_store or any(records[namespace, name].time > known.get(name, 0.0) for name in names)
 
-    def _create(self) -> None:
+    def create(self) -> None:
+        """Create an empty store, unless its folder exists."""
         if os.path.lexists(self.folder):
             return
         parent = os.path.dirname(self.folder)
@@ -312,7 +314,7 @@ class DurableStore:
             shutil.rmtree(new, ignore_errors=True)
 
     def _sync_parents(self) -> None:
-        """Sync all folders that `_create` may have changed. The process that has called it may have failed."""
+        """Sync all folders that `create` may have changed. The process that has called it may have failed."""
         device = os.stat(self.folder).st_dev
         for parent in Path(self.folder).resolve().parents:
             if os.stat(parent).st_dev == device and os.access(parent, os.R_OK | os.W_OK):

@@ -16,6 +16,7 @@ from rustray.api import core
 from rustray.api.actors import ActorHandle
 from rustray.api.connect import is_initialized
 from rustray.api.status import status
+from rustray.cache import results
 from rustray.console.tracebacks import format_frames, name_cell, render_called, running_shell
 from rustray.errors import OptionError, RustRayError, TaskError
 from rustray.model import ids
@@ -117,6 +118,8 @@ action.add_argument("-r", "--restore", action="store_true", help="set the variab
 action.add_argument("-l", "--list", action="store_true", help="list the names in the cluster")
 action.add_argument("--no-durable", action="store_true", help="keep the values only until the cluster ends")
 
+results.add_command(RUSTRAY, results.command)
+
 jobs = RUSTRAY.add_command(
     "jobs",
     commands.jobs,
@@ -184,7 +187,7 @@ RUSTRAY.add_command(
 )
 RUSTRAY.add_command("help", RUSTRAY.print_help, "List the commands.", python="help(rustray)")
 
-WITHOUT_CLUSTER = ("init", "attach", "stop", "store", "logs", "shutdown", "help")
+WITHOUT_CLUSTER = ("init", "attach", "stop", "store", "cache", "logs", "shutdown", "help")
 """Commands that also work if the notebook is not connected."""
 
 _ID = re.compile(f"[0-9a-fA-F]{{{2 * ids.OBJECT_ID_BYTES - 4},{2 * ids.OBJECT_ID_BYTES}}}")

@@ -158,7 +158,7 @@ def reduce_class(cls: type, complete: bool) -> Reduced:
     received = _received.get(cls)
     if received is not None:
         revision, versions = received.revision, received.versions.copy()
-        state = _state(cls)
+        state = state_of(cls)
     else:
         with _lock:
             entry = _defined.get(cls)
@@ -173,7 +173,7 @@ def reduce_class(cls: type, complete: bool) -> Reduced:
                         entry.methods = None  # a base class may have changed, so this is a new revision
                         entry.packed, entry.snapshot = dumps_class(cls), snapshot
                     return _unpack, (identity, entry.revision, entry.packed)
-            state = _state(cls)
+            state = state_of(cls)
             before, methods = dict(entry.attributes), identify_methods(state)
             versions = _new_versions(entry, state)
             if methods != entry.methods or before != entry.attributes:
@@ -291,7 +291,8 @@ def _rewind(cls: type, received: _Received, arrived: _Copy) -> None:
             delattr(cls, name)
 
 
-def _state(cls: type) -> dict[str, object]:
+def state_of(cls: type) -> dict[str, object]:
+    """Return the attributes of a class that are sent with its code."""
     return _enum_state(cls) if issubclass(cls, Enum) else _class_state(cls)
 
 
@@ -475,7 +476,7 @@ def _class_digest(cls: type) -> bytes:
     digest = blake2b(
         repr((cls.__qualname__, [base.__qualname__ for base in cls.__bases__])).encode(), digest_size=16
     )
-    for name, value in sorted(_state(cls).items()):
+    for name, value in sorted(state_of(cls).items()):
         code = method_code(value)
         constant = value if isinstance(value, (int, float, str, bytes)) and name != "__firstlineno__" else ""
         digest.update(repr((name, type(value).__name__, constant)).encode())

@@ -1,0 +1,86 @@
+"""Describes compiled code without its file name, its line numbers and its comments."""
+
+from __future__ import annotations
+
+import dis
+import functools
+from bisect import bisect_left
+from hashlib import sha256
+from types import CodeType
+from typing import Any, NamedTuple
+
+# These instructions depend on the layout of the lines, or on the other statements that were compiled with the code.
+_DROPPED = frozenset({"EXTENDED_ARG", "NOP", "PUSH_NULL"})
+_RENAMED = {"LOAD_METHOD": "LOAD_ATTR"}
+_BEFORE_KEYS = frozenset({"BINARY_SUBSCR", "BUILD_CONST_KEY_MAP", "CALL_KW", "IMPORT_NAME", "STORE_SUBSCR"})
+"""The constant before such an instruction is a key or a keyword, as in `row["data"]`. It is not a path."""
+
+
+class CodeFacts(NamedTuple):
+    """Facts about code and the code inside it.
+
+    Attributes
+    ----------
+    digests: the hash of the whole code, followed by the hash of each function and class inside it.
+    names: the names of variables and attributes that it may read.
+    texts: the constants that may be paths or the names of environment variables.
+    imports: the modules that it may import. Relative names begin with dots.
+    """
+
+    digests: list[bytes]
+    names: set[str]
+    texts: list[str]
+    imports: list[str]
+
+
+@functools.lru_cache(4096)
+def read_code(code: CodeType) -> CodeFacts:
+    facts = CodeFacts([], set(code.co_names), [], [])
+    bytecode: Any = dis.Bytecode(code)
+    steps = [step for step in bytecode if step.opname not in _DROPPED]
+    position = functools.partial(bisect_left, [step.offset for step in steps])
+    lines: list[object] = [code.co_name, code.co_flags, code.co_varnames, code.co_freevars, code.co_cellvars]
+    lines += code.co_argcount, code.co_posonlyargcount, code.co_kwonlyargcount
+    lines += [(*map(position, entry[:3]), *entry[3:]) for entry in bytecode.exception_entries]
+    for index, (step, after) in enumerate(zip(steps, steps[1:] + steps[-1:], strict=True)):
+        value = step.argval
+        if after.opname == "STORE_NAME" and after.argval == "__firstlineno__":
+            continue
+        if step.opname == "KW_NAMES":  # Python 3.11 does not look the constant up
+            value = code.co_consts[step.arg]
+        elif step.opname == "IMPORT_NAME":
+            level, members = steps[index - 2].argval, steps[index - 1].argval or ()
+            module = "." * level + value
+            facts.imports.extend([module, *(f"{module}{'.' if value else ''}{name}" for name in members)])
+        elif step.opcode in dis.hasjrel:
+            value = position(value)
+        elif isinstance(value, CodeType):
+            inner = read_code(value)
+            facts.digests.extend(inner.digests)
+            facts.names.update(inner.names)
+            facts.texts.extend(inner.texts)
+            facts.imports.extend(inner.imports)
+            value = inner.digests[0]
+        elif step.opcode in dis.hasconst:
+            texts = _texts(value)
+            facts.names.update(texts)  # for `getattr`
+            if steps[index - 1].opname.startswith("FORMAT") or after.opname == "BINARY_OP":
+                texts = [text.lstrip("/") for text in texts]  # f"{folder}/run" does not mean "/run"
+            if after.opname not in _BEFORE_KEYS and after.argrepr != "[]":
+                facts.texts.extend(text for text in texts if text.strip("./~"))
+        lines.append((_RENAMED.get(step.opname, step.opname), stable_repr(value)))
+    facts.digests.insert(0, sha256(ascii(lines).encode()).digest())
+    return facts
+
+
+def stable_repr(value: object) -> str:
+    """Return `repr(value)`, but with the items of frozen sets in an order that is the same in all processes."""
+    if type(value) is frozenset:
+        return f"{{{', '.join(sorted(map(stable_repr, value)))}}}"
+    return f"({', '.join(map(stable_repr, value))})" if type(value) is tuple else repr(value)
+
+
+def _texts(constant: object) -> list[str]:
+    if isinstance(constant, tuple | frozenset):
+        return sorted(text for item in constant for text in _texts(item))
+    return [constant] if isinstance(constant, str) else []
