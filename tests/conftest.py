@@ -115,9 +115,27 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 
 def pytest_collection_finish() -> None:
+    if "hypothesis" in sys.modules:
+        start_hypothesis()
     # The modules and tests are never freed. Without this call, each full garbage collection would visit all of them.
     gc.collect()
     gc.freeze()
+
+
+def start_hypothesis() -> None:
+    """Run an empty test, so that Hypothesis registers its random generator before `gc.freeze`.
+
+    Hypothesis warns if `gc.get_referrers` finds no owner of this generator. That function does not see frozen objects.
+    """
+    from hypothesis import Phase, example, given, settings, strategies
+
+    @settings(phases=[Phase.explicit], database=None, deadline=None)
+    @example(None)
+    @given(strategies.none())
+    def empty(_value: None) -> None:
+        pass
+
+    empty()
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import subprocess
 import sys
@@ -114,6 +115,25 @@ def run_program(code: str, *arguments: str, folder: Path | None = None, timeout:
         raise AssertionError(f"the program did not end within {timeout} s. Output:\n{output}") from None
     assert process.returncode == 0, f"the program ended with status {process.returncode}. Output:\n{output}"
     return output
+
+
+def in_own_process(package: str) -> Callable[[Callable[[], None]], Callable[[], None]]:
+    """Run a test of this package in a new process. The test is skipped without the package, and can have no fixtures.
+
+    Use it for JAX: its threads never end, and they make each later fork of pytest's process unsafe.
+    """
+
+    def decorate(test: Callable[[], None]) -> Callable[[], None]:
+        @functools.wraps(test)
+        def run() -> None:
+            import pytest
+
+            pytest.importorskip(package)
+            run_program(f"from {test.__module__} import {test.__name__} as test; test.__wrapped__()")
+
+        return run
+
+    return decorate
 
 
 def rustray_command(*arguments: str, status: int | None = 0) -> str:

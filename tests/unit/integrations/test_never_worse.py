@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 
 from rustray.serialization import deserialize, serialize
+from tests.support import in_own_process
 
 LENGTH = 20_000  # large enough for the reducers that leave small values alone
 
@@ -165,6 +166,7 @@ def test_torch() -> None:
 
 
 @pytest.mark.slow
+@in_own_process("jax")
 def test_jax() -> None:
     numpy = pytest.importorskip("jax.numpy")
     check(

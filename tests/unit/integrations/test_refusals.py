@@ -14,6 +14,7 @@ import pytest
 
 from rustray.errors import DeserializationError, SerializationError
 from rustray.serialization import deserialize, serialize
+from tests.support import in_own_process
 
 
 def assert_class_is_refused(cls: type, description: str) -> None:
@@ -91,6 +92,7 @@ def test_a_registry_of_pint_with_other_rules() -> None:
 
 
 @pytest.mark.slow
+@in_own_process("jax")
 def test_jax_does_not_round_a_received_array() -> None:
     jax = pytest.importorskip("jax")
     with jax.enable_x64(True):

@@ -16,6 +16,7 @@ import pytest
 
 from rustray.errors import SerializationError
 from rustray.serialization import deserialize, serialize
+from tests.support import in_own_process
 
 LENGTH = 10_000
 
@@ -104,6 +105,7 @@ def test_arrays_with_the_types_of_other_packages() -> None:
 
 
 @pytest.mark.slow
+@in_own_process("jax")
 def test_jax() -> None:
     jax = pytest.importorskip("jax")
     for array in (jax.numpy.arange(LENGTH), jax.numpy.ones(LENGTH, "bfloat16"), jax.numpy.asarray(3)):
