@@ -32,7 +32,7 @@ T = TypeVar("T")
 
 
 def put(key: str | bytes, value: bytes, *, namespace: str | None = None, overwrite: bool = True) -> bool:
-    """Set the value of a key. Return whether the key is new. `overwrite`: replace an existing value.
+    """Set the value of a key. Return whether the key is new. With ``overwrite=False``, an existing value stays.
 
     A key has at most 4 KiB. A value is bytes or a buffer. Its limit is slightly below 16 MiB.
     """

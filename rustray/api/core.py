@@ -360,6 +360,11 @@ def cancel(ref: Any, *, force: bool = False, recursive: bool = True) -> None:
     Raises
     ------
     ValueError: the id belongs to another process, or `force` is used for an actor's method.
+
+    Example
+    -------
+    ref = train.remote()
+    rustray.cancel(ref)
     """
     if isinstance(ref, list | tuple):
         for one in ref:

@@ -370,6 +370,10 @@ def transact(function: Callable[[Transaction], T], *, retries: int = 5, namespac
     Raises
     ------
     ConflictError: there was still a conflict after `retries` repetitions.
+
+    Example
+    -------
+    rustray.transact(lambda values: values.update(total=values["total"] + 1))
     """
     retries = option_checks.count(least=0)("retries", retries)
     while True:

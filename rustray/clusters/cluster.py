@@ -21,9 +21,9 @@ from rustray.text.table import html_table
 
 
 class Cluster:
-    """A named cluster on this machine: see `rustray.clusters`. `started` is its start in seconds since the epoch.
+    """A named cluster on this machine: see `rustray.clusters`. `start`, `find` and `list` return it.
 
-    `name` and `group` are an item of `registry.clusters()`.
+    `name` is its name, and `started` is its start in seconds since the epoch.
     """
 
     def __init__(self, name: str, group: Sequence[Process]) -> None:

@@ -1,5 +1,7 @@
 """Metrics that a program defines. The cluster exports them to Prometheus: see docs/metrics.md.
 
+Example
+-------
 requests = Counter("requests", description="Answered requests.", tag_keys=("model",))
 requests.inc(tags={"model": "small"})
 """

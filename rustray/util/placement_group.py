@@ -1,5 +1,7 @@
 """Placement groups: resources that are reserved together, on one or several nodes.
 
+Example
+-------
 group = rustray.util.placement_group([{"CPU": 2}, {"CPU": 2}], strategy="STRICT_SPREAD")
 rustray.get(group.ready())
 strategy = PlacementGroupSchedulingStrategy(group, placement_group_bundle_index=0)

@@ -17,6 +17,8 @@ from rustray.api.core import cancel, get, kill, remote, wait
 from rustray.client.objects import ObjectRef
 from rustray.errors import ActorDiedError, GetTimeoutError, OptionError, RustRayError
 
+__all__ = ["Empty", "Full", "Queue"]
+
 MAX_CALLS = 100_000
 """Number of calls that may wait in one queue. Waiting calls of `get` must not block the `put` that they need."""
 LATE_S = 5.0  # seconds that the actor has for its answer after the timeout, because it may still be starting

@@ -1,5 +1,7 @@
 """Lists of nodes, tasks, actors, objects and jobs, with the names of `ray.util.state`.
 
+Example
+-------
 from rustray.util.state import list_actors
 actors = list_actors(filters=[("state", "=", "ALIVE")])
 actors[0].name  # or actors[0]["name"]
@@ -21,6 +23,22 @@ from rustray.model.ids import is_internal_code, node_of
 from rustray.model.option_checks import unknown_name
 from rustray.text import amounts, byte_size, duration
 from rustray.text.table import Column, Row, Table
+
+__all__ = [
+    "get_actor",
+    "get_job",
+    "get_node",
+    "get_placement_group",
+    "get_task",
+    "list_actors",
+    "list_jobs",
+    "list_nodes",
+    "list_objects",
+    "list_placement_groups",
+    "list_tasks",
+    "summarize_objects",
+    "summarize_tasks",
+]
 
 T = TypeVar("T")
 
