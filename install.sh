@@ -3,7 +3,9 @@
 #
 #   ./install.sh           install, with JupyterLab
 #   ./install.sh demo      install what notebooks/quickstart.ipynb needs, then run it with a new cluster
-#   ./install.sh test      install with the test tools, then run the linters and the tests that are not marked as slow
+#   ./install.sh docs      build the documentation site, and serve it on this machine
+#   ./install.sh test      install with the test tools, then check the source and the documentation, and run the tests that
+#                          are not marked as slow
 #   ./install.sh test all  run all tests, also with other libraries and with real clusters of Ray, Dask, Slurm and Kubernetes
 #
 # It uses the newest Python on PATH, from 3.11 to 3.15. The variable PYTHON chooses another one. pip downloads the packages
@@ -16,6 +18,9 @@ cd "$(dirname "${BASH_SOURCE[0]}")"
 
 # With this variable, Python would compile all modules again at each start.
 unset PYTHONDONTWRITEBYTECODE
+
+# Without this variable, the theme of the documentation site prints an advertisement for its successor.
+export NO_MKDOCS_2_WARNING=1
 
 venv=.venv
 
@@ -171,22 +176,29 @@ as_root() { if [ "$(id -u)" -eq 0 ]; then DEBIAN_FRONTEND=noninteractive "$@"; e
 # then wait forever with --dist loadfile (pytest-xdist issue 1378).
 in_parallel=(-n 4 --dist loadfile --max-worker-restart=0)
 
+# Prints the log only after a failure. With --quiet, MkDocs would not count its warnings, and a broken link would pass.
+check_site() {
+    local log
+    log=$("$venv/bin/mkdocs" build --strict 2>&1) || { say "$log"; return 1; }
+}
+
 check_source() {
     local layers failed=0
     "$venv/bin/ruff" check --quiet . || failed=1
     "$venv/bin/ruff" format --check --quiet . || failed=1
     layers=$("$venv/bin/lint-imports" --no-cache --no-logo) || { say "$layers"; failed=1; }
     "$venv/bin/mypy" --no-error-summary || failed=1
+    check_site || failed=1
     return "$failed"
 }
 
-# run_tests ARGUMENTS: runs check_source, and pytest with these arguments.
+# run_tests ARGUMENTS: checks the source and the documentation, and runs pytest with these arguments.
 run_tests() {
     local checks failed=0
     check_source &  # in the background, because mypy uses only one core
     checks=$!
     "$venv/bin/python" -m pytest "${in_parallel[@]}" "$@" || failed=$?
-    wait "$checks" || { failed=1; say "ruff, import-linter or mypy reported errors, see above"; }
+    wait "$checks" || { failed=1; say "The checks of the source or the documentation reported errors, see above"; }
     return "$failed"
 }
 
@@ -201,8 +213,12 @@ case "$*" in
         "$venv/bin/python" examples/demo.py
         say "To use RustRay in JupyterLab: ./install.sh && $venv/bin/jupyter rustray start --lab"
         ;;
+    docs)
+        install docs
+        exec "$venv/bin/mkdocs" serve
+        ;;
     test)
-        install jupyter,examples,test
+        install jupyter,examples,test,docs
         add_chromium
         run_tests -m "not slow"
         ;;
@@ -210,7 +226,7 @@ case "$*" in
         create_venv
         "$venv/bin/python" -c 'import sys; sys.exit(sys.version_info >= (3, 15))' \
             || die "some libraries of these tests have no wheels for Python 3.15. Run: PYTHON=python3.14 ./install.sh test all"
-        install jupyter,examples,test,libraries,engines,launchers
+        install jupyter,examples,test,docs,libraries,engines,launchers
         add_pytorch
         add_old_versions ipykernel-6.29 "ipykernel==6.29.*"
         add_old_versions lowest -r tests/lowest-versions.txt
@@ -223,6 +239,6 @@ case "$*" in
         exit "$failed"
         ;;
     *)
-        die "usage: ./install.sh [demo|test|test all]"
+        die "usage: ./install.sh [demo|docs|test|test all]"
         ;;
 esac

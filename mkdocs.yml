@@ -1,0 +1,115 @@
+# The documentation site. CONTRIBUTING.md, section "Documentation", explains how to build it and how to add a page.
+site_name: RustRay
+site_dir: build/site
+use_directory_urls: false  # so the pages also work as local files
+
+# Each page in docs/ needs a line here. Paths are relative to this file.
+nav:
+  - Start: README.md
+  - Tutorial: docs/tutorial.md
+  - How-to:
+      - docs/how-to/loops.md
+      - docs/how-to/large-data.md
+      - docs/how-to/cores-and-gpus.md
+      - docs/how-to/own-modules.md
+      - docs/libraries.md
+      - Keep results as named values: docs/objects.md
+      - docs/cache.md
+      - Start and stop clusters: docs/cluster.md
+      - Use Slurm, SSH, Kubernetes, Ray or Dask: docs/engines.md
+      - docs/how-to/testing.md
+      - docs/troubleshooting.md
+  - Explanation:
+      - docs/functions.md
+      - docs/scheduling.md
+      - docs/reliability.md
+      - docs/heads.md
+      - SECURITY.md
+      - Benchmarks: benchmarks/RESULTS.md
+  - Reference:
+      - docs/magics.md
+      - docs/dashboard.md
+      - docs/server-extension.md
+      - docs/ray.md
+      - docs/typing.md
+      - docs/metrics.md
+      - docs/grpc.md
+      - CHANGELOG.md
+  - API:
+      - docs/api/index.md
+      - docs/api/tasks.md
+      - docs/api/actors.md
+      - docs/api/named-values.md
+      - docs/api/clusters.md
+      - docs/api/monitoring.md
+      - docs/api/placement.md
+      - docs/api/libraries.md
+      - docs/api/errors.md
+  - Development:
+      - CONTRIBUTING.md
+      - ARCHITECTURE.md
+      - docs/object-references.md
+      - docs/protocol.md
+      - docs/patches.md
+      - The sidebar of JupyterLab: jupyter_ext/labextension/README.md
+
+strict: true
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+hooks: [docs/tools/repository_files.py]
+exclude_docs: |
+  *.py
+  __pycache__/
+watch: [rustray, README.md, ARCHITECTURE.md, CONTRIBUTING.md, SECURITY.md, CHANGELOG.md]
+
+# The site must work without the internet. Web fonts, `repo_url` and the plugin `offline` would each contact a server.
+theme:
+  name: material
+  font: false
+  icon:
+    logo: material/graph-outline
+  features: [content.code.copy, navigation.footer, navigation.tabs, search.highlight, toc.follow]
+  palette:
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+      primary: blue grey
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+      primary: blue grey
+extra_css: [docs/tools/style.css]
+
+markdown_extensions:
+  - def_list
+  - pymdownx.highlight:
+      pygments_lang_class: true
+  - pymdownx.superfences
+  - toc:
+      permalink: true
+      toc_depth: 3
+      slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}  # the same anchors as on GitHub
+
+plugins:
+  - search
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [.]
+          options:
+            allow_inspection: false
+            docstring_style: null
+            extensions: [docs/tools/docstrings.py]
+            filters: public
+            line_length: 90
+            members_order: source
+            separate_signature: true
+            show_attribute_values: false
+            show_labels: false
+            show_overloads: false
+            show_root_heading: true
+            show_signature_annotations: true
+            show_source: false
+            merge_init_into_class: true
