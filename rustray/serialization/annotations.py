@@ -16,7 +16,7 @@ import sys
 import types
 import typing
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from rustray.integrations import Reduced, Reducer
@@ -65,13 +65,13 @@ if sys.version_info >= (3, 14):
         def __init__(self, outcomes: dict[int, _Outcome]) -> None:
             self._outcomes = outcomes
 
-        def __call__(self, format: int, /) -> dict[str, object]:
+        def __call__(self, format: int, /) -> Mapping[str, object]:
             if format in self._outcomes:
                 return dict(self._outcomes[format].get())
             values = self._outcomes[Format.VALUE].get()
             return annotationlib.annotations_to_string(values) if format == Format.STRING else dict(values)
 
-    def _outcomes(evaluate: Callable[[Format], dict[str, object]]) -> dict[int, _Outcome]:
+    def _outcomes(evaluate: Callable[[Format], object]) -> dict[int, _Outcome]:
         """Evaluate annotations. The other formats are needed only if the values have an error."""
         values = _evaluate(evaluate, Format.VALUE)
         others = () if values.error is None else (Format.FORWARDREF, Format.STRING)
@@ -81,7 +81,7 @@ if sys.version_info >= (3, 14):
         outcomes = _outcomes(lambda format: annotationlib.get_annotations(owner, format=format))
         return None if outcomes[Format.VALUE] == ({}, None) else Annotate(outcomes)
 
-    def _reduce_reference(reference: annotationlib.ForwardRef) -> Reduced:
+    def _reduce_reference(reference: Any) -> Reduced:
         """Reduce a ForwardRef without the global variables of its module, which may be a whole notebook."""
         make = functools.partial(
             annotationlib.ForwardRef,
@@ -272,9 +272,9 @@ def _declared_parameter(identity: str, source: str) -> object:
 
 if sys.version_info >= (3, 12):
 
-    def _reduce_alias(value: typing.TypeAliasType) -> Reduced:
+    def _reduce_alias(value: Any) -> Reduced:
         if is_importable(value, value.__name__):
-            return value.__name__
+            return str(value.__name__)
         identity, name, parameters = _identity(value), value.__name__, value.__type_params__
         if not name.isidentifier() or not all(map(_is_declared, parameters)):  # a call has created it
             return _called_alias, (identity, name, value.__value__, parameters)
