@@ -24,9 +24,7 @@ from rustray.console.output import Output, terminal
 from rustray.errors import OptionError, SessionError, VersionMismatchError
 from rustray.integrations.logging import LoggingConfig
 from rustray.model import option_checks
-from rustray.model.option_checks import plain
 from rustray.model.options import job_options
-from rustray.model.resources import check_labels
 from rustray.system.limits import raise_file_limit
 from rustray.text.table import html_table
 
@@ -199,7 +197,7 @@ def init(
             )
         if address is not None and address.partition(":")[0] in ENGINES:
             new: dict[str, Any] = {"num_cpus": num_cpus, "num_gpus": num_gpus, "resources": resources}
-            new |= {"labels": _checked_labels(labels), "object_store_memory": object_store_memory}
+            new |= {"labels": processes.checked_labels(labels), "object_store_memory": object_store_memory}
             new["object_spilling_directory"] = spill_folder
             options = {"namespace": namespace, "runtime_env": runtime_env, "scheduling": terms}
             options["new"] = {name: value for name, value in new.items() if value not in (None, {})}
@@ -211,7 +209,7 @@ def init(
             offered = processes.count_resources(num_cpus, num_gpus, resources)
             folder = processes.check_spilling_directory(spill_folder) if spill_folder else ""
             settings = processes.ServerSettings(
-                offered, object_store_memory, folder, labels=_checked_labels(labels)
+                offered, object_store_memory, folder, labels=processes.checked_labels(labels)
             )
             _server = processes.start(settings)
             path = settings.socket
@@ -296,16 +294,6 @@ def init_again(
                 server.stop()
             raise
         return was_running
-
-
-def _checked_labels(given: dict[str, str] | None) -> dict[str, str]:
-    labels = option_checks.mapping_or_none("labels", given) or {}
-    labels = {plain(label): plain(value) for label, value in labels.items()}
-    try:
-        check_labels(labels)
-    except ValueError as error:
-        raise OptionError(f"labels={given!r} is not allowed: {error}.") from None
-    return labels
 
 
 def _connect(

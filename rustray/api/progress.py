@@ -239,24 +239,19 @@ class Screen:
     In a worker, the bar appears where the running task was submitted. Otherwise it appears in this process.
     """
 
-    def __init__(self, session: Session | None) -> None:
+    def __init__(self, session: Session) -> None:
         self._id = uuid.uuid4().hex
-        self._publish = session.hooks.publish if session is not None else None
+        self._publish = session.hooks.publish
         if self._publish is None and kernel_shell() is not None:
             self._publish = _to_cell()
         self._bar: Bar | None = None
         self._shown = float("-inf")
         self._kind = bars.SHOW
 
-    @property
-    def is_due(self) -> bool:
-        """Whether `show` would show a new state now."""
-        return time.monotonic() - self._shown >= EVERY_S
-
     def show(self, bar: Bar) -> None:
         """Show a new state, if the last one is old enough."""
         self._bar = bar
-        if self.is_due:
+        if time.monotonic() - self._shown >= EVERY_S:
             self._shown = time.monotonic()
             self._send(bar, over=False)
 

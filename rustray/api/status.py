@@ -16,6 +16,9 @@ from rustray.model.resources import is_shown
 from rustray.text import byte_size, duration
 from rustray.text.table import html_table
 
+TIMELINE_FILE = "timeline.json"
+"""The default file of the commands that write a trace."""
+
 
 @dataclass(frozen=True)
 class NodeStatus:

@@ -16,7 +16,7 @@ from typing import Any
 
 import rustray.clusters
 from rustray.api.explain import Explanation
-from rustray.api.status import task_events, write
+from rustray.api.status import TIMELINE_FILE, task_events, write
 from rustray.cache import results
 from rustray.cli.common import Query, add_address, connected, reachable
 from rustray.clusters import registry
@@ -252,15 +252,11 @@ def _head(head: Row) -> str:
 
 # -- explain, memory, metrics and timeline ---------------------------------------------------------------------
 
-ID_DIGITS = (2 * ids.OBJECT_ID_BYTES - 4, 2 * ids.OBJECT_ID_BYTES)
-"""The lengths of task ids, and of the ids of objects and actors."""
-TIMELINE_FILE = "timeline.json"
-
 
 def run_explain(options: argparse.Namespace) -> int:
     """Explain one task by its id, or all waiting tasks of a function. Return 1 if no such task is waiting."""
     with connected(options.address) as (query, _process):
-        if _is_id(options.task):
+        if ids.is_id(options.task):
             explanation = Explanation(query("explain_task", options.task))
             print(json.dumps(explanation.plain(), indent=2) if options.json else explanation)
             return 0
@@ -278,11 +274,6 @@ def run_explain(options: argparse.Namespace) -> int:
     else:
         print("\n".join(map(describe, rows)) or not_waiting(options.task, names))
     return 0 if rows else 1
-
-
-def _is_id(name: str) -> bool:
-    """Whether the text is an id. No function has such a long name of hexadecimal digits."""
-    return len(name) in ID_DIGITS and all(digit in "0123456789abcdefABCDEF" for digit in name)
 
 
 def not_waiting(name: str, names: Collection[str]) -> str:

@@ -15,7 +15,6 @@ from rustray.clusters.connection import Contact, reach
 from rustray.clusters.processes import HeadSettings, NodeSettings, StartedProcess
 from rustray.clusters.registry import LABEL, Process
 from rustray.errors import ClusterStartError, OptionError
-from rustray.model.resources import check_labels
 from rustray.text import short_duration
 from rustray.text.table import html_table
 
@@ -337,14 +336,10 @@ def node_settings(
     labels: dict[str, str] | None,
 ) -> registry.NodeTemplate:
     """Return the settings of each node. Raises OptionError."""
-    try:
-        check_labels(labels or {})
-    except (AttributeError, ValueError) as error:
-        raise OptionError(f"labels={labels!r} is not valid: {error}.") from None
     return {
         "resources": processes.count_resources(num_cpus, num_gpus, resources),
         "object_store_memory": object_store_memory,
-        "labels": dict(labels or {}),
+        "labels": processes.checked_labels(labels),
     }
 
 

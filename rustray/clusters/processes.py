@@ -27,7 +27,8 @@ from typing import ClassVar
 from rustray import errors
 from rustray.clusters import registry
 from rustray.errors import ClusterStartError, OptionError
-from rustray.model.option_checks import amount, plain
+from rustray.model.option_checks import amount, mapping_or_none, plain
+from rustray.model.resources import check_labels
 from rustray.system.files import is_in_memory
 from rustray.system.limits import count_gpus, gpu_type, memory, usable_cpus
 from rustray.system.memory import warn_without_memfd
@@ -139,6 +140,17 @@ def count_resources(
         counted[plain(name)] = amount(f"resources[{name!r}]", value)
     counted.setdefault("memory", float(memory()[1] * 7 // 10))
     return counted
+
+
+def checked_labels(given: dict[str, str] | None) -> dict[str, str]:
+    """Return the labels of a node as plain texts. Raises OptionError."""
+    labels = mapping_or_none("labels", given) or {}
+    labels = {plain(label): plain(value) for label, value in labels.items()}
+    try:
+        check_labels(labels)
+    except ValueError as error:
+        raise OptionError(f"labels={given!r} is not allowed: {error}.") from None
+    return labels
 
 
 def check_spilling_directory(folder: str) -> str:

@@ -37,8 +37,8 @@ class Bar:
     """
 
     name: str
-    done: float
-    total: float | None
+    done: int
+    total: int | None
     details: tuple[str, ...] = ()
     failed: int = 0
     stopped: int = 0
@@ -69,15 +69,15 @@ class Bar:
 
 
 def task_counts(
-    total: float | None, done: float, failed: int = 0, stopped: int = 0, running: int = 0
+    total: int | None, done: int, failed: int = 0, stopped: int = 0, running: int = 0
 ) -> list[str]:
     """Return texts such as ["40 of 100 done", "2 failed", "4 running"], or ["40"] if the total is unknown."""
-    amount = _number(done) if total is None else f"{_number(done)} of {_number(total)} done"
+    amount = f"{done:,}" if total is None else f"{done:,} of {total:,} done"
     others = (("failed", failed), ("stopped", stopped), ("running", running))
     return [amount, *(f"{count:,} {how}" for how, count in others if count)]
 
 
-def colour_bar(total: float | None, done: float, failed: int = 0, stopped: int = 0, running: int = 0) -> str:
+def colour_bar(total: int | None, done: int, failed: int = 0, stopped: int = 0, running: int = 0) -> str:
     """Return a drawing in HTML, or "" if the total is unknown."""
     if total is None:
         return ""
@@ -102,10 +102,6 @@ def draw_bar(fraction: float) -> str:
     """Return a drawing in block characters, filled by a fraction from 0 to 1."""
     full, rest = divmod(int(fraction * WIDTH * 8), 8)
     return ("█" * full + (_EIGHTHS[rest] if full < WIDTH else "")).ljust(WIDTH)
-
-
-def _number(count: float) -> str:
-    return f"{count:,.0f}" if count == int(count) else f"{count:,.2f}"
 
 
 # -- from a task to a notebook or terminal -----------------------------------------------------------------

@@ -81,6 +81,11 @@ def task_of(oid: bytes) -> bytes:
     return oid[:14]
 
 
+def is_id(text: str) -> bool:
+    """Return whether a text is the hexadecimal id of a task, an object or an actor. No function has such a name."""
+    return len(text) in (28, 32) and all(digit in "0123456789abcdefABCDEF" for digit in text)
+
+
 class UniqueID(str):
     """An id as hexadecimal text, with the methods of Ray's ids. The id of a node is its name."""
 

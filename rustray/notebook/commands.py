@@ -15,6 +15,7 @@ from rustray.api.connect import is_initialized
 from rustray.api.explain import Explanation
 from rustray.api.explain import explain as explain_task
 from rustray.api.named_values import alias, list_names
+from rustray.api.status import TIMELINE_FILE
 from rustray.api.status import timeline as write_timeline
 from rustray.client.cancellation import unfinished_tasks
 from rustray.client.objects import ObjectRef
@@ -36,7 +37,6 @@ from rustray.text.table import Table
 from rustray.util import state
 
 LOG_LINES = 50
-TIMELINE_FILE = "timeline.json"
 
 Evaluate = Callable[[str], Any]
 
@@ -142,9 +142,8 @@ def store(
     notebook = session.info["notebook"] = notebook_path()
     for name in names:
         core.put(variables[name], name=name, durable=not no_durable)
-    if notebook.endswith(
-        ".ipynb"
-    ):  # other notebooks use the same names, and their versions must not push this one out
+    # Other notebooks use the same names, and their versions must not push this one out.
+    if notebook.endswith(".ipynb"):
         for row in list_names():
             if row.name in names and notebook in row.origins:
                 alias(row.name, notebook, row.origins[notebook])

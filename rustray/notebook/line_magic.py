@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import contextlib
 import functools
-import re
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, TypeVar
 
@@ -15,7 +14,7 @@ from IPython.core.magic import Magics, line_magic, magics_class
 from rustray.api import core
 from rustray.api.actors import ActorHandle
 from rustray.api.connect import is_initialized
-from rustray.api.status import status
+from rustray.api.status import TIMELINE_FILE, status
 from rustray.cache import results
 from rustray.console.tracebacks import format_frames, name_cell, render_called, running_shell
 from rustray.errors import OptionError, RustRayError, TaskError
@@ -176,7 +175,7 @@ timeline = RUSTRAY.add_command(
     "Write a trace of recent tasks for ui.perfetto.dev.",
     python="rustray.timeline(FILE)",
 )
-timeline.add_argument("file", nargs="?", metavar="FILE", help=f"default: {commands.TIMELINE_FILE}")
+timeline.add_argument("file", nargs="?", metavar="FILE", help=f"default: {TIMELINE_FILE}")
 
 RUSTRAY.add_command(
     "shutdown",
@@ -189,9 +188,6 @@ RUSTRAY.add_command("help", RUSTRAY.print_help, "List the commands.", python="he
 
 WITHOUT_CLUSTER = ("init", "attach", "stop", "store", "cache", "logs", "shutdown", "help")
 """Commands that also work if the notebook is not connected."""
-
-_ID = re.compile(f"[0-9a-fA-F]{{{2 * ids.OBJECT_ID_BYTES - 4},{2 * ids.OBJECT_ID_BYTES}}}")
-"""The id of a task or object."""
 
 
 Magic = TypeVar("Magic", bound=Callable[..., object])
@@ -235,7 +231,7 @@ def evaluator(shell: InteractiveShell) -> commands.Evaluate:
     """
 
     def evaluate(text: str) -> object:
-        if _ID.fullmatch(text):
+        if ids.is_id(text):
             return text
         try:
             return shell.ev(text)

@@ -491,9 +491,7 @@ def _without_place(code: types.CodeType) -> types.CodeType:
     def plain(value: object) -> object:
         if isinstance(value, frozenset):  # the order of its items differs between processes
             return sorted(map(repr, value))
-        if isinstance(
-            value, slice
-        ):  # a constant since Python 3.14, which this format of marshal does not have
+        if isinstance(value, slice):  # a constant since Python 3.14; this format of marshal does not have it
             return [repr(value)]
         return _without_place(value) if isinstance(value, types.CodeType) else value
 

@@ -7,13 +7,12 @@ classes and functions. Most classes are like that. Comparing snapshots is ten ti
 from __future__ import annotations
 
 import dis
+import functools
 import types
 from itertools import chain
 from typing import Any
 
-from rustray.integrations.cloudpickle import (
-    travels_by_name,
-)
+from rustray.integrations.cloudpickle import travels_by_name
 from rustray.serialization.annotations import CLASS_ANNOTATIONS, identify_annotations
 from rustray.serialization.global_names import global_names
 
@@ -36,8 +35,6 @@ _DESCRIPTIONS = frozenset(
 GENERATED = frozenset(
     {"__dict__", "__weakref__", "__module__", "__qualname__", "__firstlineno__", "__slotnames__"}
 )
-
-_writes: dict[int, tuple[types.CodeType, bool]] = {}
 
 
 def method_code(value: object) -> types.CodeType | None:
@@ -161,14 +158,8 @@ def _add_constant(value: object, items: Snapshot) -> bool:
     return kind in _CONSTANTS
 
 
+@functools.lru_cache(maxsize=10_000)
 def _writes_globals(code: types.CodeType) -> bool:
-    entry = _writes.get(id(code))
-    if entry is None:
-        writes = any(
-            instruction.opname in ("STORE_GLOBAL", "DELETE_GLOBAL")
-            for instruction in dis.get_instructions(code)
-        ) or any(_writes_globals(const) for const in code.co_consts if isinstance(const, types.CodeType))
-        if len(_writes) > 10_000:
-            _writes.clear()
-        entry = _writes[id(code)] = code, writes
-    return entry[1]
+    if any(one.opname in ("STORE_GLOBAL", "DELETE_GLOBAL") for one in dis.get_instructions(code)):
+        return True
+    return any(_writes_globals(const) for const in code.co_consts if isinstance(const, types.CodeType))

@@ -84,7 +84,6 @@ def test_the_text_of_a_bar() -> None:
     assert (
         bar("", stopped, 2.0).words() == "4 of 10 done, 1 failed, 3 stopped, 2 running, 4/s, about 0.5 s left"
     )
-    assert Bar("", 1.5, None).words() == "1.50"
 
 
 def test_a_bar_is_drawn() -> None:

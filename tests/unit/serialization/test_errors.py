@@ -303,7 +303,7 @@ def test_frames_of_rustray_are_not_shown() -> None:
     except TypeError as error:
         text = traceback_text(error)
     assert "test_errors.py" in text
-    assert "rustray/errors.py" not in text
+    assert "rustray/errors/" not in text
 
 
 def test_lines_of_a_notebook_cell_are_shown() -> None:
