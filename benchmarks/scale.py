@@ -26,6 +26,7 @@ from heapq import heappop, heappush
 from report import table
 
 from rustray.clusters.daemon import GC_THRESHOLDS
+from rustray.model.ids import ClientNumber, JobNumber, LeaseNumber
 from rustray.model.resources import Resources
 from rustray.scheduler import events
 from rustray.scheduler.core import Scheduler
@@ -103,7 +104,7 @@ class Cluster:
         for n in range(classes):
             key = b"c%d" % n
             request = self.random.choice(shapes)
-            self.step(events.ClassAdded(key, n % JOBS, key.decode(), request))
+            self.step(events.ClassAdded(key, JobNumber(n % JOBS), key.decode(), request))
             run_s = min(2.0, self.random.lognormvariate(-3.0, 1.2))
             self.drivers[n] = Driver(key, n, run_s, tasks // classes)
             self.at(self.random.random() * 2.0, "submit", n)
@@ -158,7 +159,7 @@ class Cluster:
             driver.asked = driver.running
         else:
             return
-        self.step(events.DemandChanged(driver.key, driver.client, driver.asked))
+        self.step(events.DemandChanged(driver.key, ClientNumber(driver.client), driver.asked))
 
     def _on_granted(self, lease: int) -> None:
         self._next_task(lease, self.workers[lease])
@@ -195,13 +196,13 @@ class Cluster:
     def _return(self, lease: int, worker: Worker) -> None:
         del self.workers[lease]
         worker.driver.held.discard(lease)
-        self.step(events.LeaseReturned(lease))
+        self.step(events.LeaseReturned(LeaseNumber(lease)))
 
     def _on_suspend(self, lease: int) -> None:
         worker = self.workers.get(lease)
         if worker is not None and worker.busy:
             worker.left = max(0.0, worker.ends - self.now)
-            self.step(events.LeaseSuspended(lease))
+            self.step(events.LeaseSuspended(LeaseNumber(lease)))
 
     def _on_resume(self, lease: int) -> None:
         worker = self.workers.get(lease)
@@ -209,7 +210,7 @@ class Cluster:
             worker.ends = self.now + worker.left
             worker.left = -1.0
             self.at(worker.ends, "task_over", lease)
-            self.step(events.LeaseResumed(lease))
+            self.step(events.LeaseResumed(LeaseNumber(lease)))
 
     def _on_kill(self, lease: int) -> None:
         worker = self.workers.get(lease)
@@ -244,9 +245,10 @@ def turnover(nodes: int, rounds: int) -> dict[str, float]:
     for n in range(classes):
         key = b"c%d" % n
         scheduler.step(
-            events.ClassAdded(key, n % JOBS, key.decode(), Resources.of(CPU=1), predicted=60.0), 0.0
+            events.ClassAdded(key, JobNumber(n % JOBS), key.decode(), Resources.of(CPU=1), predicted=60.0),
+            0.0,
         )
-        for action in scheduler.step(events.DemandChanged(key, n, TASKS_A_CLASS), 0.0):
+        for action in scheduler.step(events.DemandChanged(key, ClientNumber(n), TASKS_A_CLASS), 0.0):
             if isinstance(action, Grant):
                 leases.append(action.lease)
     spent, granted, now = 0.0, 0, 0.0
@@ -254,7 +256,7 @@ def turnover(nodes: int, rounds: int) -> dict[str, float]:
         start = time.thread_time()
         for _ in range(min(1000, rounds - begun)):
             now += 1e-5
-            for action in scheduler.step(events.LeaseReturned(leases.popleft()), now):
+            for action in scheduler.step(events.LeaseReturned(LeaseNumber(leases.popleft())), now):
                 if isinstance(action, Grant):
                     leases.append(action.lease)
                     granted += 1

@@ -18,11 +18,12 @@ All functions raise these errors:
 
 from __future__ import annotations
 
-from typing import Any, TypeVar, overload
+from typing import TypeVar, overload
 
 from rustray.client.session import current
 from rustray.errors import OptionError
 from rustray.model.option_checks import plain, text, type_text
+from rustray.wire.messages.queries import KvDelete, KvExists, KvGet, KvKeys, KvPut
 
 MAX_KEY_BYTES = 4 << 10
 MAX_VALUE_BYTES = (16 << 20) - (64 << 10)
@@ -36,7 +37,9 @@ def put(key: str | bytes, value: bytes, *, namespace: str | None = None, overwri
 
     A key has at most 4 KiB. A value is bytes or a buffer. Its limit is slightly below 16 MiB.
     """
-    return bool(_query("kv_put", namespace, _key(key), _value(value), bool(overwrite)))
+    return bool(
+        current().requests.query(KvPut(_namespace(namespace), _key(key), _value(value), bool(overwrite)))
+    )
 
 
 @overload
@@ -45,18 +48,18 @@ def get(key: str | bytes, default: None = None, *, namespace: str | None = None)
 def get(key: str | bytes, default: T, *, namespace: str | None = None) -> bytes | T: ...
 def get(key: str | bytes, default: T | None = None, *, namespace: str | None = None) -> bytes | T | None:
     """Return the value of a key, or `default` if the key does not exist."""
-    value: bytes | None = _query("kv_get", namespace, _key(key))
+    value: bytes | None = current().requests.query(KvGet(_namespace(namespace), _key(key)))
     return default if value is None else value
 
 
 def delete(key: str | bytes, *, namespace: str | None = None) -> bool:
     """Delete a key. Return whether it existed."""
-    return bool(_query("kv_delete", namespace, _key(key)))
+    return bool(current().requests.query(KvDelete(_namespace(namespace), _key(key))))
 
 
 def exists(key: str | bytes, *, namespace: str | None = None) -> bool:
     """Return whether a key exists."""
-    return bool(_query("kv_exists", namespace, _key(key)))
+    return bool(current().requests.query(KvExists(_namespace(namespace), _key(key))))
 
 
 @overload
@@ -68,16 +71,14 @@ def keys(prefix: str | bytes = "", *, namespace: str | None = None) -> list[str]
 
     Bytes that are not UTF-8 are escaped, as by `os.fsdecode`. The other functions accept such text.
     """
-    names: list[bytes] = _query("kv_keys", namespace, _key(prefix))
+    names: list[bytes] = current().requests.query(KvKeys(_namespace(namespace), _key(prefix)))
     if isinstance(prefix, str):
         return [name.decode(errors="surrogateescape") for name in names]
     return names
 
 
-def _query(what: str, namespace: str | None, *args: Any) -> Any:
-    session = current()
-    space = session.info["namespace"] if namespace is None else text("namespace", namespace)
-    return session.requests.query(what, space, *args)
+def _namespace(namespace: str | None) -> str:
+    return str(current().info["namespace"]) if namespace is None else text("namespace", namespace)
 
 
 def _key(key: str | bytes) -> bytes:

@@ -10,6 +10,7 @@ from rustray.api.actors import ActorHandle
 from rustray.client.session import auto_init
 from rustray.model.ids import ActorID, JobID, NodeID, PlacementGroupID, TaskID, make_object_id, task_of
 from rustray.runtime_env import RuntimeEnv
+from rustray.wire.messages.queries import ListNodes
 
 
 class RuntimeContext:
@@ -26,7 +27,7 @@ class RuntimeContext:
 
     def get_node_labels(self) -> dict[str, str]:
         """Return the labels of this node, including "ray.io/node-id"."""
-        nodes = self._session.requests.query("nodes", True)
+        nodes = self._session.requests.query(ListNodes(True))
         return next((row["labels"] for row in nodes if row["name"] == self.get_node_id()), {})
 
     def get_session_name(self) -> str:

@@ -20,11 +20,20 @@ from rustray.clusters import Contact
 from rustray.clusters.connection import reach
 from rustray.clusters.registry import ADDRESS_VARIABLE, default_cluster, is_name, preferred_name
 from rustray.errors import RustRayError, SessionError
+from rustray.wire.messages import queries
+from rustray.wire.messages.specs import Row
 
 T = TypeVar("T")
-Query = Callable[..., Any]
 
-QUERIES = ("nodes", "tasks", "actors", "objects", "metrics", "jobs", "heads")
+QUERIES: dict[str, queries.Query[list[Row]]] = {
+    "nodes": queries.ListNodes(),
+    "tasks": queries.CountTasks(),
+    "actors": queries.ListActors(),
+    "objects": queries.ListObjects(),
+    "metrics": queries.ClusterSamples(),
+    "jobs": queries.ListJobs(),
+    "heads": queries.ListHeads(),
+}
 """Queries that are passed to the cluster unchanged. Each returns rows."""
 LOG_LINES = 200
 AUTO = "auto"
@@ -73,7 +82,7 @@ class ClusterManager:
         """
         row = await asyncio.to_thread(_row, await self._find(name))
         is_reached = row["nodes"] or name in self.contacts.open
-        samples = await self.contacts.query(name, "metrics", 0.0) if is_reached else []
+        samples = await self.contacts.query(name, queries.ClusterSamples(0.0)) if is_reached else []
         return {**row, "metrics": json_value(samples[-1]) if samples else None}
 
     async def started(self, name: str) -> float | None:
@@ -96,15 +105,15 @@ class ClusterManager:
     async def query(self, name: str, what: str, since: float) -> object:
         """Return the answer to one of QUERIES. `since` is for "metrics", in seconds since the epoch."""
         await self._find(name)
-        arguments = (since,) if what == "metrics" else ()
-        return json_value(await self.contacts.query(name, what, *arguments))
+        query = queries.ClusterSamples(since) if what == "metrics" else QUERIES[what]
+        return json_value(await self.contacts.query(name, query))
 
     async def logs(self, name: str, process: str | None, lines: int) -> str:
         """Return the last log lines of all processes, or of one process, given by name or pid."""
         cluster = await self._find(name)
         return await asyncio.to_thread(cluster.logs, process, lines)
 
-    async def render(self, name: str | None, write: Callable[[Query], str]) -> str:
+    async def render(self, name: str | None, write: Callable[[queries.Querier], str]) -> str:
         """Return `write(query)` for the named or the default cluster, or "" if there is no default cluster."""
         if name is not None:
             await self._find(name)
@@ -208,9 +217,9 @@ class Contacts:
         """Names of the clusters whose connection is open or is being opened."""
         return list(self._connections)
 
-    async def query(self, cluster: str, what: str, *args: object) -> Any:
+    async def query(self, cluster: str, query: queries.Query[T]) -> T:
         """Return a cluster's answer to a query. Raises RustRayError, for example SessionError after `timeout`."""
-        return await self.call(cluster, lambda contact: contact.query(what, *args))
+        return await self.call(cluster, lambda contact: contact.query(query))
 
     async def call(self, cluster: str, ask: Callable[[Contact], T]) -> T:
         """Call `ask(connection)` in a thread. `ask` can send several queries. Raises the same errors as `query`."""

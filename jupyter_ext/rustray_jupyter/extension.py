@@ -15,6 +15,7 @@ from traitlets import Float
 from rustray.dashboard.columns import PanelTable
 from rustray.dashboard.feed import Feed
 from rustray.errors import RustRayError
+from rustray.wire.messages.queries import ClusterSamples
 from rustray_jupyter.clusters import QUERIES, ClusterManager, Contacts, connect
 from rustray_jupyter.handlers import (
     ClusterHandler,
@@ -105,7 +106,7 @@ class RustRayExtension(ExtensionApp):
     async def _last_work(self, cluster: str) -> float | None:
         since = datetime.now(UTC).timestamp() - 2 * self.activity_interval
         try:
-            return last_work(await self.contacts.query(cluster, "metrics", since))
+            return last_work(await self.contacts.query(cluster, ClusterSamples(since)))
         except RustRayError as error:
             self.log.info("Cannot check cluster %r for running tasks: %s", cluster, error)
             return None

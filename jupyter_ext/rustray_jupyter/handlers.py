@@ -25,9 +25,8 @@ from tornado import web
 
 import rustray.dashboard
 from rustray.clusters.registry import NameTakenError, preferred_name
-from rustray.dashboard import PANELS
+from rustray.dashboard import PANELS, prometheus
 from rustray.errors import ClusterStartError, OptionError, RustRayError, SessionError
-from rustray.metrics import prometheus
 from rustray.model.option_checks import unknown_name
 from rustray_jupyter.clusters import LOG_LINES, ClusterManager, NoSuchClusterError
 

@@ -25,11 +25,14 @@ from rustray.api.functions import changed_surroundings, class_environment, place
 from rustray.client.functions import OF_EVERY_ACTOR, Method
 from rustray.client.records import ERROR, Entry, Task
 from rustray.client.session import Session, auto_init, current
-from rustray.errors import OptionError, PendingCallsLimitExceeded, error_packing
+from rustray.errors import OptionError, PendingCallsLimitExceeded
 from rustray.model import ids
 from rustray.model.generic import T_co
 from rustray.model.options import ActorOptions, MethodOptions, NumReturns
 from rustray.serialization.annotations import lazy_signature
+from rustray.wire.messages.client_node import ActorArguments, ActorFailed, ActorUnreferenced, CreateActor
+from rustray.wire.messages.queries import FoundActor
+from rustray.wire.messages.specs import ActorSpec
 
 if TYPE_CHECKING:
     from rustray.api import signatures as typed
@@ -263,7 +266,7 @@ def create_actor(
         "limits": {"": threads, **options.concurrency_groups},
         "max_pending": options.max_pending_calls,
     }
-    spec = {
+    spec: ActorSpec = {
         "name": cls.name,
         "registered": options.name or "",
         "namespace": options.namespace or session.info["namespace"],
@@ -276,12 +279,10 @@ def create_actor(
         "resources": options.resource_request(),
         "runtime_env": env,
         "env_key": env_key,
-        "surroundings": tuple(changed_surroundings(session)),
+        "surroundings": changed_surroundings(session),
         "code": code.pickle,
         "handle": handle,
-        "args": None,
-        "deps": None,
-        **placement_fields(session, options),
+        **placement_fields(session, options),  # type: ignore[typeddict-item]
     }
     task = Task(0, _Constructor(cls.name), "__init__", b"", 1, 0, None)
     if args or kwargs:
@@ -293,27 +294,25 @@ def create_actor(
     missing = [entry for _at, entry in task.deps if not entry.ready]
     failed = _failed_argument(task)
     if not missing and failed is None:
-        spec["args"], spec["deps"] = task.message()[2:4]
-    spec["complete"] = not missing and failed is None
+        spec["arguments"] = task.packed_arguments()
     try:
         if spec["registered"]:
-            ok, value = session.requests.ask_head(
-                f"The actor {spec['registered']!r}", "create_actor", actor, spec, changes=True
-            ).fields
-            if not ok:
-                raise error_packing.unpack_error(value)
-            if value[0] != actor:
-                return ActorHandle.of(session, value[0], value[1], weak=True)
+            call = f"The actor {spec['registered']!r}"
+            found = session.requests.ask_head(CreateActor(0, actor, spec), call, changes=True).result(
+                FoundActor
+            )
+            if found.actor != actor:
+                return ActorHandle.of(session, found.actor, found.handle, weak=True)
         made = ActorHandle(session, session.actors.new_entry(actor, task.pins), handle)
     except KeyboardInterrupt:
-        session.send(("actor_unreferenced", actor))  # the head may have created it, and nobody gets a handle
+        session.send(ActorUnreferenced(actor))  # the head may have created it, and nobody gets a handle
         raise
     finally:
         session.objects.unpin(task.pins)  # the entry of a new actor keeps the arguments alive
     if not spec["registered"]:
-        session.send(("create_actor", 0, actor, spec))
+        session.send(CreateActor(0, actor, spec))
     if failed is not None:
-        session.send(("actor_failed", actor, failed))
+        session.send(ActorFailed(actor, failed))
     elif missing:
         _complete_later(session, actor, task, missing)
     return made
@@ -348,9 +347,9 @@ def _complete_later(session: Session, actor: bytes, task: Task, missing: list[En
             return
         failed = _failed_argument(task)
         if failed is not None:
-            session.send(("actor_failed", actor, failed))
+            session.send(ActorFailed(actor, failed))
         else:
-            session.send(("actor_arguments", actor, *task.message()[2:4]))
+            session.send(ActorArguments(actor, task.packed_arguments()))
 
     with session.objects.lock:
         task.missing = 1

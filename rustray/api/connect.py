@@ -27,6 +27,11 @@ from rustray.model import option_checks
 from rustray.model.options import job_options
 from rustray.system.limits import raise_file_limit
 from rustray.text.table import html_table
+from rustray.wire import builds
+from rustray.wire.codec import from_plain
+from rustray.wire.messages.client_node import Hello
+from rustray.wire.messages.queries import ReadLine, StopReading
+from rustray.wire.messages.specs import JobOptions, JobSpec
 
 CONNECT_TIMEOUT_S = 30.0
 ENGINES = ("ray", "dask")
@@ -306,24 +311,24 @@ def _connect(
 ) -> Session:
     raise_file_limit()  # not earlier, because the workers of a new server need the original limit
     sock = discovery.connect_to_node(path)
-    hello: dict[str, Any] = {
+    hello: JobSpec = {
         "pid": os.getpid(),
         "namespace": namespace,
         "name": name or program_name(),
-        "options": terms,
-        **driver_environment(),
+        "options": from_plain(terms, JobOptions),
+        "environment": driver_environment(),
     }
     surroundings = Surroundings()
     if runtime_env:
         prepared = runtime_envs.prepare(runtime_env, os.path.dirname(path))
-        hello["runtime_env"] = dict(prepared)
+        hello["environment"]["runtime_env"] = prepared
     output = Output(terminal.take if log_to_driver else None, has_logs=True)
     exit_reason = None if _server is None else _server.exit_reason
-    session = Session(sock, ("driver", hello), output, exit_reason=exit_reason)
+    session = Session(sock, Hello(builds.VERSIONS, "driver", hello), output, exit_reason=exit_reason)
     if log_to_driver:
         wait_warnings.attach(session)  # before `start`, because `start` may wait for a head
     session.start(CONNECT_TIMEOUT_S)
-    session.info["runtime_env"] = hello.get("runtime_env")
+    session.info["runtime_env"] = hello["environment"]["runtime_env"]
     session.info["socket"] = path
     session.surroundings = surroundings
     _attach(session, log_to_driver)
@@ -345,7 +350,10 @@ def _attach(session: Session, log_to_driver: bool) -> None:
     """Make `session` the session of this process, and show the output of its tasks."""
     set_current(session)
     session.on_end.append(session.code.watch_modules())
-    session.questions |= {"input": cells.read_line, "stop_input": cells.stop_reading}
+    session.questions.on(
+        ReadLine, lambda query, answer: answer(cells.read_line(query.prompt, query.question))
+    )
+    session.questions.on(StopReading, lambda query, answer: answer(cells.stop_reading(query.question)))  # type: ignore[func-returns-value]
     if log_to_driver:
         cells.attach(session)
     # The user may pickle a ref, for example into a file. Then its object stays until the session ends.

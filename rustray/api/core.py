@@ -26,6 +26,8 @@ from rustray.errors import OptionError, RustRayError, SessionError
 from rustray.model import ids, option_checks
 from rustray.model.option_checks import type_text
 from rustray.model.options import ActorOptions, NumReturns, TaskOptions
+from rustray.wire.messages.client_node import CancelObject
+from rustray.wire.messages.queries import CopyToNodes, FindActor, GetResources, ListGoneNodes, ListNodes
 from rustray.wire.security import split_address
 
 if TYPE_CHECKING:
@@ -271,7 +273,7 @@ def put(
         serialization.serialize(value, "the value given to put()"), in_store=True
     )
     nodes = [ids.node_of(session.client)]
-    session.requests.query_until_answered("version_copy", ref.binary(), nodes, replicas, [], False)
+    session.requests.query_until_answered(CopyToNodes(ref.binary(), nodes, replicas, [], False))
     session.objects.replicate(ref, replicas)  # replaces lost copies
     return ref
 
@@ -381,7 +383,7 @@ def cancel(ref: Any, *, force: bool = False, recursive: bool = True) -> None:
         if not ref._entry.owned:
             if (other := session.objects.submitter_of(ref)) is not None:
                 return other.cancel(ref, force, recursive)
-            session.send(("cancel", ref.binary(), force, recursive))
+            session.send(CancelObject(ref.binary(), force, recursive))
     if task is not None:
         if force and task.target.kind == "actor":
             raise ValueError(
@@ -480,7 +482,7 @@ def get_actor(name: str, namespace: str | None = None) -> ActorHandle:
     session = auto_init()
     name = option_checks.text("name", name)
     namespace = option_checks.text_or_none("namespace", namespace or None) or session.info["namespace"]
-    actor, handle = session.requests.query("actor_named", name, namespace)
+    actor, handle = session.requests.query(FindActor(name, namespace))
     return ActorHandle.of(session, actor, handle, weak=True)
 
 
@@ -498,7 +500,9 @@ def nodes() -> list[dict[str, Any]]:
     - "DeathReasonMessage": why it has left the cluster, or "".
     - "Available" (not in Ray): the free part of its resources.
     """
-    return [_node(row) for query in ("nodes", "gone_nodes") for row in auto_init().requests.query(query)]
+    return [
+        _node(row) for query in (ListNodes(), ListGoneNodes()) for row in auto_init().requests.query(query)
+    ]
 
 
 def _node(row: dict[str, Any]) -> dict[str, Any]:
@@ -521,11 +525,11 @@ def _node(row: dict[str, Any]) -> dict[str, Any]:
 
 def cluster_resources() -> dict[str, float]:
     """Return the total resources of the cluster, such as {"CPU": 16.0}. Memory is in bytes."""
-    total: dict[str, float] = auto_init().requests.query("resources")[0]
+    total: dict[str, float] = auto_init().requests.query(GetResources()).total
     return total
 
 
 def available_resources() -> dict[str, float]:
     """Return the free resources of the cluster, such as {"CPU": 3.0}. Memory is in bytes."""
-    free: dict[str, float] = auto_init().requests.query("resources")[1]
+    free: dict[str, float] = auto_init().requests.query(GetResources()).available
     return {name: amount for name, amount in free.items() if amount > 0}

@@ -17,6 +17,7 @@ from rustray.model.ids import node_of
 from rustray.model.option_checks import type_text
 from rustray.text import amounts, byte_size, duration, holder_text, state_of, text_of
 from rustray.util.placement_group import PlacementGroup
+from rustray.wire.messages.queries import CompleteDescription, ExplainTask, ListGroups
 
 
 class Explanation:
@@ -143,11 +144,11 @@ def explain(
     if isinstance(task, list | tuple):
         return _explain_first(task)
     if isinstance(task, str):
-        return Explanation(session.requests.query("explain_task", str(task)))
+        return Explanation(session.requests.query(ExplainTask(str(task))))
     if isinstance(task, ActorHandle):
         details: dict[str, Any] = {"state": "actor", "actor": task._channel.id}
     elif isinstance(task, PlacementGroup):
-        rows = session.requests.query("group_table", task.id)
+        rows = session.requests.query(ListGroups(task.id.binary()))
         row = rows[0] if rows else {"state": "unknown", "reason": ""}
         facts = {
             "state": "group",
@@ -164,7 +165,7 @@ def explain(
             raise SessionError.shut_down("explain()")
         entry = task._entry
         if entry.state == PENDING and not entry.owned:
-            return Explanation(session.requests.query("explain_task", task.hex()))
+            return Explanation(session.requests.query(ExplainTask(task.hex())))
         details = session.describer.of_entry(entry)
     else:
         raise OptionError(
@@ -172,7 +173,7 @@ def explain(
         )
     if session.head.lost_since is not None and "task" in details:
         return Explanation(details | _without_head(session, details))
-    return Explanation(session.requests.query("explained", details))
+    return Explanation(session.requests.query(CompleteDescription(details)))
 
 
 def _without_head(session: Session, details: Mapping[str, Any]) -> dict[str, Any]:

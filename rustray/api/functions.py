@@ -8,7 +8,7 @@ import os
 import sys
 from collections.abc import Callable, Mapping
 from types import CodeType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from rustray import runtime_env as runtime_envs
 from rustray import serialization
@@ -25,6 +25,7 @@ from rustray.model.options import ActorOptions, TaskOptions
 from rustray.model.strategies import PlacementGroupSchedulingStrategy, constraint_of
 from rustray.serialization.bindings import Bindings
 from rustray.system.files import module_path
+from rustray.wire.messages.specs import ClassSpec, ConstraintSpec, Environment, PlacingSpec
 from rustray.wire.security import TOKEN_VARIABLE
 
 KEY_BYTES = 16
@@ -209,21 +210,26 @@ def scheduling_class(
     folder = surroundings.folder_number()  # a worker enters the folder only at the start of a lease
     named = repr((session.info["job"], sorted(resources.items()), places, place, folder)).encode()
     class_key = hashlib.sha1(key + env_key + named, usedforsecurity=False).digest()[:KEY_BYTES]
-    spec = {"name": name, "function": content or key, "resources": resources, "runtime_env": env}
-    spec |= {"env_key": env_key, **places}
+    spec: ClassSpec = {
+        "name": name,
+        "function": content or key,
+        "resources": resources,
+        "runtime_env": env,
+        "env_key": env_key,
+        **places,
+    }
     return key, session.leases.scheduling_class(
         class_key, Code(key, code.pickle, name, tuple(code.refs), place), spec
     )
 
 
-def placement_fields(session: Session, options: TaskOptions | ActorOptions) -> dict[str, Any]:
+def placement_fields(session: Session, options: TaskOptions | ActorOptions) -> PlacingSpec:
     """Return the fields of a specification that describe the placement and the urgency of tasks or an actor.
 
-    They are "constraint" (see `scheduler.events`), "group" (the placement group for child tasks), "priority",
-    "preemptible" and "retriable" (see `scheduler.events.ClassAdded`). Fields with default values are omitted.
+    Fields with default values are omitted.
     """
     strategy = options.scheduling_strategy
-    spec: dict[str, Any] = {}
+    spec: PlacingSpec = {}
     constraint = constraint_of(strategy, options.label_selector, options.fallback_strategy)
     if isinstance(strategy, PlacementGroupSchedulingStrategy):
         strategy.check_fits(options.resource_request())
@@ -235,7 +241,7 @@ def placement_fields(session: Session, options: TaskOptions | ActorOptions) -> d
             constraint = {"group": session.hooks.placement_group[0]}
             spec["group"] = session.hooks.placement_group
     if constraint:
-        spec["constraint"] = constraint
+        spec["constraint"] = cast(ConstraintSpec, constraint)
     if options.priority:
         spec["priority"] = options.priority
     if isinstance(options, TaskOptions):
@@ -246,7 +252,7 @@ def placement_fields(session: Session, options: TaskOptions | ActorOptions) -> d
     return spec
 
 
-def driver_environment() -> dict[str, Any]:
+def driver_environment() -> Environment:
     """Return the environment variables, working directory, module path and warning filters for the workers.
 
     The token of the cluster is omitted, because tasks could read it and heads would write it to disk.
@@ -254,7 +260,13 @@ def driver_environment() -> dict[str, Any]:
     folder = os.getcwd()
     path = [os.path.abspath(entry) if os.path.exists(entry or folder) else entry for entry in module_path()]
     env = {name: value for name, value in os.environ.items() if name != TOKEN_VARIABLE}
-    return {"env": env, "cwd": folder, "sys_path": path, "warnings": runtime_envs.warning_filters()}
+    return {
+        "env": env,
+        "cwd": folder,
+        "sys_path": path,
+        "runtime_env": None,
+        "warnings": runtime_envs.warning_filters(),
+    }
 
 
 def changed_surroundings(session: Session) -> Changes:

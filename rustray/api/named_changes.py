@@ -13,7 +13,8 @@ from rustray.client.objects import ObjectRef
 from rustray.client.records import inline, packed_size
 from rustray.client.session import Session, serialize_with_objects
 from rustray.errors import OptionError, SessionError
-from rustray.model.ids import node_of
+from rustray.model.ids import NodeNumber, node_of
+from rustray.wire.messages import queries
 
 MAX_INLINE = 4 << 10
 """The largest pickled value that the heads store themselves, in bytes. Larger values are in the object store."""
@@ -23,12 +24,12 @@ _MEMORY_MAP = b"rustray.integrations.numpy_memmap"
 
 def store_all(
     session: Session, values: dict[str, Any], copies: Sequence[tuple[bool, int]]
-) -> tuple[list[dict[str, Any]], list[ObjectRef]]:
+) -> tuple[list[queries.NewVersion], list[ObjectRef]]:
     """Store values with their replicas. `copies` has `durable` and `replicas` of each.
 
     Return the fields of their versions, and refs. Keep the refs until the versions are committed.
     """
-    versions, refs, nodes = [], [], list[int]()
+    versions, refs, nodes = [], [], list[NodeNumber]()
     try:
         for (name, value), (durable, replicas) in zip(values.items(), copies, strict=True):
             fields, ref = _store(session, name, value, durable, replicas)
@@ -36,25 +37,25 @@ def store_all(
             refs.append(ref)
             if not fields["object"]:
                 continue
-            fields["nodes"] = session.requests.ask("keep", fields["object"]).fields[1]
+            fields["nodes"] = session.requests.query(queries.KeepObject(fields["object"]))
             if len(fields["nodes"]) < replicas:
                 question = fields["object"], fields["nodes"], replicas, nodes, True
-                fields["nodes"] = session.requests.query_until_answered("version_copy", *question)
+                fields["nodes"] = session.requests.query_until_answered(queries.CopyToNodes(*question))
                 if not fields["nodes"]:
                     raise SessionError(f"No node can keep the value {name!r}. Add a node: rustray scale 1.")
             nodes = nodes or fields["nodes"]  # a reader of all values then finds them on one node
     except BaseException:
         # This node may keep an object even if its answer to `keep` has not arrived.
         own = [node_of(session.client)]
-        objects = [(fields["object"], fields["nodes"] or own) for fields in versions if fields["object"]]
-        session.requests.notify_head("version_abandon", objects)
+        objects = {fields["object"]: fields["nodes"] or own for fields in versions if fields["object"]}
+        session.requests.notify_head(queries.AbandonVersions(objects))
         raise
     return versions, refs
 
 
 def _store(
     session: Session, name: str, value: Any, durable: bool, replicas: int
-) -> tuple[dict[str, Any], ObjectRef]:
+) -> tuple[queries.NewVersion, ObjectRef]:
     """Store a value on this node. Return the fields of its version (`head.versions.Version`), and a ref."""
     if type(value) is ObjectRef:
         raise TypeError("A ref cannot be a named value. Store its value: put(rustray.get(ref), name=...).")
@@ -78,7 +79,7 @@ def _store(
         digest.update(buffer)
     is_small = packed_size(packed) <= MAX_INLINE and not packed.refs and not durable and replicas == 1
     stored = session.writer.put_pickled(packed, in_store=not is_small)
-    fields: dict[str, Any] = {
+    fields: queries.NewVersion = {
         "digest": digest.digest(),
         "size": packed_size(packed),
         "value": None,
@@ -115,10 +116,7 @@ def commit(
     puts: Any = (),
     deletes: Any = (),
     aliases: Any = (),
-) -> dict[str, Any]:
+) -> queries.Committed:
     """Commit changes. Wait until changes of durable values are on disk. Return the commit's result."""
     changes = (list(reads), list(prefixes), list(puts), list(deletes), list(aliases))
-    result: dict[str, Any] = session.requests.query(
-        "version_commit", session.client, namespace, snapshot, *changes
-    )
-    return result
+    return session.requests.query(queries.CommitVersions(namespace, session.client, snapshot, *changes))

@@ -31,6 +31,7 @@ from rustray.model.ids import node_of
 from rustray.model.option_checks import suggestion
 from rustray.text import byte_size
 from rustray.text.table import Column, Table
+from rustray.wire.messages import queries
 
 T = TypeVar("T")
 
@@ -43,8 +44,6 @@ _COLUMNS = {
 }
 
 Selector = int | str | None
-Found = dict[str, Any]
-"""A version as the head describes it: see `head.version_queries`."""
 _DELETED = object()
 
 
@@ -63,8 +62,8 @@ def put(
     namespace = _checked_namespace(namespace)
     name, keep = _name(name), 0 if keep is None else option_checks.count(least=1)("keep", keep)
     if durable is None or replicas is None:  # like the newest version
-        (like,) = session.requests.query("version_copies", namespace, [name])
-        durable, replicas = like[0] if durable is None else durable, replicas or like[1]
+        (like,) = session.requests.query(queries.FindSafety(namespace, [name]))
+        durable, replicas = like.durable if durable is None else durable, replicas or like.replicas
     reads = [] if expect is None else [(name, None, option_checks.count(least=0)("expect", expect))]
     (fields,), (ref,) = named_changes.store_all(session, {name: value}, [(durable, replicas)])
     named_changes.commit(session, namespace, reads=reads, puts=[(name, keep, fields)])
@@ -105,15 +104,16 @@ def ref(name: str, *, version: int | str | None = None, namespace: str | None = 
 
 def names(prefix: str = "", *, namespace: str | None = None) -> list[str]:
     """Return the sorted names of all values whose names start with `prefix`."""
-    rows = current().requests.query("version_names", _checked_namespace(namespace), prefix)
+    rows = current().requests.query(queries.ListNames(_checked_namespace(namespace), prefix))
     return [row["name"] for row in rows]
 
 
 def list_names(*, namespace: str | None = None) -> Table:
     """Return a row for each name: name, version, time, size, and origin, the notebook or namespace that stored it."""
-    rows = current().requests.query("version_names", _checked_namespace(namespace), "")
-    rows = [{**row, "origin": row["info"]["origin"]} for row in rows]
-    return Table(rows, {"name": Column("name"), **_COLUMNS})
+    rows = current().requests.query(queries.ListNames(_checked_namespace(namespace), ""))
+    return Table(
+        [{**row, "origin": row["info"]["origin"]} for row in rows], {"name": Column("name"), **_COLUMNS}
+    )
 
 
 def versions(name: str, *, namespace: str | None = None) -> Table:
@@ -122,7 +122,7 @@ def versions(name: str, *, namespace: str | None = None) -> Table:
     "copies" is the number of nodes that keep the value. It is None for small values, which all heads keep.
     It is 0 for a durable value that is only on disk.
     """
-    rows = current().requests.query("version_list", _checked_namespace(namespace), _name(name))
+    rows = current().requests.query(queries.ListVersions(_checked_namespace(namespace), _name(name)))
     return Table(rows, {**_COLUMNS, "aliases": Column("aliases", ", ".join)}, f"{name!r} has no versions.")
 
 
@@ -165,9 +165,9 @@ class Snapshot(Mapping[str, Any]):
     def __init__(self, session: Session, namespace: str | None = None) -> None:
         self._session = session
         self._namespace = _checked_namespace(namespace)
-        self._found: dict[tuple[str, Selector], Found | None] = {}
+        self._found: dict[tuple[str, Selector], queries.VersionRow | None] = {}
         """The head's answers. They remain valid, because a snapshot never changes."""
-        answer = session.requests.query("snapshot_open", session.client, self._namespace)
+        answer = session.requests.query(queries.OpenSnapshot(self._namespace, session.client))
         self._number, self.commit, rows = answer
         self._ahead = ReadAhead(session.objects, session.sharing, session.reader)
         self._names = None if rows is None else self._remember(rows)
@@ -184,13 +184,13 @@ class Snapshot(Mapping[str, Any]):
         if self._number:
             number, self._number = self._number, 0
             self._ahead.clear()
-            self._session.requests.notify_head("snapshot_close", number)
+            self._session.requests.notify_head(queries.CloseSnapshot(number))
 
     def __del__(self) -> None:
         if getattr(self, "_number", 0):  # the program has not closed it
-            self._session.requests.notify_head_later("snapshot_close", self._number)
+            self._session.requests.notify_head_later(queries.CloseSnapshot(self._number))
 
-    def _remember(self, rows: list[Found]) -> list[str]:
+    def _remember(self, rows: list[queries.VersionRow]) -> list[str]:
         """Remember the versions that the head has sent with a list of names. Return the names."""
         self._found.update(
             {(row["name"], None): row for row in rows if row["copies"] is not None or row["value"]}
@@ -203,14 +203,14 @@ class Snapshot(Mapping[str, Any]):
         if not self._number:
             raise SessionError("This snapshot or transaction is closed. Use it inside the with block.")
 
-    def _find(self, name: str, version: Selector) -> Found | None:
+    def _find(self, name: str, version: Selector) -> queries.VersionRow | None:
         self._check_open()
         if (name, version) in self._found:
             return self._found[name, version]
         if self._names is not None and name not in self._names:
             return None
         question = self._namespace, name, version, self.commit
-        rows: list[Found] = self._session.requests.query("snapshot_find", *question)
+        rows: list[queries.VersionRow] = self._session.requests.query(queries.FindInSnapshot(*question))
         if version is None:
             self._remember(rows)  # the program will probably read the following names, too
         return self._found.setdefault((name, version), rows[0] if rows and rows[0]["name"] == name else None)
@@ -224,7 +224,7 @@ class Snapshot(Mapping[str, Any]):
         """Return an `ObjectRef` of a value, without reading it."""
         return _ref(self._session, self._checked(key))
 
-    def _checked(self, key: str | tuple[str, int | str]) -> Found:
+    def _checked(self, key: str | tuple[str, int | str]) -> queries.VersionRow:
         name, version = key if isinstance(key, tuple) else (key, None)
         found = self._find(name, version)
         if found is None:
@@ -237,7 +237,7 @@ class Snapshot(Mapping[str, Any]):
         self._check_open()
         if self._names is not None:
             return [name for name in self._names if name.startswith(prefix)]
-        rows = self._session.requests.query("snapshot_names", self._namespace, prefix, self.commit)
+        rows = self._session.requests.query(queries.ListSnapshot(self._namespace, prefix, self.commit))
         return self._remember(rows)
 
     def __contains__(self, key: object) -> bool:
@@ -275,7 +275,7 @@ class Transaction(Snapshot, MutableMapping[str, Any]):
         values = {name: value for name, value in self._changes.items() if value is not _DELETED}
         try:
             changed = [*values, *(name for name, _all in deletes)]
-            copies = self._session.requests.query("version_copies", self._namespace, changed)
+            copies = self._session.requests.query(queries.FindSafety(self._namespace, changed))
             versions, _refs = named_changes.store_all(self._session, values, copies[: len(values)])
         except BaseException:
             self.close()
@@ -289,12 +289,12 @@ class Transaction(Snapshot, MutableMapping[str, Any]):
         )
         self.commit = result["commit"]
 
-    def _find(self, name: str, version: Selector) -> Found | None:
+    def _find(self, name: str, version: Selector) -> queries.VersionRow | None:
         found = super()._find(name, version)
         self._reads[name, version] = found["version"] if found is not None else 0
         return found
 
-    def _checked(self, key: str | tuple[str, int | str]) -> Found:
+    def _checked(self, key: str | tuple[str, int | str]) -> queries.VersionRow:
         try:
             return super()._checked(key)
         except VersionGoneError as error:  # another cluster has removed it from the durable store
@@ -413,12 +413,12 @@ class Watch(Iterator[ObjectRef]):
             self._accept(*await asyncio.get_running_loop().run_in_executor(None, self._fetch))
         return self._ready.popleft()
 
-    def _fetch(self) -> Any:
+    def _fetch(self) -> queries.NewVersions:
         """Ask for new versions. The answer comes within a few seconds, even if there are no new versions."""
         question = self._namespace, self._name, self._after + 1
-        return self._session.requests.query_until_answered("version_wait", *question, gives_up=False)
+        return self._session.requests.query_until_answered(queries.AwaitVersions(*question), gives_up=False)
 
-    def _accept(self, last: int, rows: list[Found]) -> None:
+    def _accept(self, last: int, rows: list[queries.VersionRow]) -> None:
         oldest = rows[0]["version"] if rows else last + 1
         if oldest > self._after + 1:
             after, self._after = self._after, oldest - 1
@@ -448,7 +448,7 @@ def watch(name: str, *, after: int | None = None, namespace: str | None = None) 
     """
     session, space, name = current(), _checked_namespace(namespace), _name(name)
     if after is None:
-        last, rows = session.requests.query("version_wait", space, name, 0)
+        last, rows = session.requests.query(queries.AwaitVersions(space, name, 0))
         after = rows[-1]["version"] - 1 if rows else last
     return Watch(session, space, name, option_checks.count(least=0)("after", after))
 
@@ -465,16 +465,16 @@ def _checked_namespace(namespace: str | None) -> str:
     return "" if namespace is None else option_checks.text("namespace", namespace)
 
 
-def _find(session: Session, namespace: str, name: str, version: Selector) -> Found:
+def _find(session: Session, namespace: str, name: str, version: Selector) -> queries.VersionRow:
     """Return a version, or raise ObjectNotFoundError."""
     version = option_checks.plain(version)
     if type(version) not in (int, str, type(None)):
         raise OptionError(f"version={version!r} is not valid: it must be a number or an alias.")
-    found: Found | None = session.requests.query("version_find", namespace, name, version)
+    found: queries.VersionRow | None = session.requests.query(queries.FindVersion(namespace, name, version))
     if found is not None:
         return found
-    if not (rows := session.requests.query("version_list", namespace, name)):
-        known = [row["name"] for row in session.requests.query("version_names", namespace, "")]
+    if not (rows := session.requests.query(queries.ListVersions(namespace, name))):
+        known = [row["name"] for row in session.requests.query(queries.ListNames(namespace, ""))]
         empty = "If another cluster has this value, call rustray.shutdown() and connect to that cluster."
         advice = "rustray.names() lists all names." if known else empty
         raise ObjectNotFoundError(f"No value is named {name!r}.{suggestion(name, known)} {advice}")
@@ -487,7 +487,7 @@ def _find(session: Session, namespace: str, name: str, version: Selector) -> Fou
     )
 
 
-def _find_loaded(session: Session, namespace: str, name: str, version: Selector) -> Found:
+def _find_loaded(session: Session, namespace: str, name: str, version: Selector) -> queries.VersionRow:
     """Return a version whose value is in memory. If it is removed before it is loaded, look again."""
     found = _find(session, namespace, name, version)
     while True:
@@ -499,15 +499,18 @@ def _find_loaded(session: Session, namespace: str, name: str, version: Selector)
                 raise
 
 
-def _load(session: Session, namespace: str, found: Found) -> Found:
+def _load(session: Session, namespace: str, found: queries.VersionRow) -> queries.VersionRow:
     """Let a node load a durable version that is only on disk. Return `found`, which then has its object."""
     if found["durable"] and not found["copies"]:
         question = session.client, namespace, found["name"], found["version"]
-        found.update(object=session.requests.query_until_answered("version_load", *question), copies=1)
+        found["object"], found["copies"] = (
+            session.requests.query_until_answered(queries.LoadVersion(*question)),
+            1,
+        )
     return found
 
 
-def _ref(session: Session, found: Found) -> ObjectRef:
+def _ref(session: Session, found: queries.VersionRow) -> ObjectRef:
     if classes := found["info"].get("classes"):
         from rustray.serialization.classes import reuse_classes
 
@@ -523,7 +526,7 @@ def _ref(session: Session, found: Found) -> ObjectRef:
     return session.sharing.ref_of(found["object"])
 
 
-def _value(session: Session, found: Found, timeout: float | None) -> object:
+def _value(session: Session, found: queries.VersionRow, timeout: float | None) -> object:
     try:
         return session.reader.get([_ref(session, found)], timeout)[0]
     except DeserializationError as error:

@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from rustray.api.core import wait
-from rustray.client.node_link import Reply
 from rustray.client.objects import ObjectRef
 from rustray.client.records import ERROR
 from rustray.client.session import Session, current
@@ -22,6 +21,7 @@ from rustray.errors.error_packing import read_summary
 from rustray.integrations.ipykernel import kernel_shell
 from rustray.model.option_checks import type_text
 from rustray.text import rate_text, short_duration, time_left
+from rustray.wire.messages.queries import ExpectedRunTimes
 
 COUNT_EVERY_S = 0.25
 SHARE = 10
@@ -205,22 +205,16 @@ class RunTimeQuery:
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        self._reply: Reply | None = None
         self._asked = float("-inf")
         self._keys: frozenset[bytes] = frozenset()
-        self._known: RunTimes = {}
+        self._known: dict[bytes, float] = {}
 
     def get(self, now: float, keys: Collection[bytes]) -> RunTimes:
         """Return the run times that have arrived. If the last request is old, request the run times of `keys`."""
-        if self._reply is not None and self._reply.ready:
-            fields, self._reply = self._reply.fields, None
-            if fields and fields[0]:
-                self._known.update(fields[1])
         has_new = not self._keys.issuperset(keys)
-        if keys and self._reply is None and (has_new or now - self._asked >= ASK_EVERY_S):
+        if keys and (has_new or now - self._asked >= ASK_EVERY_S):
             self._asked, self._keys = now, frozenset(keys)
-            number, self._reply = self._session.requests.begin()
-            self._session.send(("query", number, "expected", (list(keys),)))
+            self._session.requests.query_soon(ExpectedRunTimes(list(keys)), self._known.update)
         return self._known
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from html import escape
 from typing import Any
@@ -15,6 +15,7 @@ from rustray.metrics.task_events import RUNNING, Event, chrome_trace
 from rustray.model.resources import is_shown
 from rustray.text import byte_size, duration
 from rustray.text.table import html_table
+from rustray.wire.messages import queries
 
 TIMELINE_FILE = "timeline.json"
 """The default file of the commands that write a trace."""
@@ -128,8 +129,17 @@ class ClusterStatus:
 
 def status() -> ClusterStatus:
     """Return the status of the connected cluster. Raises SessionError without a connection."""
+    return query_status(current().requests.query)
+
+
+def query_status(query: queries.Querier) -> ClusterStatus:
+    nodes, workers, store = (
+        query(queries.ListNodes()),
+        query(queries.ListWorkers()),
+        query(queries.StoreStats()),
+    )
     return cluster_status(
-        *map(current().requests.query, ("nodes", "workers", "store", "metrics", "functions"))
+        nodes, workers, store, query(queries.ClusterSamples()), query(queries.ListEstimates())
     )
 
 
@@ -206,17 +216,17 @@ def timeline(filename: str | os.PathLike[str] | None = None) -> list[dict[str, A
     return None
 
 
-def task_events(query: Callable[..., Any]) -> list[Event]:
+def task_events(query: queries.Querier) -> list[Event]:
     """Return all stored events, oldest first, and one event with the outcome RUNNING per running task."""
     events: list[Event] = []
     cursor = 0
     while True:
-        answer = query("task_events", cursor)
+        answer = query(queries.ListTaskEvents(cursor))
         events += answer["events"]
         if not answer["events"] or answer["next"] == cursor:
             now = time.time()
             events += [
-                (since, max(0.0, now - since), node, pid, function, RUNNING, task)
+                Event(since, max(0.0, now - since), node, pid, function, RUNNING, task)
                 for since, node, pid, function, task in answer["running"]
             ]
             return events

@@ -7,22 +7,20 @@ import socket
 import sys
 import time
 from argparse import SUPPRESS, _MutuallyExclusiveGroup
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from typing import Any
 
 from rustray.clusters import discovery, registry
 from rustray.clusters.connection import reach
 from rustray.clusters.registry import ADDRESS_VARIABLE, Process
 from rustray.errors import ClusterStartError
 from rustray.text.command_line import Parser
+from rustray.wire.messages.queries import Querier
 from rustray.wire.security import split_address
 
 LEADER_TIMEOUT_S = 4.0  # How long to wait for a leader, in seconds. An election takes less.
 CONNECT_TIMEOUT_S = 1.0
-
-Query = Callable[..., Any]
 
 
 def add_name(command: Parser, default: str = "the newest cluster") -> _MutuallyExclusiveGroup:
@@ -51,7 +49,7 @@ def add_address(command: Parser) -> None:
 
 
 @contextmanager
-def connected(address: str) -> Iterator[tuple[Query, Process]]:
+def connected(address: str) -> Iterator[tuple[Querier, Process]]:
     """Connect to a cluster. Yields a function for queries, and the node that answers them."""
     if path := discovery.find_node(address):
         _joined(os.path.dirname(path))  # a node does not listen before it has joined

@@ -18,12 +18,12 @@ import rustray.clusters
 from rustray.api.explain import Explanation
 from rustray.api.status import TIMELINE_FILE, task_events, write
 from rustray.cache import results
-from rustray.cli.common import Query, add_address, connected, reachable
+from rustray.cli.common import add_address, connected, reachable
 from rustray.clusters import registry
 from rustray.clusters.registry import CONNECTION_FILE, Process
+from rustray.dashboard import prometheus
 from rustray.errors import OptionError, RustRayError
 from rustray.head.commands import NODE_LEFT
-from rustray.metrics import prometheus
 from rustray.metrics.task_events import chrome_trace
 from rustray.model import ids
 from rustray.model.ids import is_internal_code
@@ -33,6 +33,7 @@ from rustray.text import byte_size, counted, demand_text, infeasible_text, short
 from rustray.text.command_line import Parser
 from rustray.text.table import Column, Table
 from rustray.util.state import MAX_SUMMED, sum_objects
+from rustray.wire.messages import queries
 
 SHOW_DEAD_S = 900.0  # how long dead nodes are shown, in seconds
 SHOW_LEFT_S = 60.0  # the same for stopped nodes
@@ -109,7 +110,7 @@ def add_commands(parser: Parser) -> None:
 def run(options: argparse.Namespace) -> int:
     with connected(options.name or options.address) as (query, node):
         status = _status(query, node)
-        tasks = query("tasks")
+        tasks = query(queries.CountTasks())
     if options.json:
         print(json.dumps(status, indent=2))
     else:
@@ -117,11 +118,11 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
-def _status(query: Query, node: Process) -> Row:
+def _status(query: queries.Querier, node: Process) -> Row:
     """Return the content for --json."""
     title = registry.cluster_of(node.folder)
-    leadership = query("leader")
-    sample = (query("metrics") or [{}])[-1]  # the list is empty before the first measurement
+    leadership = query(queries.GetLeader())
+    sample = (query(queries.ClusterSamples()) or [{}])[-1]  # the list is empty before the first measurement
     token_file = registry.token_file(registry.clusters().get(title, ()))
     return {
         "name": title if registry.is_name(title) else "",
@@ -129,12 +130,12 @@ def _status(query: Query, node: Process) -> Row:
         "epoch": leadership["epoch"],
         "nodes": [
             {**{field: row.get(field) for field in NODE_FIELDS}, "alive": row.get("alive", True)}
-            for row in query("nodes", True)
+            for row in query(queries.ListNodes(True))
         ],
-        "gone_nodes": recently_gone(query("gone_nodes"), time.time()),
+        "gone_nodes": recently_gone(query(queries.ListGoneNodes()), time.time()),
         "waiting": [
             {field: row[field] for field in ("job", "class", "wanted", "held", "infeasible")}
-            for row in query("waiting")
+            for row in query(queries.ListWaiting())
         ],
         "tasks_per_s": sample.get("tasks_per_s", 0.0),
         "memory": {"used_bytes": sample.get("memory", 0), "total_bytes": sample.get("memory_total", 0)},
@@ -257,16 +258,22 @@ def run_explain(options: argparse.Namespace) -> int:
     """Explain one task by its id, or all waiting tasks of a function. Return 1 if no such task is waiting."""
     with connected(options.address) as (query, _process):
         if ids.is_id(options.task):
-            explanation = Explanation(query("explain_task", options.task))
+            explanation = Explanation(query(queries.ExplainTask(options.task)))
             print(json.dumps(explanation.plain(), indent=2) if options.json else explanation)
             return 0
-        counts = {row["function"]: row["count"] for row in query("tasks") if row["state"] == "waiting"}
+        counts = {
+            row["function"]: row["count"] for row in query(queries.CountTasks()) if row["state"] == "waiting"
+        }
         rows = [
-            {"tasks": counts.get(row["class"], 0), **row, **query("explain", row["key"], row["client"])}
-            for row in query("waiting")
+            {
+                "tasks": counts.get(row["class"], 0),
+                **row,
+                **query(queries.ExplainClass(row["key"], row["client"])),
+            }
+            for row in query(queries.ListWaiting())
             if row["class"] == options.task
         ]
-        names = query("names")
+        names = query(queries.ListCodeNames())
     for row in rows:
         del row["key"]
     if options.json:
@@ -304,7 +311,7 @@ def run_cache(options: argparse.Namespace) -> int:
 
 def run_memory(options: argparse.Namespace) -> int:
     with connected(options.address) as (query, _process):
-        nodes = query("objects", MAX_SUMMED)
+        nodes = query(queries.ListObjects(MAX_SUMMED))
     rows = sum_objects(nodes)
     if options.json:
         print(json.dumps(rows, indent=2))

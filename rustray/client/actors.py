@@ -18,8 +18,9 @@ from rustray.client.records import VALUE, Entry, Task, TaskMetrics, WorkerHooks
 from rustray.client.task_queue import BATCH, MAX_FRAME_BYTES
 from rustray.client.tasks import Tasks
 from rustray.errors import ActorDiedError, ActorUnavailableError, error_packing
-from rustray.model.ids import is_internal_code
+from rustray.model.ids import NO_CLIENT, ClientNumber, is_internal_code
 from rustray.wire.frames import Connection, Message
+from rustray.wire.messages.client_node import ActorDead, ActorUnreferenced, ConnectActor, KillActor
 from rustray.wire.page import LeasePage
 
 MAX_IN_FLIGHT = 4096
@@ -77,7 +78,7 @@ class ActorChannel:
         self._state = CLOSED
         self._connection: Connection | None = None
         self._page: LeasePage | None = None
-        self.worker = 0  # client number of the actor's process, also after its end
+        self.worker = NO_CLIENT  # client number of the actor's process, also after its end
         self._pinned = False
         """Whether the channel counts as a handle."""
         self.dead: bytes | None = None  # the packed error of all calls if the actor has died for good
@@ -192,7 +193,7 @@ class ActorChannel:
         """Ask the node for a connection to a newer process than `worker`. The caller has the lock."""
         if self._state is CLOSED:
             self._state = REQUESTED
-            self._actors.send(("connect_actor", self.id, self.worker))
+            self._actors.send(ConnectActor(self.id, self.worker))
 
     def kill(self, no_restart: bool) -> None:
         """Kill the actor. Later calls wait for the restarted actor, if it restarts."""
@@ -200,7 +201,7 @@ class ActorChannel:
             if self._state is OPEN:
                 self.dispatch()  # the waiting calls belong to the process that is killed
                 self._state = KILLED
-            self._actors.send(("kill_actor", self.id, no_restart))
+            self._actors.send(KillActor(self.id, no_restart))
 
     def report_taken(self, task: Task, count: int) -> None:
         """Report how many values of a generator were taken. The caller has the lock."""
@@ -271,7 +272,7 @@ class ActorChannel:
 
     # -- messages from the node ------------------------------------------------------------------------
 
-    def on_channel(self, worker: int, connection: Connection, page: LeasePage) -> None:
+    def on_channel(self, worker: ClientNumber, connection: Connection, page: LeasePage) -> None:
         with self._lock:
             if self._connection is not None:
                 if self.worker != worker:
@@ -491,10 +492,10 @@ class Actors:
         if oid not in self._owned:
             return False
         self._owned.discard(oid)
-        self.send(("actor_unreferenced", oid))
+        self.send(ActorUnreferenced(oid))
         return True
 
-    def on_channel(self, actor: bytes, worker: int, socket_fd: int, page_fd: int) -> None:
+    def on_channel(self, actor: bytes, worker: ClientNumber, socket_fd: int, page_fd: int) -> None:
         """The node has connected this process to an actor. The descriptors are a socket and the process's page."""
         connection = Connection(socket.socket(fileno=socket_fd))
         page = LeasePage.received(page_fd)
@@ -511,27 +512,23 @@ class Actors:
         if channel is not None:
             channel.on_restarting(text)
 
-    def on_dead(self, actor: bytes, kind: str, cause: Any) -> None:
-        """An actor has died and does not restart.
-
-        `kind` describes `cause`. "text": the reason. "error": the packed error of all calls. "constructor": the packed
-        error that the constructor has raised.
-        """
+    def on_dead(self, message: ActorDead) -> None:
+        actor, cause = message.actor, message.error
         with self.lock:
             if actor in self._owned:
                 self.sharing.release_contents(actor)  # the arguments of its constructor
             channel = self._channels.get(actor)
             if channel is None:
                 return
-            if kind == "error":
+            if cause is not None and not message.in_constructor:
                 channel.on_dead(cause)
-            elif kind == "constructor":
+            elif cause is not None:
                 text = (
                     f"Actor {channel.name} is dead: its constructor failed. {error_packing.error_text(cause)}"
                 )
                 channel.on_dead(error_packing.pack_system_error(ActorDiedError(text, actor_id=actor), cause))
             else:
-                text = f"Actor {channel.name} is dead: {cause}"
+                text = f"Actor {channel.name} is dead: {message.reason}"
                 channel.on_dead(error_packing.pack_system_error(ActorDiedError(text, actor_id=actor)))
 
     def fail_all(self, error: bytes) -> None:

@@ -20,6 +20,9 @@ from typing import Any
 from rustray.client.objects import ObjectRef, ObjectTable, published
 from rustray.client.records import PENDING, Entry
 from rustray.errors import SessionError
+from rustray.model.ids import ClientNumber
+from rustray.wire.messages.client_node import Declare, Hold, HoldFor
+from rustray.wire.messages.directions import ClientToNode
 
 SHARE_BATCH = 300
 """Maximum number of messages in one frame when many references are shared. Each message may contain a value."""
@@ -48,7 +51,7 @@ class _Reading:
     def __exit__(self, *_error: object) -> None:
         self._local.holds = self._outer
         for first in range(0, len(self._holds), HOLD_BATCH):
-            self._send(("hold", self._holds[first : first + HOLD_BATCH]))
+            self._send(Hold(self._holds[first : first + HOLD_BATCH]))
 
 
 class _Lending:
@@ -94,7 +97,7 @@ class Sharing:
             self._table.add_hold(entry)
             holds = getattr(self._local, "holds", None)
             if holds is None:
-                self._send(("hold", [oid]))
+                self._send(Hold([oid]))
             else:
                 holds.append(oid)
         elif lent is not None and not entry.held and not entry.owned:
@@ -140,14 +143,14 @@ class Sharing:
                     self._table.forget(entry)
         return kept
 
-    def hold_for(self, client: int, oids: list[bytes]) -> None:
+    def hold_for(self, client: ClientNumber, oids: list[bytes]) -> None:
         """Hold objects for a worker that still uses references from its arguments."""
         with self._table.lock:
             for oid in oids:
                 entry = self._table.entries.get(oid)
                 if entry is not None:
                     entry.passed = True
-            self._send(("hold_for", client, oids))
+            self._send(HoldFor(client, oids))
 
     def share(self, refs: Sequence[Any]) -> tuple[Entry, ...]:
         """Announce objects to the node because their references are about to leave this process. Return the entries.
@@ -162,7 +165,7 @@ class Sharing:
 
     def share_entries(self, entries: Iterable[Entry]) -> None:
         with self._table.lock:
-            messages: list[tuple[Any, ...]] = []
+            messages: list[ClientToNode] = []
             for entry in entries:
                 if entry.known:
                     entry.passed = True
@@ -180,10 +183,10 @@ class Sharing:
             self._table.set_contents(entry, contains)
             self._send(*self._announce(entry))
 
-    def _announce(self, entry: Entry) -> list[tuple[Any, ...]]:
+    def _announce(self, entry: Entry) -> list[ClientToNode]:
         """Return the messages that announce an object to the node. They must be sent in this order."""
         self._table.add_hold(entry)
-        messages: list[tuple[Any, ...]] = [("hold", [entry.id]), ("declare", entry.id)]
+        messages: list[ClientToNode] = [Hold([entry.id]), Declare(entry.id)]
         return messages if entry.state == PENDING else [*messages, published(entry)]
 
     def release_contents(self, oid: bytes) -> None:

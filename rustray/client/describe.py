@@ -39,15 +39,17 @@ from rustray.errors import RustRayError
 from rustray.errors.error_packing import read_summary
 from rustray.metrics.functions import Owned
 from rustray.model import ids
+from rustray.model.ids import NodeNumber
 from rustray.text import text_of
+from rustray.wire.messages.client_node import TaskDescribed, TasksOwned
+from rustray.wire.messages.queries import CompleteDescription
+from rustray.wire.messages.specs import Description
 
 ERROR_CHARACTERS = 1000
 HEAD_ANSWERS_S = 0.25
 """Seconds that a `GetTimeoutError` waits for the reason from the head."""
 ASK_HEAD_FROM_S = 0.5
 """If the timeout of `get` is shorter than this, the head is not asked for the reason."""
-
-Description = dict[str, Any]
 
 
 @dataclass(eq=False, repr=False)
@@ -60,7 +62,7 @@ class TaskDescriber:
     _actors: Actors
 
     def on_explain(self, token: int, number: int) -> None:
-        self._link.send(("explained", token, self.of_number(number)))
+        self._link.send(TaskDescribed(token, self.of_number(number)))
 
     def of_entry(self, entry: Entry) -> Description:
         with self._objects.lock:
@@ -115,7 +117,9 @@ class TaskDescriber:
         if waited_s < ASK_HEAD_FROM_S:
             return ""
         try:
-            return text_of(self._requests.query_within(HEAD_ANSWERS_S, "explained", details)).rstrip(".")
+            return text_of(self._requests.query_within(HEAD_ANSWERS_S, CompleteDescription(details))).rstrip(
+                "."
+            )
         except RustRayError:
             return ""
 
@@ -152,8 +156,8 @@ class _Present:
     """The unfinished tasks of one function: waiting, and running or suspended by node."""
 
     waiting: int = 0
-    running: Counter[int] = field(default_factory=Counter)
-    suspended: Counter[int] = field(default_factory=Counter)
+    running: Counter[NodeNumber] = field(default_factory=Counter)
+    suspended: Counter[NodeNumber] = field(default_factory=Counter)
 
 
 @dataclass(eq=False, repr=False)
@@ -199,7 +203,7 @@ class MetricsReporter:
                 if (counters := metrics.take()) is not None:
                     rows.append(_row(name, _Present(), counters))
         if rows or self._had_tasks:
-            self._send(("tasks_owned", rows))
+            self._send(TasksOwned(rows))
         self._had_tasks = has_tasks
 
     def _add_waiting(self, present: dict[str, _Present]) -> None:
@@ -236,6 +240,6 @@ def _add_calls(present: dict[str, _Present], channel: ActorChannel) -> None:
     function.waiting += unanswered - running
 
 
-def _row(name: str, function: _Present, counters: tuple[Any, ...]) -> tuple[Any, ...]:
+def _row(name: str, function: _Present, counters: tuple[Any, ...]) -> Owned:
     running, suspended = list(function.running.items()), list(function.suspended.items())
-    return tuple(Owned(name, function.waiting, running, suspended, *counters))
+    return Owned(name, function.waiting, running, suspended, *counters)

@@ -23,8 +23,10 @@ from rustray.client.records import BLOCKED, CLOSED, OPEN, REVOKED, STALLED, VALU
 from rustray.client.task_queue import SchedulingClass
 from rustray.client.tasks import Tasks
 from rustray.errors import InfeasibleError, error_packing
-from rustray.model.ids import node_of
+from rustray.model.ids import ClientNumber, LeaseNumber, NodeNumber, node_of
 from rustray.wire.frames import Connection, Message
+from rustray.wire.messages.client_node import AddClass, ClassesUnused, Measured, MeasuredRunTimes, ReturnLease
+from rustray.wire.messages.specs import ClassSpec
 from rustray.wire.page import LeasePage
 
 MAX_FALSE_STARTS = 5
@@ -41,13 +43,13 @@ RETURN_AFTER_S = 0.5
 class Lease:
     """The permission to run tasks of one scheduling class on one worker."""
 
-    id: int
+    id: LeaseNumber
     target: SchedulingClass
-    worker: int
+    worker: ClientNumber
     connection: Connection
     page: LeasePage  # shows which task the worker started last, also after the worker's death
     next_number: int  # tasks with a smaller number are older than the lease
-    node: int = field(init=False)
+    node: NodeNumber = field(init=False)
     has_function: bool = False  # whether this client has sent the code of the function on this lease
     state: LeaseState = OPEN
     suspended: bool = False  # whether the node has stopped the worker process for a while
@@ -144,7 +146,7 @@ class LeaseManager:
         self.cache = ClassCache(link.send)
         self.error: bytes | None = None  # the packed error of new tasks after the end of the session
 
-    def scheduling_class(self, key: bytes, code: Code, spec: dict[str, Any]) -> SchedulingClass:
+    def scheduling_class(self, key: bytes, code: Code, spec: ClassSpec) -> SchedulingClass:
         """Return the class with this key. It exists as long as something refers to it.
 
         `spec` describes the class for the head: see `ClassAdded` in `scheduler.events`.
@@ -165,13 +167,15 @@ class LeaseManager:
 
     # -- messages from the node ------------------------------------------------------------------------
 
-    def on_lease(self, key: bytes, number: int, worker: int, socket_fd: int, page_fd: int) -> None:
+    def on_lease(
+        self, key: bytes, number: LeaseNumber, worker: ClientNumber, socket_fd: int, page_fd: int
+    ) -> None:
         """The node grants a lease. The descriptors are a socket to the worker and the worker's page."""
         target = self.cache.get(key)
         if target is None:  # the class was forgotten before the lease arrived
             os.close(socket_fd)
             os.close(page_fd)
-            self.send(("return", number))
+            self.send(ReturnLease(number))
             return
         connection = Connection(socket.socket(fileno=socket_fd))
         page = LeasePage.received(page_fd)
@@ -313,7 +317,7 @@ class LeaseManager:
     def _return(self, lease: Lease) -> None:
         if lease.state is not CLOSED:
             self._remove(lease)
-            self.send(("return", lease.id))
+            self.send(ReturnLease(lease.id))
 
     def _on_closed(self, lease: Lease) -> None:
         with self.lock:
@@ -422,12 +426,12 @@ def report_run_times(
 ) -> None:
     """Send the new run times of some classes. With a time `now`, send only due reports: see `RunTimes.take`."""
     rows = [
-        (target.key, *report)
+        Measured(target.key, *report)
         for target in targets
         if target.run_times.count and (report := target.run_times.take(now)) is not None
     ]
     if rows:
-        send(("run_times", rows))
+        send(MeasuredRunTimes(rows))
 
 
 CLASSES_KEPT = 200
@@ -464,7 +468,7 @@ class ClassCache:
         if target.key not in self._classes:
             self._classes[target.key] = target
             self._released.pop(target.key, None)
-            self._send(("class", target.key, target.spec))
+            self._send(AddClass(target.key, target.spec))
 
     def classes(self) -> list[SchedulingClass]:
         return list(self._classes.values())
@@ -488,7 +492,7 @@ class ClassCache:
             old.sort(key=lambda target: target.unused_since)
             gone += [target.key for target in self._remove(old[:excess])]
         if gone:
-            self._send(("unused", gone))
+            self._send(ClassesUnused(gone))
 
     def _remove(self, targets: list[SchedulingClass]) -> list[SchedulingClass]:
         """Remove the classes that still have no tasks, and return them."""

@@ -9,11 +9,18 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
-from typing import Any
+from typing import Any, TypeVar
 
 from rustray.client.reactor import Awaited, Reactor, Waiters
 from rustray.errors import OutcomeUnknownError, RustRayError, SessionError, error_packing
-from rustray.wire.frames import Connection, Message
+from rustray.model.ids import NO_CLIENT
+from rustray.wire.codec import from_plain
+from rustray.wire.frames import Connection
+from rustray.wire.messages import client_node
+from rustray.wire.messages.directions import ClientToNode, NodeToClient
+from rustray.wire.messages.queries import DriverQuery, HeadQuery, Query, StoreStats
+
+T = TypeVar("T")
 
 LEND_AFTER_S = 0.002
 """Seconds after which a waiting worker lends its slot."""
@@ -23,8 +30,8 @@ class NodeLink:
     """The connection to the node, and the facts that the node has sent at the start."""
 
     def __init__(self, sock: socket.socket) -> None:
-        self.connection = Connection(sock, takes_fds=True)
-        self.client = 0  # the number of this client in the cluster
+        self.connection = Connection(sock, NodeToClient, takes_fds=True)
+        self.client = NO_CLIENT  # the number of this client in the cluster
         self.id_prefix = b""  # the start of the id of each object that this client creates
         # Details of the node and the job, such as "job", "node", "namespace" and "folder".
         self.info: dict[str, Any] = {}
@@ -33,14 +40,12 @@ class NodeLink:
         self.next_number: Callable[[], int] = itertools.count(1).__next__
         """Returns a new number for a task or a `put` of this process."""
 
-    def welcome(self, client: int, info: dict[str, Any]) -> None:
-        self.client = client
-        self.id_prefix = client.to_bytes(6, "big")
-        self.info = info
-        if "error" in info:
-            self.ended = SessionError(info["error"])
+    def welcome(self, message: client_node.Welcome) -> None:
+        self.client = message.client
+        self.id_prefix = message.client.to_bytes(6, "big")
+        self.info = dict(message.info)
 
-    def send(self, *messages: Message) -> None:
+    def send(self, *messages: ClientToNode) -> None:
         """Send messages to the node. Does not block."""
         self.connection.send(messages)
 
@@ -130,51 +135,31 @@ def _left(deadline: float | None) -> float | None:
     return None if deadline is None else max(0.0, deadline - time.monotonic())
 
 
-QUERIES = {
-    "kv_put": ("kv.put()", True),
-    "kv_delete": ("kv.delete()", True),
-    "kv_get": ("kv.get()", False),
-    "kv_exists": ("kv.exists()", False),
-    "kv_keys": ("kv.keys()", False),
-    "version_commit": ("The change of a named value", True),
-    "version_find": ("get()", False),
-    "version_names": ("names()", False),
-    "version_list": ("versions()", False),
-    "version_wait": ("watch()", False),
-    "version_copy": ("The request for replicas", False),
-    "version_load": ("get()", False),
-    "version_copies": ("put()", False),
-    "snapshot_open": ("snapshot()", False),
-    "snapshot_find": ("snapshot()", False),
-    "snapshot_names": ("snapshot()", False),
-    "group_create": ("placement_group()", True),
-    "group_remove": ("remove_placement_group()", True),
-    "group_named": ("get_placement_group()", False),
-    "group_table": ("placement_group_table()", False),
-    "actor_named": ("get_actor()", False),
-    "nodes": ("nodes()", False),
-    "resources": ("cluster_resources()", False),
-    "explained": ("explain()", False),
-    "explain_task": ("explain()", False),
-}
-"""For each query, the function that users call, and whether it changes the state of the cluster."""
 REPEAT_QUERY_S = 3.0
 """Seconds after which `query_until_answered` repeats a query, because its head may have failed."""
 
 
 class Reply(Waiters):
-    """The answer to one request. It is empty if the session ended first."""
+    """The answer to one request. `response` is None if the session ended first. `fd` came with it, or is -1."""
 
     def __init__(self) -> None:
         super().__init__()
         self.ready = False
-        self.fields: tuple[Any, ...] = ()
-        self.fds: list[int] = []
+        self.response: client_node.Response | None = None
+        self.fd = -1
 
-    def settle(self, fields: tuple[Any, ...], fds: list[int]) -> None:
-        self.fields, self.fds = fields, fds
+    def settle(self, response: client_node.Response | None, fd: int = -1) -> None:
+        self.response, self.fd = response, fd
         self.ready = True
         self.wake()
+
+    def result(self, kind: type[T]) -> T:
+        """Return the value of an `Answer`, or raise its error."""
+        assert isinstance(self.response, client_node.Answer)
+        if self.response.error is not None:
+            raise error_packing.unpack_error(self.response.error)
+        value = self.response.value
+        return value if type(value) is kind else from_plain(value, kind)
 
 
 class Requests:
@@ -185,7 +170,7 @@ class Requests:
         self._wait = wait
         self.head = head
         self._open: dict[int, Reply] = {}
-        self._later: deque[Message] = deque()
+        self._later: deque[client_node.Ask] = deque()
         self._numbers = itertools.count(1)
 
     def begin(self) -> tuple[int, Reply]:
@@ -195,76 +180,89 @@ class Requests:
         self._open[number] = reply
         if self._link.ended is not None:  # checked last, because `end` may have missed this request
             self._open.pop(number, None)
-            reply.settle((), [])
+            reply.settle(None)
         return number, reply
 
-    def ask(self, op: str, *fields: Any) -> Reply:
-        return self._ask(op, fields, lambda reply: self._wait(reply, None))
+    def ask(self, request: client_node.Request) -> Reply:
+        """Give a request its number, send it, and wait for the answer."""
+        return self._ask(request, lambda reply: self._wait(reply, None))
 
-    def ask_head(self, call: str, op: str, *fields: Any, changes: bool) -> Reply:
+    def ask_head(self, request: client_node.Request, call: str, changes: bool) -> Reply:
         """Do the same as `ask` for a request that the head answers. See `HeadContact.wait_for_answer`."""
 
         def wait(reply: Reply) -> None:
             self.head.wait_for_answer(reply, call, changes)
-            if changes and not reply.fields:
+            if changes and reply.response is None:
                 raise OutcomeUnknownError(
                     f"{call} was not confirmed, but it may have taken effect. {self._link.ended}"
                 )
 
-        return self._ask(op, fields, wait)
+        return self._ask(request, wait)
 
-    def _ask(self, op: str, fields: tuple[Any, ...], wait: Callable[[Reply], object]) -> Reply:
+    def _ask(self, request: client_node.Request, wait: Callable[[Reply], object]) -> Reply:
         self._link.check_open()
-        number, reply = self.begin()
+        request.request, reply = self.begin()
         try:
-            self._link.send((op, number, *fields))
+            self._link.send(request)
             wait(reply)
         except BaseException:
-            if self._open.pop(number, None) is None:
-                # The reply came at the moment of the interrupt. Release its resources.
-                for fd in reply.fds:
-                    os.close(fd)
-                if op == "alloc" and len(reply.fields) > 1:
-                    self._link.send(("abandon", *reply.fields[:2]))
+            if self._open.pop(request.request, None) is None:
+                self._discard(reply.response, reply.fd)  # it came at the moment of the interrupt
             raise
-        self._open.pop(number, None)
-        if not reply.fields:
+        self._open.pop(request.request, None)
+        if reply.response is None:
             self._link.check_open()
         return reply
 
     def sync(self, timeout: float | None) -> None:
         """Wait until the node has processed all earlier requests, for at most `timeout` seconds."""
-        self._ask("query", ("store", ()), lambda reply: self._wait(reply, timeout))
+        self._ask(client_node.Ask(0, StoreStats()), lambda reply: self._wait(reply, timeout))
 
-    def query(self, question: str, *args: Any) -> Any:
-        """Ask the node or the head for a plain value. If the answer is an error, raise it.
+    def query(self, query: Query[T]) -> T:
+        """Ask the node or the head. If the answer is an error, raise it.
 
         Raises OutcomeUnknownError or SessionError if no head answers: see `HeadContact.wait_for_answer`.
         """
-        call, changes = QUERIES.get(question, (f"The query {question!r}", False))
-        return _value(self.ask_head(call, "query", question, args, changes=changes))
+        request = client_node.Ask(0, query)
+        reply = (
+            self.ask_head(request, query.title, query.changes)
+            if isinstance(query, HeadQuery)
+            else self.ask(request)
+        )
+        return reply.result(query.result_type)
 
-    def notify_head(self, question: str, *args: Any) -> None:
+    def query_soon(self, query: Query[T], then: Callable[[T], object]) -> None:
+        """Send a query without waiting. `then` receives the result, in any thread. It is not called after an error."""
+
+        def on_answer() -> None:
+            if isinstance(reply.response, client_node.Answer) and reply.response.error is None:
+                then(reply.result(query.result_type))
+
+        number, reply = self.begin()
+        reply.add_waiter(on_answer)
+        self._link.send(client_node.Ask(number, query))
+
+    def notify_head(self, query: HeadQuery[None]) -> None:
         """Send a query without waiting for its answer."""
-        self._link.send(("query", 0, question, args))
+        self._link.send(client_node.Ask(0, query))
 
-    def notify_head_later(self, question: str, *args: Any) -> None:
+    def notify_head_later(self, query: HeadQuery[None]) -> None:
         """Do the same as `notify_head` at the next tick. It takes no lock, so the garbage collector may call it."""
-        self._later.append(("query", 0, question, args))
+        self._later.append(client_node.Ask(0, query))
 
     def tick(self) -> None:
         while self._later:
             self._link.send(self._later.popleft())
 
-    def query_within(self, timeout: float, question: str, *args: Any) -> Any:
+    def query_within(self, timeout: float, query: Query[T]) -> T:
         """Do the same as `query`, but raise SessionError after `timeout` seconds."""
-        reply = self._ask("query", (question, args), lambda reply: self._wait(reply, timeout))
+        reply = self._ask(client_node.Ask(0, query), lambda reply: self._wait(reply, timeout))
         if not reply.ready:
             reason = self.head.text(time.monotonic()) or "no head has answered"
-            raise SessionError(f"The query {question!r} was not answered within {timeout:g} s: {reason}.")
-        return _value(reply)
+            raise SessionError(f"{query.title} was not answered within {timeout:g} s: {reason}.")
+        return reply.result(query.result_type)
 
-    def query_until_answered(self, question: str, *args: Any, gives_up: bool = True) -> Any:
+    def query_until_answered(self, query: HeadQuery[T], gives_up: bool = True) -> T:
         """Repeat a query until it is answered. If the head fails in the meantime, the next head answers.
 
         If `gives_up` is true, raise the same errors as `query` if there is no head for a long time.
@@ -272,52 +270,44 @@ class Requests:
         asked = time.monotonic()
         while True:
             try:
-                return self.query_within(REPEAT_QUERY_S, question, *args)
+                return self.query_within(REPEAT_QUERY_S, query)
             except SessionError:
                 self._link.check_open()
             if gives_up:
-                self.head.check(asked, *QUERIES[question])
+                self.head.check(asked, query.title, query.changes)
 
-    def ask_driver(self, timeout: float | None, question: str, *arguments: Any) -> Any:
+    def ask_driver(self, timeout: float | None, query: DriverQuery[T]) -> T:
         """Ask the program that has submitted the work of this process: see `Session.questions`.
 
         Raises SessionError if the program has ended, or has not answered after `timeout` seconds.
         """
-        fields = (self._link.info["driver"], question, arguments)
-        reply = self._ask("ask_client", fields, lambda reply: self._wait(reply, timeout))
+        reply = self._ask(
+            client_node.AskDriver(0, query, self._link.info["driver"]),
+            lambda reply: self._wait(reply, timeout),
+        )
         if not reply.ready:
-            raise SessionError(
-                f"The program has not answered the question {question!r} within {timeout:g} s."
-            )
-        return _value(reply)
+            raise SessionError(f"The program has not answered {type(query).__name__} within {timeout:g} s.")
+        return reply.result(query.result_type)
 
-    def on_answer(self, number: int, *fields: Any) -> bool:
-        """Settle the request with this number. Return False if no thread waits for it."""
-        reply = self._open.pop(number, None)
-        if reply is not None:
-            reply.settle(fields or (None,), [])
-        return reply is not None
-
-    def on_segment(self, number: int, size: int) -> None:
-        """Settle a request whose answer brings a file descriptor."""
-        fd = self._link.take_fd()
-        reply = self._open.pop(number, None)
+    def on_response(self, response: client_node.Response) -> None:
+        fd = self._link.take_fd() if isinstance(response, client_node.SegmentOpened) else -1
+        reply = self._open.pop(response.request, None)
         if reply is None:
-            os.close(fd)
+            self._discard(response, fd)
         else:
-            reply.settle((size,), [fd])
+            reply.settle(response, fd)
+
+    def _discard(self, response: client_node.Response | None, fd: int) -> None:
+        """Release the resources of a response whose request was interrupted."""
+        if fd >= 0:
+            os.close(fd)
+        if isinstance(response, client_node.Allocated):
+            self._link.send(client_node.Abandon(response.segment, response.offset))
 
     def end(self) -> None:
         for reply in list(self._open.values()):
-            reply.settle((), [])
+            reply.settle(None)
         self._open.clear()
-
-
-def _value(reply: Reply) -> Any:
-    ok, value = reply.fields
-    if not ok:
-        raise error_packing.unpack_error(value)
-    return value
 
 
 # The loss of the head. The node notifies its clients when it loses the head and when it finds one again

@@ -21,6 +21,8 @@ from rustray.client.node_link import NodeLink
 from rustray.client.records import BLOCK, ERROR, PENDING, VALUE, Entry, Task
 from rustray.model import ids
 from rustray.model.generic import T_co
+from rustray.wire.messages.client_node import KeepReplicas, Publish, Release, RetireBlock, Unread, Want
+from rustray.wire.messages.directions import ClientToNode
 
 if TYPE_CHECKING:
     import asyncio
@@ -165,12 +167,12 @@ class ObjectTable:
     def flush_releases(self) -> None:
         """Report to the node which readings and holds have ended."""
         with self.lock:
-            messages: list[tuple[Any, ...]] = []
+            messages: list[ClientToNode] = []
             while self._inherited:
-                messages.append(("retire", self._inherited.popleft()))
-            messages += [("unread", oid) for oid in self._unread]
+                messages.append(RetireBlock(self._inherited.popleft()))
+            messages += [Unread(oid) for oid in self._unread]
             if self._release:
-                messages.append(("release", self._release))
+                messages.append(Release(self._release))
             self._unread, self._release = [], []
             if messages:
                 self._link.send(*messages)
@@ -295,7 +297,7 @@ class ObjectTable:
                 if state == BLOCK:
                     entry.asked = True
                     # After another loss, the node asks this process to create the object.
-                    self._link.send(("want", entry.id))
+                    self._link.send(Want(entry.id))
                 else:
                     self.lost.discard(entry.id)
             if entry.count == 0:
@@ -309,7 +311,7 @@ class ObjectTable:
             if entry is None or not entry.asked or entry.reading or entry.state not in (PENDING, BLOCK):
                 # This answer is no longer needed, but the node counts each delivered block as a reading.
                 if state == BLOCK:
-                    self._link.send(("unread", oid))
+                    self._link.send(Unread(oid))
                 if entry is not None:
                     entry.asked = False
                 return
@@ -336,14 +338,14 @@ class ObjectTable:
 
     def want(self, entries: Iterable[Entry]) -> None:
         """Request missing values from the node. Results of this process's own tasks arrive without a request."""
-        asked: list[tuple[Any, ...]] = []
+        asked: list[ClientToNode] = []
         with self.lock:
             for entry in entries:
                 if entry.asked:
                     continue
                 if entry.state == BLOCK and not entry.reading or entry.state == PENDING and not entry.owned:
                     entry.asked, entry.no_room = True, None
-                    asked.append(("want", entry.id))
+                    asked.append(Want(entry.id))
         if asked:
             self.flush_releases()  # the end of an old reading must arrive before a new one begins
             self._link.send(*asked)
@@ -399,7 +401,7 @@ class ObjectTable:
 
         def send() -> None:
             if entry.state == BLOCK:
-                self._link.send(("replicate", entry.id, replicas))
+                self._link.send(KeepReplicas(entry.id, replicas))
 
         self.when_ready(entry, send)
 
@@ -424,10 +426,10 @@ class ObjectTable:
         return len(self.entries)
 
 
-def published(entry: Entry) -> tuple[Any, ...]:
+def published(entry: Entry) -> Publish:
     """Return the message that reports the value of an object to the node."""
     payload = bytes(entry.payload) if isinstance(entry.payload, memoryview) else entry.payload
-    return "publish", entry.id, entry.state, payload, [inner.id for inner in entry.contains]
+    return Publish(entry.id, entry.state, payload, [inner.id for inner in entry.contains])
 
 
 class ObjectRef(Generic[T_co]):

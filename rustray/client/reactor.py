@@ -22,10 +22,10 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Protocol
+from typing import Any, Protocol
 
 from rustray.client.threads import Shield
-from rustray.wire.frames import Connection, ConnectionClosed, Message
+from rustray.wire.frames import Connection, ConnectionClosed
 
 _READ, _WRITE = selectors.EVENT_READ, selectors.EVENT_WRITE
 _CHECK_TURN_S = 0.003
@@ -132,7 +132,7 @@ class Reactor:
     def add(
         self,
         connection: Connection,
-        on_messages: Callable[[list[Message]], None],
+        on_messages: Callable[[list[Any]], None],
         on_closed: Callable[[], None],
     ) -> None:
         """Poll `connection` from now on. Handlers run in the thread that has the turn."""

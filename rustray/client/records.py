@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import marshal
 import threading
 from collections.abc import Callable, Container, Iterable
 from contextlib import AbstractContextManager
@@ -13,6 +14,9 @@ from typing import Any, NamedTuple, Protocol
 
 from rustray import serialization
 from rustray.metrics.histogram import Histogram
+from rustray.model.ids import NO_NODE, NodeNumber
+from rustray.wire.messages import Dispatcher
+from rustray.wire.messages.specs import ActorSpec
 
 PENDING, VALUE, BLOCK, ERROR = range(4)
 """The states of an `Entry`. Messages contain them as numbers."""
@@ -55,7 +59,7 @@ class Entry:
     asked: bool = False  # whether this process has requested the value from the node and has no answer yet
     no_room: bytes | None = None
     """The packed error of the last request if the node had no room for the value."""
-    node: int = 0  # in the state BLOCK, the number of another node that has created the value
+    node: NodeNumber = NO_NODE  # in the state BLOCK, the number of another node that has created the value
     reading: bool = False  # whether the node keeps the block in memory for this process
     views: int = 0  # live views into the block
     contains: tuple[Entry, ...] = ()
@@ -133,7 +137,7 @@ class Task:
     missing: int = 0  # number of arguments that are not ready
     weight: int = 256  # approximate size of its message in bytes
     sent_to: Any = None  # the lease or actor channel; None while the task is waiting in this process
-    bound: int = 0  # the number of the node to which its large arguments are being copied
+    bound: NodeNumber = NO_NODE  # the number of the node to which its large arguments are being copied
     submitted: float = field(default_factory=monotonic)
     parent: tuple[int, int] | None = None
     """Lease and number of the task in this worker that submitted this one."""
@@ -155,6 +159,10 @@ class Task:
     def is_running(self) -> bool:
         """Whether a worker runs the task now. The caller has the lock."""
         return self.sent_to is not None and self.target.is_running(self)
+
+    def packed_arguments(self) -> bytes:
+        """Return the arguments of an actor's constructor, for `ActorSpec`."""
+        return marshal.dumps(self.message()[2:4])
 
     def message(self) -> tuple[Any, ...]:
         """Return the task as a worker receives it.
@@ -343,9 +351,9 @@ class WorkerHooks:
     publish: Callable[[str, dict[str, Any]], None] | None = None
     """Shows a Jupyter message in the cell of the running task. Called with type and content."""
     on_background: Callable[[], None] = lambda: None  # the background thread starts to poll
-    handlers: dict[str, Callable[..., object]] = field(default_factory=dict)  # for messages to workers
+    handlers: Dispatcher[[]] = field(default_factory=Dispatcher)  # for messages from the node
     on_exit_actor: Callable[[], None] = lambda: None  # the hosted actor has called `exit_actor`
-    hosted_actor: tuple[bytes, dict[str, Any]] | None = None  # id and specification
+    hosted_actor: tuple[bytes, ActorSpec] | None = None  # id and specification
     placement_group: tuple[bytes, bool] | None = None  # its id, and whether it captures child tasks
     cancelled_calls: set[tuple[int, int]] = field(default_factory=set)
     """Calls of the hosted actor that were cancelled while they ran, by client and number."""

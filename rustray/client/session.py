@@ -11,7 +11,7 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -25,13 +25,15 @@ from rustray.client.leases import LeaseManager
 from rustray.client.node_link import CHECK_EVERY_S, HeadContact, NodeLink, Reply, Requests, UserWaits
 from rustray.client.objects import ObjectRef, ObjectTable
 from rustray.client.reactor import Reactor
-from rustray.client.records import OutputReceiver, WorkerHooks
+from rustray.client.records import BLOCK, OutputReceiver, WorkerHooks
 from rustray.client.surroundings import Surroundings
 from rustray.client.tasks import Tasks
 from rustray.client.values import Blocks, Reader, Writer
 from rustray.errors import RustRayError, SessionError, VersionMismatchError, error_packing
+from rustray.model.ids import ClientNumber
 from rustray.wire import builds
-from rustray.wire.frames import Message
+from rustray.wire.messages import Dispatcher, Message, client_node
+from rustray.wire.messages.queries import MainValue
 
 LAST_SEND_S = 0.2
 """Seconds within which the node must take the last messages of a session."""
@@ -42,7 +44,7 @@ class Session:
 
     Parameters
     ----------
-    hello: ("driver", {...}) for a driver; None for a worker, which the node knows already.
+    hello: None for a worker, which the node knows already.
     hooks: the callbacks and message handlers that only a worker has; None in a driver.
     exit_reason: a function that returns how the server of this process has ended, or "". The parameter is None if this
         process has not started a server.
@@ -56,13 +58,13 @@ class Session:
     def __init__(
         self,
         sock: socket.socket,
-        hello: tuple[str, dict[str, Any]] | None,
+        hello: client_node.Hello | None,
         output: OutputReceiver | None = None,
         hooks: WorkerHooks | None = None,
         exit_reason: Callable[[], str] | None = None,
     ) -> None:
         hooks = self._init_state(output, hooks, exit_reason)
-        self.questions["main_value"] = self._pack_main_value
+        self.questions.on(MainValue, lambda query, answer: answer(self._pack_main_value(query.name)))
 
         link = self.link = NodeLink(sock)
         self.send = link.send
@@ -90,38 +92,55 @@ class Session:
         self.reader = Reader(objects, sharing, self.blocks, waits, self.describer.why_not_started)
         self.metrics = MetricsReporter(link.send, objects.lock, tasks, self.leases, self.actors)
 
-        self._handlers: dict[str, Callable[..., object]] = {
-            "welcome": self._on_welcome,
-            "refused": lambda text: self._end(VersionMismatchError(builds.with_remedy(text, "program"))),
-            "answer": requests.on_answer,
-            "question": self._on_question,
-            "ended": lambda packed: self._end(error_packing.unpack_error(packed)),
-            "head_lost": self.head.on_lost,
-            "head_found": self.head.on_found,
-            "lease": self._on_lease,
-            "revoke": self.leases.on_revoke,
-            "infeasible": self.leases.on_infeasible,
-            "lease_lost": self.leases.on_lease_lost,
-            "explain": self.describer.on_explain,
-            "suspended": self.leases.on_suspended,
-            "block": self._on_block,
-            "full": requests.on_answer,
-            "segment": requests.on_segment,
-            "unmap": self.blocks.on_unmap,
-            "object": objects.on_object,
-            "no_room": objects.on_no_room,
-            "freed": self._on_freed,
-            "recover": tasks.on_recover,
-            "cancel": tasks.on_cancel,
-            "actor_channel": self._on_actor_channel,
-            "actor_restarting": self.actors.on_restarting,
-            "actor_dead": self.actors.on_dead,
-            "actor_log": lambda kind, text, pid, name: on_output(None, kind, text, 0, pid, name),
-            **hooks.handlers,
-        }
+        self._handle = hooks.handlers
+        on, leases, actors = self._handle.on, self.leases, self.actors
+        on(client_node.Welcome, self._on_welcome)
+        on(
+            client_node.OtherBuild,
+            lambda other: self._end(VersionMismatchError(builds.with_remedy(other.reason, "program"))),
+        )
+        on(client_node.SessionEnded, lambda message: self._end(error_packing.unpack_error(message.error)))
+        on(
+            client_node.HeadLost,
+            lambda message: self.head.on_lost(message.seconds, message.reason, message.heads),
+        )
+        on(client_node.HeadFound, lambda _message: self.head.on_found())
+        on(client_node.Answer, requests.on_response)
+        on(client_node.AskDriver, self._on_question)
+        on(client_node.NewLease, self._on_lease)
+        on(client_node.Revoke, lambda message: leases.on_revoke(message.lease))
+        on(client_node.ClassInfeasible, lambda message: leases.on_infeasible(message.key, message.reason))
+        on(
+            client_node.LeaseLost,
+            lambda message: leases.on_lease_lost(message.lease, message.kind, message.reason),
+        )
+        on(client_node.LeasePaused, lambda message: leases.on_suspended(message.lease, message.suspended))
+        on(client_node.DescribeTask, lambda message: self.describer.on_explain(message.token, message.number))
+        on(client_node.Allocated, requests.on_response)
+        on(client_node.SegmentOpened, requests.on_response)
+        on(client_node.Unmap, lambda message: self.blocks.on_unmap(message.segment))
+        on(
+            client_node.ObjectValue,
+            lambda message: objects.on_object(message.object, message.status, message.payload),
+        )
+        on(
+            client_node.ObjectInBlock,
+            lambda message: objects.on_object(message.object, BLOCK, message.location),
+        )
+        on(client_node.NoRoom, lambda message: objects.on_no_room(message.object, message.error))
+        on(client_node.ObjectsFreed, lambda message: self._on_freed(message.objects))
+        on(client_node.RecoverObject, lambda message: tasks.on_recover(message.object))
+        on(
+            client_node.CancelObject,
+            lambda message: tasks.on_cancel(message.object, message.force, message.recursive),
+        )
+        on(client_node.ActorConnected, self._on_actor_connected)
+        on(client_node.ActorRestarting, lambda message: actors.on_restarting(message.actor, message.reason))
+        on(client_node.ActorDead, actors.on_dead)
+        on(client_node.ActorLog, lambda log: on_output(None, log.stream, log.text, 0, log.pid, log.name))
         reactor.add(link.connection, self._on_messages, self._on_closed)
         if hello is not None:
-            self.send(("hello", builds.VERSIONS, *hello))
+            link.connection.send_to_any_build(hello)
 
     def _init_state(
         self,
@@ -138,13 +157,13 @@ class Session:
         self.on_tick: list[Callable[[], None]] = [self.output.tick]  # called about ten times a second
         self.on_end: list[Callable[[], None]] = []  # the session has ended for any reason
         self.on_leave: list[Callable[[], None]] = []  # this process leaves a cluster that continues to run
-        self.questions: dict[str, Callable[..., Any]] = {}
+        self.questions = Dispatcher[[Callable[[object], None]]]()
         """Functions that answer other processes of the job (`Requests.ask_driver`). Each call has its own thread."""
         self._welcome = Reply()
         return self.hooks
 
     @property
-    def client(self) -> int:
+    def client(self) -> ClientNumber:
         return self.link.client
 
     @property
@@ -182,28 +201,36 @@ class Session:
         self.reactor.start()
 
     def _on_messages(self, messages: list[Message]) -> None:
-        handlers = self._handlers
         for message in messages:
-            handlers[message[0]](*message[1:])
+            self._handle(message)
 
-    def _on_welcome(self, client: int, info: dict[str, Any]) -> None:
-        self.link.welcome(client, info)
-        self._welcome.settle((client,), [])
+    def _on_welcome(self, message: client_node.Welcome) -> None:
+        self.link.welcome(message)
+        self._welcome.settle(None)
 
-    def _on_question(self, client: int, request: int, question: str, arguments: Sequence[Any]) -> None:
+    def _on_question(self, ask: client_node.AskDriver) -> None:
         def answer() -> None:
             try:
-                reply = True, self.questions[question](*arguments)
+                self.questions(
+                    ask.query,
+                    lambda value: self.send(
+                        client_node.DriverAnswer(ask.client, client_node.Answer(ask.request, value))
+                    ),
+                )
             except Exception as error:
                 reason = (
                     error
                     if isinstance(error, RustRayError)
                     else SessionError(f"{type(error).__name__}: {error}")
                 )
-                reply = False, error_packing.pack_system_error(reason)
-            self.send(("client_answer", client, request, *reply))
+                self.send(
+                    client_node.DriverAnswer(
+                        ask.client,
+                        client_node.Answer(ask.request, error=error_packing.pack_system_error(reason)),
+                    )
+                )
 
-        threading.Thread(target=answer, name=f"rustray-{question}", daemon=True).start()
+        threading.Thread(target=answer, name=f"rustray-{type(ask.query).__name__}", daemon=True).start()
 
     def _pack_main_value(self, name: str) -> bytes | None:
         """Return the pickle of a variable of the main program, or None if it does not exist."""
@@ -215,15 +242,11 @@ class Session:
         self.sharing.share(packed.refs)
         return packed.pickle
 
-    def _on_block(self, number: int, segment: int, offset: int, size: int, count: int) -> None:
-        if not self.requests.on_answer(number, segment, offset, size, count):
-            self.send(("abandon", segment, offset))  # the request was interrupted
+    def _on_lease(self, new: client_node.NewLease) -> None:
+        self.leases.on_lease(new.key, new.lease, new.worker, self.link.take_fd(), self.link.take_fd())
 
-    def _on_lease(self, key: bytes, lease: int, worker: int) -> None:
-        self.leases.on_lease(key, lease, worker, self.link.take_fd(), self.link.take_fd())
-
-    def _on_actor_channel(self, actor: bytes, worker: int) -> None:
-        self.actors.on_channel(actor, worker, self.link.take_fd(), self.link.take_fd())
+    def _on_actor_connected(self, message: client_node.ActorConnected) -> None:
+        self.actors.on_channel(message.actor, message.worker, self.link.take_fd(), self.link.take_fd())
 
     def _on_freed(self, oids: list[bytes]) -> None:
         for oid in oids:
@@ -284,7 +307,7 @@ class Session:
         self.objects.fail_all(packed)
         self.objects.futures.close()
         self.requests.end()
-        self._welcome.settle((), [])
+        self._welcome.settle(None)
         self._call_all(self.on_end)
         self.reactor.end_waits()
 

@@ -16,8 +16,9 @@ from typing import TYPE_CHECKING, Any
 
 from rustray.client.functions import Code
 from rustray.client.records import BLOCK, CLOSED, OPEN, REVOKED, UNKNOWN_BYTES, Entry, Task, TaskMetrics
-from rustray.model.ids import owner_node_of
-from rustray.wire.frames import Message
+from rustray.model.ids import NO_NODE, NodeNumber, owner_node_of
+from rustray.wire.messages.client_node import KillWorker, NeedLeases, PrefetchOn
+from rustray.wire.messages.specs import ClassSpec
 
 if TYPE_CHECKING:
     from rustray.client.leases import Lease, LeaseManager
@@ -41,7 +42,7 @@ class SchedulingClass:
     ordered = False
     is_internal = False
 
-    def __init__(self, manager: LeaseManager, key: bytes, code: Code, spec: dict[str, Any]) -> None:
+    def __init__(self, manager: LeaseManager, key: bytes, code: Code, spec: ClassSpec) -> None:
         self._manager = manager
         self._lock = manager.lock
         self.key = key
@@ -138,9 +139,9 @@ class SchedulingClass:
         if needed > self.demand and self.demand < MAX_DEMAND:
             self.demand = min(1 << (needed - 1).bit_length(), MAX_DEMAND)
             manager.cache.add(self)
-            message: tuple[Any, ...] = ("demand", self.key, self.demand)
+            message = NeedLeases(self.key, self.demand)
             if self.queue and self.queue[0].deps and (places := bytes_by_node(self.queue)) is not None:
-                message = (*message, places)
+                message.near = places
             offers = [target.lowered_demand() for target in manager.idle_classes()]
             manager.send(*filter(None, offers), message)
         if self.queue and not self.leases:
@@ -151,7 +152,7 @@ class SchedulingClass:
         if (message := self.lowered_demand()) is not None:
             self._manager.send(message)
 
-    def lowered_demand(self) -> Message | None:
+    def lowered_demand(self) -> NeedLeases | None:
         """Lower the demand to the present need. Return the message for the node, None if the demand was not higher."""
         if not self.queue and not self.leases:
             self._manager.waiting.discard(self)
@@ -162,7 +163,7 @@ class SchedulingClass:
         if self._needed() > needed:  # another thread has enqueued a task meanwhile
             self.raise_demand()
             return None
-        return "demand", self.key, needed
+        return NeedLeases(self.key, needed)
 
     # -- sending tasks ---------------------------------------------------------------------------------
 
@@ -184,7 +185,7 @@ class SchedulingClass:
         if self.has_remote_leases or missing_arguments(self.queue[0], self.leases[0].node):
             leases = Counter(lease.node for lease in self.leases if lease.state not in (REVOKED, CLOSED))
             for node, oids in bind_to_nodes(self.queue, leases).items():
-                self._manager.send(("prefetch", node, oids))
+                self._manager.send(PrefetchOn(node, oids))
 
     def _send_tasks(self) -> None:
         queue = self.queue
@@ -234,7 +235,7 @@ class SchedulingClass:
         if tasks:
             lease.send(tasks)
         if prefetch:
-            self._manager.send(("prefetch", lease.node, prefetch))
+            self._manager.send(PrefetchOn(lease.node, prefetch))
 
     def report_taken(self, task: Task, count: int) -> None:
         """Report how many values of a generator were taken. The caller has the lock."""
@@ -245,7 +246,7 @@ class SchedulingClass:
         """Cancel a task that was sent to a worker. The caller has the lock."""
         lease: Lease = task.sent_to
         if force and lease.page.started == task.number:
-            self._manager.send(("kill_worker", lease.worker, "cancelled with force=True"))
+            self._manager.send(KillWorker(lease.worker, "cancelled with force=True"))
         elif lease.suspended:
             self.kill_suspended(lease)
         else:
@@ -253,7 +254,7 @@ class SchedulingClass:
 
     def kill_suspended(self, lease: Lease) -> None:
         """Kill a suspended worker, because it cannot receive a cancellation. Its other tasks are retried elsewhere."""
-        self._manager.send(("kill_worker", lease.worker, "cancelled while it was suspended"))
+        self._manager.send(KillWorker(lease.worker, "cancelled while it was suspended"))
 
     def why_not_repeat(self, lost: Container[Entry]) -> str:
         return ""
@@ -379,9 +380,9 @@ def node_with(entry: Entry) -> int:
     return entry.node or owner_node_of(entry.id)
 
 
-def bytes_by_node(tasks: Iterable[Task]) -> dict[int, int] | None:
+def bytes_by_node(tasks: Iterable[Task]) -> dict[NodeNumber, int] | None:
     """Return the bytes of the first tasks' arguments on each node, by node number. None without arguments."""
-    sizes: dict[int, int] = {}
+    sizes: dict[NodeNumber, int] = {}
     for task in first_of(tasks):
         for _position, entry in task.deps:
             if entry.state == BLOCK:
@@ -391,7 +392,7 @@ def bytes_by_node(tasks: Iterable[Task]) -> dict[int, int] | None:
     return sizes or None
 
 
-def missing_arguments(task: Task, node: int) -> list[bytes]:
+def missing_arguments(task: Task, node: NodeNumber) -> list[bytes]:
     """Return the ids of the large arguments that `node` does not have, as far as this process knows."""
     missing = [
         entry.id for _position, entry in task.deps if entry.state == BLOCK and node_with(entry) != node
@@ -406,13 +407,13 @@ def has_big(task: Task) -> bool:
     return bool(task.deps) or type(task.args) is tuple and bool(task.args) and task.args[0] == BLOCK
 
 
-def _nearest(task: Task) -> int:
+def _nearest(task: Task) -> NodeNumber:
     """Return the node that has the most bytes of the large arguments, or 0 if there are none."""
     sizes = bytes_by_node((task,))
-    return max(sizes, key=sizes.__getitem__) if sizes else 0
+    return max(sizes, key=sizes.__getitem__) if sizes else NO_NODE
 
 
-def bring_forward(queue: deque[Task], node: int) -> None:
+def bring_forward(queue: deque[Task], node: NodeNumber) -> None:
     """Move the best task for `node` to the front of the queue.
 
     The best task is the first one that is bound to the node or has its arguments there. A task that is bound to another
@@ -432,7 +433,7 @@ def bring_forward(queue: deque[Task], node: int) -> None:
         queue.appendleft(task)
 
 
-def bind_to_nodes(queue: Iterable[Task], leases: Mapping[int, int]) -> dict[int, list[bytes]]:
+def bind_to_nodes(queue: Iterable[Task], leases: Mapping[NodeNumber, int]) -> dict[NodeNumber, list[bytes]]:
     """Bind one of the first tasks to each lease. Return the ids of the arguments to copy, by node.
 
     `leases` has the number of leases by node.
@@ -443,8 +444,8 @@ def bind_to_nodes(queue: Iterable[Task], leases: Mapping[int, int]) -> dict[int,
         if task.bound in leases:
             free[task.bound] -= 1
         else:
-            task.bound = 0
-    missing: dict[int, list[bytes]] = {}
+            task.bound = NO_NODE
+    missing: dict[NodeNumber, list[bytes]] = {}
     # First bind tasks to the nodes that have their arguments. Then bind other tasks to the remaining leases.
     for to_arguments in (True, False):
         for task in tasks:

@@ -36,6 +36,9 @@ from rustray.client.threads import present
 from rustray.client.values import Writer
 from rustray.errors import SessionError, error_packing
 from rustray.model import ids
+from rustray.model.ids import ClientNumber
+from rustray.wire.messages.client_node import Publish, Retract, TaskCounts
+from rustray.wire.messages.queries import FindLost
 
 _SETTLE_DROPS_EVERY = 256
 VISIT_EVERY = 256
@@ -140,7 +143,7 @@ class Tasks:
             target.enqueue(task)
         return result
 
-    def take_result(self, task: Task, result: Sequence[Any], worker: int) -> None:
+    def take_result(self, task: Task, result: Sequence[Any], worker: ClientNumber) -> None:
         """Publish the result (number, kind, payload[, contains[, borrowed]]) from a worker. The caller has the lock."""
         if len(result) > 4 and result[4]:
             # The worker still uses these references. Hold them for it before the task releases its arguments.
@@ -196,7 +199,13 @@ class Tasks:
             self._finish(task, False)
 
     def take_yield(
-        self, task: Task, worker: int, index: int, state: int, payload: Any, contains: Sequence[bytes]
+        self,
+        task: Task,
+        worker: ClientNumber,
+        index: int,
+        state: int,
+        payload: Any,
+        contains: Sequence[bytes],
     ) -> None:
         entry = Entry(ids.make_stream_id(self._link.client, task.number, index), owned=True)
         task.stream.add(entry, state, payload, contains)
@@ -259,7 +268,7 @@ class Tasks:
     def retract(self, tasks: Iterable[Task]) -> None:
         """Free the results of tasks whose worker has died. The node must have handled all messages of the worker."""
         if stored := self._stored(tasks):
-            self._link.send(("retract", stored))
+            self._link.send(Retract(stored))
 
     def retract_soon(self, tasks: Iterable[Task]) -> None:
         """Free the results after one to two ticks, because the node may still be handling messages of the worker."""
@@ -287,7 +296,7 @@ class Tasks:
             with self._objects.lock:
                 due, self._retract_next, self._to_retract = self._retract_next, self._to_retract, []
             if due:
-                self._link.send(("retract", due))
+                self._link.send(Retract(due))
 
     def count(self, now: float, at_once: bool = False) -> None:
         """Send the node the number of newly ended tasks, at most ten times a second. With `at_once`, send it now."""
@@ -295,7 +304,7 @@ class Tasks:
         more, more_failed = self.finished - finished, self.failed - failed
         if (more or more_failed) and (at_once or now - counted_at >= COUNT_EVERY_S):
             self._counted = (finished + more, failed + more_failed, now)
-            self._link.send(("task_counts", more, more_failed))
+            self._link.send(TaskCounts(more, more_failed))
 
     def on_recover(self, oid: bytes) -> None:
         """The store does not have the value of an object that this process owns. Send the value or create it again."""
@@ -322,16 +331,13 @@ class Tasks:
 
     def _ask_for_lost(self, recipe: Recipe) -> None:
         """Find all lost results of a task, so that it runs only once for them."""
-        number, reply = self._requests.begin()
 
-        def on_answer() -> None:
-            if reply.fields:  # otherwise the session has ended
-                with self._objects.lock:
-                    lost, recipe.lost = recipe.lost, []
-                    self._run_again(recipe, {*lost, *reply.fields[1]})
+        def on_answer(oids: list[bytes]) -> None:
+            with self._objects.lock:
+                lost, recipe.lost = recipe.lost, []
+                self._run_again(recipe, {*lost, *oids})
 
-        reply.add_waiter(on_answer)
-        self._link.send(("query", number, "lost", (list(recipe.results),)))
+        self._requests.query_soon(FindLost(list(recipe.results)), on_answer)
 
     def _run_again(self, recipe: Recipe, oids: Iterable[bytes]) -> None:
         results = [recipe.results[oid] for oid in oids if oid in recipe.results]
@@ -352,7 +358,7 @@ class Tasks:
         if entry is not None and entry.owned:
             self._objects.settle(entry, ERROR, error)
         else:
-            self._link.send(("publish", oid, ERROR, error, []))
+            self._link.send(Publish(oid, ERROR, error, []))
 
     def on_freed(self, oid: bytes) -> None:
         """No process refers to an object of this process."""

@@ -21,12 +21,14 @@ from rustray.client.reactor import Awaited, Waiters
 from rustray.client.records import BLOCK, ERROR, INLINE_LIMIT, PENDING, VALUE, Entry, inline, packed_size
 from rustray.client.streams import ObjectRefGenerator, Stream
 from rustray.client.threads import Shield
-from rustray.errors import GetTimeoutError, ObjectStoreFullError, error_packing
+from rustray.errors import GetTimeoutError, error_packing
+from rustray.model.ids import ClientNumber
 from rustray.serialization import Packed
 from rustray.store import shared_memory
 from rustray.store.copy_on_write import OnRelease
 from rustray.store.shared_memory import Mapping
-from rustray.wire.frames import Message
+from rustray.wire.messages.client_node import Abandon, Allocate, Allocated, MapSegment, Seal, SegmentOpened
+from rustray.wire.messages.specs import Location
 
 if TYPE_CHECKING:
     from rustray.client.borrowing import Sharing
@@ -405,8 +407,6 @@ KEEP_AHEAD_S = 0.2
 """Seconds after which a block that was requested in advance is returned unused."""
 MAX_OPEN_SEGMENTS = 64
 """Maximum number of segments whose files a process keeps open. macOS allows 256 open files. Views need none."""
-Location = tuple[int, int, int]
-"""Segment, offset, and size in bytes."""
 
 
 class Blocks:
@@ -420,7 +420,7 @@ class Blocks:
         self._lock = threading.RLock()  # a destructor may print under the lock, and printing can call `flush`
         self._ahead: deque[tuple[int, Reply, int]] = deque()
         """The blocks that were requested in advance: the size, the answer, and the position in the answer."""
-        self._sealed: list[Message] = []
+        self._sealed: list[Seal] = []
         """Messages of `seal` that are sent with the results of their tasks."""
         self._steady = False
         self._last = 0.0
@@ -432,9 +432,9 @@ class Blocks:
         try:
             self._mapping(segment).write(offset, shared_memory.block_parts(packed.pickle, packed.buffers))
         except BaseException:
-            self._send(("abandon", segment, offset))
+            self._send(Abandon(segment, offset))
             raise
-        return segment, offset, size
+        return Location(segment, offset, size)
 
     def size_of(self, location: Location) -> int:
         return location[2]
@@ -447,17 +447,17 @@ class Blocks:
             if messages:
                 self._send(*messages)
 
-    def _request(self, size: int, count: int = 1) -> Message:
+    def _request(self, size: int, count: int = 1) -> Allocate:
         number, reply = self._requests.begin()
         self._ahead.extend([(size, reply, index) for index in range(count)])
-        return "alloc", number, size, count
+        return Allocate(number, size, count)
 
     def seal(
         self,
         oid: bytes,
         location: Location,
         contains: Sequence[bytes],
-        holder: int,
+        holder: ClientNumber,
         origin: str,
         is_result: bool = False,
     ) -> None:
@@ -466,7 +466,7 @@ class Blocks:
         `holder` is the client that gets a hold on it. `origin` is the code that has created the value. If the value
         `is_result`, the caller calls `flush` before it sends the result.
         """
-        seal = ("seal", oid, *location, list(contains), holder, origin)
+        seal = Seal(oid, location, list(contains), holder, origin)
         with self._lock:
             self._sealed.append(seal)
             if not is_result or contains:  # the objects in the value may be released next
@@ -481,7 +481,7 @@ class Blocks:
         if not self._sealed:
             return
         sealed, self._sealed = self._sealed, []
-        size = sealed[-1][4]
+        size = sealed[-1].location.size
         most, ahead = min(BLOCKS_AHEAD, MAX_AHEAD // size), len(self._ahead)
         if self._steady and 2 * ahead <= most and ahead < most:
             # This process stores one value after another. Request the next blocks in the same message.
@@ -506,15 +506,15 @@ class Blocks:
             if block is not None:
                 if asked // 2 < size <= asked:
                     return block
-                self._send(("abandon", *block))
+                self._send(Abandon(*block))
                 break
             with self._lock:
                 ahead = self._next()
-        fields = self._requests.ask("alloc", size).fields
-        if len(fields) == 1:
-            raise ObjectStoreFullError(fields[0])
-        segment, offset, _capacity, _count = fields
-        return segment, offset
+        reply = self._requests.ask(Allocate(0, size))
+        if not isinstance(reply.response, Allocated):
+            reply.result(object)  # raises ObjectStoreFullError
+        assert isinstance(reply.response, Allocated)
+        return reply.response.segment, reply.response.offset
 
     def _next(self) -> tuple[int, Reply, int] | None:
         return self._ahead.popleft() if self._ahead else None
@@ -530,7 +530,7 @@ class Blocks:
             unused, self._ahead = self._ahead, deque()
         blocks = [block for _size, reply, index in unused if (block := _block_of(reply, index)) is not None]
         if blocks:
-            self._send(*[("abandon", *block) for block in blocks])
+            self._send(*[Abandon(*block) for block in blocks])
 
     def read(self, location: Location, on_release: OnRelease) -> tuple[memoryview, list[memoryview]]:
         """Return (pickle, buffers) of the value at `location`, as views of shared memory.
@@ -548,15 +548,16 @@ class Blocks:
     def _mapping(self, segment: int) -> Mapping:
         mapping = self._mappings.get(segment)
         if mapping is None:
-            reply = self._requests.ask("map", segment)
+            reply = self._requests.ask(MapSegment(0, segment))
+            assert isinstance(reply.response, SegmentOpened)
             with self._lock:
                 mapping = self._mappings.get(segment)
                 if mapping is None:
-                    mapping = self._mappings[segment] = Mapping(reply.fds[0], reply.fields[0])
+                    mapping = self._mappings[segment] = Mapping(reply.fd, reply.response.size)
                     if len(self._mappings) > MAX_OPEN_SEGMENTS:
                         del self._mappings[next(iter(self._mappings))]  # closed when no thread uses it
                 else:
-                    Mapping(reply.fds[0], reply.fields[0]).close()
+                    Mapping(reply.fd, reply.response.size).close()
         return mapping
 
     def on_unmap(self, segment: int) -> None:
@@ -578,7 +579,7 @@ class Blocks:
 
 def _block_of(reply: Reply, index: int) -> tuple[int, int] | None:
     """Return segment and offset of a block that was requested in advance. None if the node had no room for it."""
-    if len(reply.fields) < 4 or index >= reply.fields[3]:
+    blocks = reply.response
+    if not isinstance(blocks, Allocated) or index >= blocks.count:
         return None
-    segment, offset, size, _count = reply.fields
-    return segment, offset + index * size
+    return blocks.segment, blocks.offset + index * blocks.size

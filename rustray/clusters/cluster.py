@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
-from rustray.api.status import ClusterStatus, cluster_status
+from rustray.api.status import ClusterStatus, query_status
 from rustray.clusters import processes, registry
 from rustray.clusters.connection import Contact, reach
 from rustray.clusters.processes import HeadSettings, NodeSettings, StartedProcess
@@ -89,7 +89,7 @@ class Cluster:
     def status(self) -> ClusterStatus:
         """Return the nodes, resources and tasks. Raises ClusterStartError or SessionError."""
         with self.contact() as contact:
-            return cluster_status(*map(contact.query, ("nodes", "workers", "store", "metrics", "functions")))
+            return query_status(contact.query)
 
     def logs(self, process: str | None = None, lines: int = 200) -> str:
         """Return the last lines of each log of the cluster, or of one process, given by its name or pid."""

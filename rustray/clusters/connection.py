@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import os
-from typing import Any
+from typing import TypeVar
 
 from rustray.client.session import Session
 from rustray.clusters import discovery, processes
+from rustray.wire.builds import VERSIONS
+from rustray.wire.messages.client_node import Hello
+from rustray.wire.messages.queries import Query
 
+T = TypeVar("T")
 CONNECT_TIMEOUT_S = 10.0
 
 
@@ -36,7 +40,9 @@ class Contact:
         self._gateway = gateway
         self._session: Session | None = None
         try:
-            self._session = Session(discovery.connect_to_node(path), ("asker", {"pid": os.getpid()}))
+            self._session = Session(
+                discovery.connect_to_node(path), Hello(VERSIONS, "asker", {"pid": os.getpid()})
+            )
             self._session.start(CONNECT_TIMEOUT_S)
         except BaseException:
             self.close()
@@ -47,14 +53,14 @@ class Contact:
         """Whether the connection is still open."""
         return self._session is not None and self._session.ended is None
 
-    def query(self, question: str, *args: Any) -> Any:
+    def query(self, query: Query[T]) -> T:
         """Send a query to the node or the head.
 
-        Raises OptionError if there is no such query, and SessionError if the cluster has stopped or no head answers in
+        Raises SessionError if the cluster has stopped or no head answers in
         time.
         """
         assert self._session is not None
-        return self._session.requests.query(question, *args)
+        return self._session.requests.query(query)
 
     def close(self) -> None:
         if self._session is not None:

@@ -35,6 +35,7 @@ from rustray.errors import ClusterStartError, OptionError, RustRayError
 from rustray.system.files import write_private
 from rustray.system.processes import set_process_title
 from rustray.text import counted
+from rustray.wire.messages.queries import ListNodes, ListWaiting
 from rustray.wire.security import (
     CA_FILE,
     CERTIFICATE_FILE,
@@ -183,7 +184,7 @@ def _check_reachable(name: str, head: Process) -> None:
 
 def _joined(contact: Contact, kind: str) -> dict[str, Row]:
     """Return the rows of the query "nodes" for the nodes that this kind of launcher has started, by their id."""
-    rows = ((row["labels"].get(registry.LABEL, ""), row) for row in contact.query("nodes"))
+    rows = ((row["labels"].get(registry.LABEL, ""), row) for row in contact.query(ListNodes()))
     return {label.removeprefix(f"{kind}-"): row for label, row in rows if label.startswith(f"{kind}-")}
 
 
@@ -342,7 +343,7 @@ class LauncherProcess:
         self._configure()
         if self._contact is None or not self._contact.alive:
             self._contact = reach(self._name)
-        rows = self._contact.query("waiting")
+        rows = self._contact.query(ListWaiting())
         waiting = [SlotDemand(row["wanted"] - row["held"], row["request"]) for row in rows]
         for place in self._places.values():
             place.step(partial(_joined, self._contact, place.launcher.kind), waiting)

@@ -18,6 +18,8 @@ from typing import TYPE_CHECKING, Any
 from rustray.client.task_queue import first_of
 from rustray.console import cells
 from rustray.text import text_of
+from rustray.wire.messages.queries import CompleteDescription
+from rustray.wire.messages.specs import Description
 
 if TYPE_CHECKING:
     from rustray.client.records import Task
@@ -120,14 +122,11 @@ class WaitWarnings:
         session = self._session
         with session.objects.lock:
             details = session.describer.of_task(task)
-        number, reply = session.requests.begin()
-        reply.add_waiter(lambda: self._on_answer(key, reply.fields, after_s))
-        session.send(("query", number, "explained", (details,)))
+        session.requests.query_soon(
+            CompleteDescription(details), lambda full: self._on_answer(key, full, after_s)
+        )
 
-    def _on_answer(self, key: bytes, fields: tuple[Any, ...], after_s: float) -> None:
-        if not fields or not fields[0]:
-            return  # the session has ended, or the head could not answer
-        details = fields[1]
+    def _on_answer(self, key: bytes, details: Description, after_s: float) -> None:
         cannot_start = details.get("delayed") or details.get("lease", {}).get("state") == "infeasible"
         if cannot_start or after_s == HELD_S and needs_warning(details, self._session.info.get("job", 0)):
             waited = "" if cannot_start else f"get() has been waiting for {after_s:g} s. "

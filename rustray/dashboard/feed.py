@@ -31,8 +31,36 @@ from rustray.dashboard.task_tables import progress_table, queues_table, tasks_ta
 from rustray.errors import OptionError
 from rustray.model.option_checks import unknown_name
 from rustray.text.colours import Colours
+from rustray.wire.messages.queries import (
+    ClusterSamples,
+    GetResources,
+    ListFunctionMetrics,
+    ListGoneNodes,
+    ListHeads,
+    ListLevels,
+    ListLinks,
+    ListNodes,
+    ListObjects,
+    ListTaskEvents,
+    NodeSamples,
+    Querier,
+    Query,
+)
 
-Query = Callable[..., Any]
+QUERIES: dict[str, Callable[..., Query[object]]] = {
+    "metrics": ClusterSamples,
+    "node_metrics": NodeSamples,
+    "task_events": ListTaskEvents,
+    "function_metrics": ListFunctionMetrics,
+    "levels": ListLevels,
+    "nodes": ListNodes,
+    "gone_nodes": ListGoneNodes,
+    "objects": ListObjects,
+    "heads": ListHeads,
+    "network": ListLinks,
+    "resources": GetResources,
+}
+"""The queries by the names under which panels find their answers."""
 
 INTERVALS_S = {"objects": 2.0, "nodes": 1.0, "gone_nodes": 1.0, "network": 1.0, "resources": 1.0}
 """Minimum time between two runs of a query whose answer is expensive or changes slowly. Others run at each update."""
@@ -58,7 +86,7 @@ class Feed:
         self._queried: dict[str, float] = {}
         self._colours, self._node_colours = Colours(), Colours()
 
-    def fetch(self, query: Query, panels: Iterable[str]) -> dict[str, PanelTable]:
+    def fetch(self, query: Querier, panels: Iterable[str]) -> dict[str, PanelTable]:
         """Query the cluster and return the current tables: {panel: {source: columns}}. Errors of `query` propagate."""
         selected = {name: SUMMARY if name == SUMMARY.name else PANELS[name] for name in panels}
         with self._lock:
@@ -68,12 +96,12 @@ class Feed:
             now = self._clock()
             return {name: panel.table(answers, now) for name, panel in selected.items()}
 
-    def _current(self, query: Query, name: str) -> Any:
+    def _current(self, query: Querier, name: str) -> Any:
         reader = self._readers.setdefault(name, Latest())
         now = self._clock()
         # The time since the last query is negative if the clock was set back.
         if not 0 <= now - self._queried.get(name, 0.0) < INTERVALS_S.get(name, 0.0):
-            reader.add(query(name, *reader.arguments(now)), now)
+            reader.add(query(QUERIES[name](*reader.arguments(now))), now)
             self._queried[name] = now
         return reader.current(now)
 

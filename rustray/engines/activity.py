@@ -12,7 +12,8 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from rustray.metrics.functions import FunctionMetrics
-from rustray.metrics.task_events import FAILED, OK, TaskEvents
+from rustray.metrics.task_events import FAILED, OK, Event, RunningTask, TaskEvents
+from rustray.wire.messages import queries
 
 TASKS_S = 5.0
 """The number of tasks per second is an average over this time."""
@@ -56,19 +57,24 @@ class Activity:
         runs.longest = max(runs.longest, seconds)
         runs.last = self.clock()
         self._ended[int(runs.last)] += 1
-        self._events.add([(began, seconds, node, pid, function, FAILED if failed else OK, "")])
+        self._events.add([Event(began, seconds, node, pid, function, FAILED if failed else OK, "")])
 
-    def queries(self) -> dict[str, Callable[..., Any]]:
-        """Return the functions that answer the queries of the panels, by the name of the query."""
-        return {
-            "metrics": lambda _since=0.0: [self._cluster()],
-            "node_metrics": lambda _since=0.0: {name: [sample] for name, sample in self._nodes().items()},
-            "task_events": self._task_events,
-            "function_metrics": lambda histograms=True: self._function_metrics(histograms),
-            "functions": list,
-            "workers": list,
-            "store": lambda: {"used": 0, "capacity": 0},
-        }
+    def answer(self, query: queries.Query[object]) -> object:
+        """Return the result of a query of the panels, or None for another query."""
+        match query:
+            case queries.ClusterSamples():
+                return [self._cluster()]
+            case queries.NodeSamples():
+                return {name: [sample] for name, sample in self._nodes().items()}
+            case queries.ListTaskEvents():
+                return self._task_events(query.cursor)
+            case queries.ListFunctionMetrics():
+                return self._function_metrics(query.histograms)
+            case queries.ListEstimates() | queries.ListWorkers() | queries.ListGoneNodes():
+                return []
+            case queries.StoreStats():
+                return {"used": 0, "capacity": 0}
+        return None
 
     def _nodes(self) -> dict[str, dict[str, Any]]:
         zeros = dict.fromkeys(ZEROS, 0.0)
@@ -87,7 +93,7 @@ class Activity:
 
     def _task_events(self, cursor: int) -> dict[str, Any]:
         running = [
-            (self.clock() - (time.monotonic() - place.oldest_since), "", 0, function.name, "")
+            RunningTask(self.clock() - (time.monotonic() - place.oldest_since), "", 0, function.name, "")
             for function in self.functions()
             for place in function.leases
         ]

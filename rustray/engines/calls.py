@@ -16,6 +16,8 @@ from rustray.client.records import BLOCK, ERROR, VALUE, Entry, OutputReceiver, T
 from rustray.client.tasks import MULTIPLE
 from rustray.engines import Call, check_scheduling
 from rustray.errors import ActorDiedError, UnsupportedError, WorkerCrashedError, error_packing
+from rustray.wire.messages.client_node import CreateActor
+from rustray.wire.messages.specs import ActorSpec
 
 if TYPE_CHECKING:
     from rustray.engines.session import EngineSession
@@ -452,7 +454,7 @@ class EngineActors(Actors):
 
     def __init__(self, *parts: Any) -> None:
         super().__init__(*parts)
-        self.registered: dict[bytes, dict[str, Any]] = {}
+        self.registered: dict[bytes, ActorSpec] = {}
         """The specifications of named actors that `create_actor` is about to create."""
 
     def find(self, actor: bytes) -> ActorChannel | None:
@@ -462,5 +464,5 @@ class EngineActors(Actors):
         entry = super().new_entry(actor, arguments)
         spec = self.registered.pop(actor, None)
         if spec is not None:
-            self.session.send(("create_actor", 0, actor, spec))
+            self.session.send(CreateActor(0, actor, spec))
         return entry

@@ -22,7 +22,7 @@ from rustray import serialization
 from rustray.client.borrowing import Sharing
 from rustray.client.describe import TaskDescriber
 from rustray.client.functions import CodePacker, LimitedCalls, ModuleEdits
-from rustray.client.node_link import QUERIES, HeadContact, NodeLink, Requests, UserWaits
+from rustray.client.node_link import HeadContact, NodeLink, Requests, UserWaits
 from rustray.client.objects import ObjectRef
 from rustray.client.reactor import Awaited, Reactor
 from rustray.client.records import (
@@ -63,8 +63,11 @@ from rustray.errors import (
     error_packing,
 )
 from rustray.errors.error_packing import pack_error
+from rustray.model.ids import ClientNumber
 from rustray.wire.builds import changed_files
-from rustray.wire.frames import Message
+from rustray.wire.messages import Dispatcher, client_node, queries
+from rustray.wire.messages.directions import ClientToNode
+from rustray.wire.messages.specs import ActorSpec
 from rustray.worker.channel import Running, running
 
 
@@ -86,7 +89,7 @@ class EngineSession(Session):
         self.engine = engine
         hooks = self._init_state(output, hooks)
 
-        link = self.link = _EngineLink(info, self._handle)
+        link = self.link = _EngineLink(info, self._on_sent)
         self.send = link.send
         self.check_open = link.check_open
         reactor = self.reactor = Reactor(self._tick, lambda _now: None, self._on_defect, hooks.on_background)
@@ -118,14 +121,21 @@ class EngineSession(Session):
         self.describer = TaskDescriber(link, self.requests, objects, tasks, self.leases, self.actors)
         self.reader = Reader(objects, sharing, self.blocks, waits, lambda _entries, _waited_s: "")
 
-        self._handlers = {
-            "want": objects.on_want,
-            "create_actor": lambda _request, actor, spec: self._create_actor(actor, spec),
-            "actor_arguments": self._on_actor_arguments,
-            "actor_failed": lambda actor, error: self.actors.on_dead(actor, "error", error),
-            "cancel": self._cancel_borrowed,
-        }
-        self._incomplete: dict[bytes, dict[str, Any]] = {}
+        self._handle = Dispatcher[[]]()
+        self._handle.on(client_node.Want, lambda message: objects.on_want(message.object))
+        self._handle.on(
+            client_node.CreateActor, lambda message: self._create_actor(message.actor, message.spec)
+        )
+        self._handle.on(client_node.ActorArguments, self._on_actor_arguments)
+        self._handle.on(
+            client_node.ActorFailed,
+            lambda failed: self.actors.on_dead(client_node.ActorDead(failed.actor, error=failed.error)),
+        )
+        self._handle.on(
+            client_node.CancelObject,
+            lambda each: self._cancel_borrowed(each.object, each.force, each.recursive),
+        )
+        self._incomplete: dict[bytes, ActorSpec] = {}
         """The specifications of actors whose constructors wait for arguments."""
         self._work: queue.SimpleQueue[Callable[[], object] | None] = queue.SimpleQueue()
         self._thread = threading.Thread(target=self._run, name="rustray-engine", daemon=True)
@@ -162,11 +172,10 @@ class EngineSession(Session):
             del work
             self.reactor.wake()
 
-    def _handle(self, messages: Sequence[Message]) -> None:
+    def _on_sent(self, messages: Sequence[ClientToNode]) -> None:
         for message in messages:
-            handler = self._handlers.get(message[0])
-            if handler is not None:  # the other messages are only for RustRay's own nodes
-                handler(*message[1:])
+            if type(message) in self._handle.handlers:  # the other messages are only for RustRay's own nodes
+                self._handle(message)
 
     def _tick(self) -> None:
         self.objects.tick()
@@ -196,9 +205,9 @@ class EngineSession(Session):
 
     # -- actors ----------------------------------------------------------------------------------------
 
-    def _create_actor(self, actor: bytes, spec: dict[str, Any]) -> None:
+    def _create_actor(self, actor: bytes, spec: ActorSpec) -> None:
         check_scheduling(self.engine, spec)
-        if not spec["complete"]:
+        if "arguments" not in spec:
             self._incomplete[actor] = spec
             return
         entry = self.objects.entries[actor]
@@ -209,19 +218,20 @@ class EngineSession(Session):
         if (channel := self.actors.find(actor)) is not None:
             channel.dispatch()
 
-    def _on_actor_arguments(self, actor: bytes, args: Any, deps: Any) -> None:
+    def _on_actor_arguments(self, message: client_node.ActorArguments) -> None:
+        actor = message.actor
         spec = self._incomplete.pop(actor)
         try:
-            self._create_actor(actor, {**spec, "args": args, "deps": deps, "complete": True})
+            self._create_actor(actor, {**spec, "arguments": message.arguments})
         except RustRayError as error:  # the caller of `remote` no longer waits
-            self.actors.on_dead(actor, "error", error_packing.pack_system_error(error))
+            self.actors.on_dead(client_node.ActorDead(actor, error=error_packing.pack_system_error(error)))
 
     def _on_constructed(self, actor: bytes, outcome: Any) -> None:
         if isinstance(outcome, BaseException):
             error = self.engine.error(outcome, "an actor")
-            self.actors.on_dead(actor, "error", error_packing.pack_system_error(error))  # type: ignore[arg-type]
+            self.actors.on_dead(client_node.ActorDead(actor, error=error_packing.pack_system_error(error)))  # type: ignore[arg-type]
         elif outcome is not None:
-            self.actors.on_dead(actor, "constructor", outcome)
+            self.actors.on_dead(client_node.ActorDead(actor, error=outcome, in_constructor=True))
 
     def find_actor(self, name: str, namespace: str) -> tuple[bytes, dict[str, Any]] | None:
         found = self.engine.find(name, namespace)
@@ -239,9 +249,9 @@ class EngineSession(Session):
 
 
 class _EngineLink(NodeLink):
-    def __init__(self, info: dict[str, Any], handle: Callable[[Sequence[Message]], None]) -> None:
-        self.client = random.SystemRandom().randrange(
-            1, 1 << 47
+    def __init__(self, info: dict[str, Any], handle: Callable[[Sequence[ClientToNode]], None]) -> None:
+        self.client = ClientNumber(
+            random.SystemRandom().randrange(1, 1 << 47)
         )  # ids of objects must be unique in the cluster
         self.id_prefix = self.client.to_bytes(6, "big")
         self.info = info
@@ -250,7 +260,7 @@ class _EngineLink(NodeLink):
         self.next_number = itertools.count(1).__next__
         self._handle = handle
 
-    def send(self, *messages: Message) -> None:
+    def send(self, *messages: ClientToNode) -> None:
         self._handle(messages)
 
 
@@ -261,62 +271,59 @@ class _EngineRequests(Requests):
         super().__init__(session.link, session.reactor.wait, session.head)
         self._session = session
 
-    def query(self, what: str, *args: Any) -> Any:
+    def query(self, query: queries.Query[Any]) -> Any:
         session = self._session
         session.check_open()
-        if what == "nodes":
+        if isinstance(query, queries.ListNodes):
             return [{**node, "number": number} for number, node in enumerate(session.engine.nodes(), 1)]
-        if what == "resources":
+        if isinstance(query, queries.GetResources):
             nodes = [node for node in session.engine.nodes() if node["alive"]]
             totals = Counter[str](), Counter[str]()
             for total, field in zip(totals, ("resources", "available"), strict=True):
                 for node in nodes:
                     total.update(node[field])
-            return tuple(map(dict, totals))
-        if what == "gone_nodes":
-            return []
-        if what == "is_missing":
+            return queries.ClusterResources(*map(dict[str, float], totals))
+        if isinstance(query, queries.IsMissing):
             return False
-        if (answer := session.activity.queries().get(what)) is not None:
-            return answer(*args)
-        if what in _UNAVAILABLE:
-            raise unsupported(session.engine, _UNAVAILABLE[what])
-        if what == "actor_named":
-            found = session.find_actor(*args)
+        if (answer := session.activity.answer(query)) is not None:
+            return answer
+        if isinstance(query, queries.FindActor):
+            found = session.find_actor(query.name, query.namespace)
             if found is None:
-                raise ActorNotFoundError(f"There is no actor named {args[0]!r} in the namespace {args[1]!r}.")
-            return found
-        raise unsupported(session.engine, QUERIES.get(what, (f"The query {what!r}", False))[0])
+                raise ActorNotFoundError(
+                    f"There is no actor named {query.name!r} in the namespace {query.namespace!r}."
+                )
+            return queries.FoundActor(*found)
+        raise unsupported(session.engine, _UNAVAILABLE.get(type(query), query.title))
 
-    def query_within(self, timeout: float, what: str, *args: Any) -> Any:
-        return self.query(what, *args)
+    def query_within(self, timeout: float, query: queries.Query[Any]) -> Any:
+        return self.query(query)
 
-    def ask_driver(self, timeout: float | None, question: str, *arguments: Any) -> Any:
+    def ask_driver(self, timeout: float | None, query: queries.DriverQuery[Any]) -> Any:
         raise unsupported(self._session.engine, "The use of input() or breakpoint() in a task")
 
-    def ask_head(self, what: str, op: str, *fields: Any, changes: bool) -> Any:
+    def ask_head(self, request: client_node.Request, call: str, changes: bool) -> Any:
         """Register a named actor. `EngineSession` creates it afterwards."""
-        if op != "create_actor":
-            raise unsupported(self._session.engine, what)
-        actor, spec = fields
+        if not isinstance(request, client_node.CreateActor):
+            raise unsupported(self._session.engine, call)
+        actor, spec = request.actor, request.spec
         _number, reply = self.begin()
         found = self._session.find_actor(spec["registered"], spec["namespace"])
         if found is not None and not spec["get_if_exists"]:
             error = ActorAlreadyExistsError(f"An actor named {spec['registered']!r} is already running.")
-            reply.settle((False, error_packing.pack_system_error(error)), [])
+            reply.settle(client_node.Answer(0, error=error_packing.pack_system_error(error)))
         else:
-            reply.settle((True, found or (actor, spec["handle"])), [])
+            reply.settle(client_node.Answer(0, queries.FoundActor(*(found or (actor, spec["handle"])))))
         if found is None:
             self._session.actors.registered[actor] = spec
         return reply
 
 
-_UNAVAILABLE = {
-    "levels": "The panel 'queues'",
-    "objects": "The panel 'store'",
-    **dict.fromkeys(("heads", "network"), "The panel 'cluster'"),
-    **dict.fromkeys(("version_copies", "version_find"), "A named value"),
-    "actor_names": "list_named_actors()",
+_UNAVAILABLE: dict[type, str] = {
+    queries.ListLevels: "The panel 'queues'",
+    queries.ListObjects: "The panel 'store'",
+    **dict.fromkeys((queries.ListHeads, queries.ListLinks), "The panel 'cluster'"),
+    **dict.fromkeys((queries.FindSafety, queries.FindVersion), "A named value"),
 }
 """Queries for which no engine has data, with their names in error messages."""
 

@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from functools import lru_cache
 from types import SimpleNamespace
-from typing import Any, NoReturn
+from typing import Any, NoReturn, cast
 
 from rustray import serialization
 from rustray.client.records import BLOCK, ERROR, VALUE, WorkerHooks, inline
@@ -26,7 +26,11 @@ from rustray.engines import Engine
 from rustray.engines.objects import EngineObjects, ResultBlocks, Sources
 from rustray.engines.session import EngineSession
 from rustray.errors import ActorDiedError, error_packing
+from rustray.model.ids import ClientNumber
 from rustray.serialization.hooks import opened_files
+from rustray.wire.messages.client_node import ActorConstructed, ActorFailed
+from rustray.wire.messages.queries import ReadLine
+from rustray.wire.messages.specs import ActorSpec
 from rustray.worker.actor import ActorHost
 from rustray.worker.channel import IDLE_SHARE, Running, running
 from rustray.worker.executor import Executor, Exit
@@ -60,7 +64,9 @@ class EngineChannel:
     resources: Mapping[str, float] = {}
     group = None
 
-    def __init__(self, engine: Engine, objects: EngineObjects, lease: int, client: int, origin: Any) -> None:
+    def __init__(
+        self, engine: Engine, objects: EngineObjects, lease: int, client: ClientNumber, origin: Any
+    ) -> None:
         self._engine = engine
         self._objects = objects
         self.lease = lease
@@ -141,7 +147,9 @@ class _NoMetrics(RunMetrics):
 
 
 class _EngineExecutor(Executor):
-    def _publish(self, packed: Any, location: Any, client: int, *_object: Any, **_options: Any) -> Any:
+    def _publish(
+        self, packed: Any, location: Any, client: ClientNumber, *_object: Any, **_options: Any
+    ) -> Any:
         contains = [entry.id for entry in self._sharing.share(packed.refs)] if packed.refs else []
         return (VALUE, inline(packed), contains) if location is None else (BLOCK, location, [])
 
@@ -179,7 +187,7 @@ class EngineWorker:
         session.start()
         self.output.install()
         # Without this, input() would read the standard input of the worker, which is closed or empty.
-        builtins.input = lambda prompt="": session.requests.ask_driver(None, "input", str(prompt))
+        builtins.input = lambda prompt="": session.requests.ask_driver(None, ReadLine(str(prompt), ""))
 
     def _main_task(self) -> Running | None:
         return self.interruption.current
@@ -359,7 +367,7 @@ class HostedActor:
         channel = worker.channel(payload)
         self._host = host = ActorHost(
             actor,
-            dict(spec),
+            cast(ActorSpec, spec),
             self._on_message,
             worker.executor,
             worker.output,
@@ -371,7 +379,7 @@ class HostedActor:
         host.creation_channel = channel
         host.background = Running(channel, 0, host.name)
         if worker.engine.runs_one_task:  # otherwise the process also runs tasks and other actors
-            worker.hooks.hosted_actor = actor, dict(spec)
+            worker.hooks.hosted_actor = actor, cast(ActorSpec, spec)
         self.is_concurrent = host._calls is not None
         if spec["asynchronous"]:  # the thread runs the event loop of the actor
             threading.Thread(target=self._create, name="rustray-actor", daemon=True).start()
@@ -389,9 +397,9 @@ class HostedActor:
             running.reset(token)
 
     def _on_message(self, message: Any) -> None:
-        if message[0] == "actor_failed":
-            self.failure = message[2]
-        if message[0] in ("actor_failed", "actor_ready"):
+        if isinstance(message, ActorFailed):
+            self.failure = message.error
+        if isinstance(message, ActorFailed | ActorConstructed):
             self._started.set()
 
     def _leave(self, _code: int) -> NoReturn:

@@ -41,9 +41,9 @@ from rustray.grpc_api.session import (
     public_methods,
 )
 from rustray.wire import rustray_pb2 as pb
+from rustray.wire.boundary import ErrorBoundary
 from rustray.wire.channels import Channel, ChannelServer
-from rustray.wire.frames import Message
-from rustray.wire.schema import ErrorBoundary
+from rustray.wire.messages import Message, queries
 from rustray.wire.security import Security
 from rustray.worker import plain_call
 from rustray.worker.plain_call import DeferredCall
@@ -394,20 +394,21 @@ def _close_opened(opened: Any) -> None:
         opened.result().close()
 
 
-def cluster_status(query: Callable[[str], Any]) -> pb.ClusterStatusReply:
+def cluster_status(query: queries.Querier) -> pb.ClusterStatusReply:
     """Return the status of the cluster. `query` sends a query to the node or the head."""
-    total, available = query("resources")
+    total, available = query(queries.GetResources())
     return pb.ClusterStatusReply(
         total=total,
         available=available,
-        nodes=[_from_row(pb.Node, row, total=row["resources"]) for row in query("nodes")],
-        jobs=[_from_row(pb.Job, row) for row in query("jobs")],
-        actors=[_from_row(pb.Actor, row, id=bytes.fromhex(row["id"])) for row in query("actors")],
+        nodes=[_from_row(pb.Node, row, total=row["resources"]) for row in query(queries.ListNodes())],
+        jobs=[_from_row(pb.Job, row) for row in query(queries.ListJobs())],
+        actors=[_from_row(pb.Actor, row, id=bytes.fromhex(row["id"])) for row in query(queries.ListActors())],
         workers=[
-            _from_row(pb.Worker, row, actor=bytes.fromhex(row["actor"] or "")) for row in query("workers")
+            _from_row(pb.Worker, row, actor=bytes.fromhex(row["actor"] or ""))
+            for row in query(queries.ListWorkers())
         ],
-        store=query("store"),
-        waiting=[_from_row(pb.Waiting, row, name=row["class"]) for row in query("waiting")],
+        store=query(queries.StoreStats()),
+        waiting=[_from_row(pb.Waiting, row, name=row["class"]) for row in query(queries.ListWaiting())],
     )
 
 

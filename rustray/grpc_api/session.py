@@ -17,7 +17,7 @@ import socket
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, TypeVar
 
 from rustray import runtime_env as runtime_envs
 from rustray import serialization
@@ -31,8 +31,13 @@ from rustray.client.task_queue import SchedulingClass
 from rustray.errors import ObjectLostError, OptionError
 from rustray.errors.error_packing import ErrorSummary, read_summary
 from rustray.model.options import ActorOptions, TaskOptions
+from rustray.wire.builds import VERSIONS
+from rustray.wire.messages.client_node import Hello
+from rustray.wire.messages.queries import FindActor, Query
+from rustray.wire.messages.specs import JobSpec
 from rustray.worker import plain_call
 
+T = TypeVar("T")
 CONNECT_TIMEOUT_S = 10.0
 MAX_IDS = 100_000
 """Maximum number of objects and actors that a session refers to."""
@@ -72,11 +77,10 @@ class DriverSession:
         except BaseException:
             sock.close()
             raise
-        hello: dict[str, Any] = {"pid": os.getpid(), "namespace": namespace or None, "name": name}
-        hello |= {"prestart": False, "gateway": True, **driver_environment()}
-        if prepared:
-            hello["runtime_env"] = prepared
-        self._session = Session(sock, ("driver", hello))
+        hello: JobSpec = {"pid": os.getpid(), "namespace": namespace or None, "name": name}
+        hello |= {"prestart": False, "gateway": True, "environment": driver_environment()}
+        hello["environment"]["runtime_env"] = prepared or None
+        self._session = Session(sock, Hello(VERSIONS, "driver", hello))
         self._session.start(CONNECT_TIMEOUT_S)
         self._session.info["runtime_env"] = prepared
         self._refs: dict[bytes, ObjectRef] = {}
@@ -89,7 +93,7 @@ class DriverSession:
         namespace: str = self._session.info["namespace"]
         return namespace
 
-    def query(self, query: str) -> Any:
+    def query(self, query: Query[T]) -> T:
         return self._session.requests.query(query)
 
     def close(self) -> None:
@@ -229,7 +233,7 @@ class DriverSession:
         self._check_limit()
         if not name:
             raise OptionError("GetActor needs the name of an actor.")
-        actor, facts = self._session.requests.query("actor_named", name, namespace or self.namespace)
+        actor, facts = self._session.requests.query(FindActor(name, namespace or self.namespace))
         handle = self._actors[actor] = ActorHandle.of(self._session, actor, facts)
         return handle
 

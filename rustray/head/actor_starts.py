@@ -8,24 +8,27 @@ Then the new grant is postponed: the actor keeps the slot until its state is kno
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any
 
 from rustray.head import commands, records
 from rustray.head.commits import NodeLink, Part, Shared, Then
 from rustray.head.jobs import Jobs
+from rustray.head.records import Result
+from rustray.model.ids import NO_CLIENT, NO_JOB, JobNumber
 from rustray.model.resources import Resources
 from rustray.scheduler import events
 from rustray.scheduler.events import Constraint
+from rustray.wire.messages.node_head import ActorProcess, StartActor
+from rustray.wire.messages.specs import ActorSpec
 
-HEAD_CLIENT = 0
+HEAD_CLIENT = NO_CLIENT
 """The client number of the head. It holds the leases of actors."""
 
 
-def actor_event(actor: bytes, job: int, spec: dict[str, Any]) -> events.ClassAdded:
+def actor_event(actor: bytes, job: JobNumber, spec: ActorSpec) -> events.ClassAdded:
     """Return the event that adds an actor to the scheduler. Raises if the spec is invalid."""
     return events.ClassAdded(
         actor,
-        0 if spec["detached"] else job,
+        NO_JOB if spec["detached"] else job,
         spec["name"],
         Resources.of(**spec["resources"]),
         pinned=True,
@@ -41,7 +44,7 @@ class ActorStarts(Part):
 
     Attributes
     ----------
-    specs: the specs (`wire.schema.ACTOR`) of all actors that are not dead.
+    specs: the specs of all actors that are not dead.
     unreported: actors that were restored by this leader and that no node has reported yet. They may be running.
     backoff: the delays of restarts.
     """
@@ -50,7 +53,7 @@ class ActorStarts(Part):
         super().__init__(shared)
         self._jobs = jobs
         self._on_without_lease = on_without_lease
-        self.specs: dict[bytes, dict[str, Any]] = {}
+        self.specs: dict[bytes, ActorSpec] = {}
         self.unreported: set[bytes] = set()
         self.backoff = RestartBackoff()
         self._ending: dict[bytes, int] = {}
@@ -63,7 +66,7 @@ class ActorStarts(Part):
         self._paused: dict[bytes, float] = {}
         """Actors without a lease, and the times when they may request one."""
 
-    def add(self, actor: bytes, job: int, spec: dict[str, Any]) -> None:
+    def add(self, actor: bytes, job: JobNumber, spec: ActorSpec) -> None:
         """Add an actor. It starts after `demand`."""
         event = actor_event(actor, job, spec)
         self.specs[actor] = spec
@@ -77,10 +80,10 @@ class ActorStarts(Part):
         self.unreported.discard(actor)
         return self.specs.pop(actor, None) is not None
 
-    def set_arguments(self, actor: bytes, args: Any, deps: Any) -> None:
+    def set_arguments(self, actor: bytes, arguments: bytes) -> None:
         spec = self.specs.get(actor)
         if spec is not None:
-            spec.update(args=args, deps=deps, complete=True)
+            spec["arguments"] = arguments
             if actor not in self.unreported:
                 self.demand(actor)
 
@@ -103,7 +106,7 @@ class ActorStarts(Part):
     def on_not_running(self, actor: bytes) -> None:
         """No node runs this restored actor, so start it if its arguments are known."""
         self.unreported.discard(actor)
-        if self.specs[actor]["complete"]:
+        if "arguments" in self.specs[actor]:
             self.demand(actor)
 
     def may_be_alive(self, actor: bytes) -> bool:
@@ -137,8 +140,8 @@ class ActorStarts(Part):
             self._wake_at(start_time)
             return True
         self._jobs.introduce(link, record.job)
-        spec = {**self.specs[actor], "incarnation": record.incarnation}
-        link.send(("start_actor", grant.lease, actor, record.job, spec))
+        spec: ActorSpec = {**self.specs[actor], "incarnation": record.incarnation}
+        link.send(StartActor(grant.lease, actor, record.job, spec))
         return True
 
     def start_postponed(self, actor: bytes) -> None:
@@ -179,7 +182,7 @@ class ActorStarts(Part):
                 self._delayed.discard(actor)
                 self._step(events.LeaseReturned(grant.lease))
                 return
-        self._nodes.to_node(action.node, ("evict", action.lease, "its placement group was removed"))
+        self._nodes.to_node(action.node, action)
 
     # -- ends of processes -----------------------------------------------------------------------------
 
@@ -187,7 +190,7 @@ class ActorStarts(Part):
         """Submit a command that ends the current incarnation. The actor does not start before the commit."""
         self._ending[actor] = self._ending.get(actor, 0) + 1
 
-        def ended(result: dict[str, Any]) -> None:
+        def ended(result: Result) -> None:
             self._ending[actor] -= 1
             if not self._ending[actor]:
                 del self._ending[actor]
@@ -196,10 +199,10 @@ class ActorStarts(Part):
 
         self._commits.submit(command, ended)
 
-    def expect_exits(self, node: str, exits: Iterable[tuple[bytes, int]]) -> None:
+    def expect_exits(self, node: str, exits: Iterable[ActorProcess]) -> None:
         """A node joins again. Do not restart these actors before it has reported how their incarnations ended."""
-        for actor, incarnation in exits:
-            self._exits[actor] = (node, incarnation)
+        for process in exits:
+            self._exits[process.actor] = (node, process.incarnation)
 
     def on_exit(self, actor: bytes) -> None:
         """A node has reported how an incarnation ended."""

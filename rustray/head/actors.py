@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import logging
 import marshal
-from typing import Any
 
 from rustray.errors import ActorAlreadyExistsError, InfeasibleError, RustRayError, error_packing
 from rustray.head import commands, records
 from rustray.head.actor_starts import ActorStarts, actor_event
-from rustray.head.commits import NodeLink, Part, Shared, refusal
+from rustray.head.commits import NodeLink, Part, Responder, Shared, refusal
 from rustray.head.jobs import Jobs
+from rustray.head.records import Result
 from rustray.model import ids
+from rustray.model.ids import ClientNumber, JobNumber
+from rustray.wire.codec import from_plain
+from rustray.wire.messages import client_node, node_head
+from rustray.wire.messages.queries import FoundActor
+from rustray.wire.messages.specs import ActorSpec
 
 log = logging.getLogger(__name__)
 
@@ -42,89 +47,86 @@ class Actors(Part):
 
     # -- creation --------------------------------------------------------------------------------------
 
-    def on_create_actor(
-        self, node: str, client: int, request: int, actor: bytes, job: int, spec: dict[str, Any]
-    ) -> None:
-        """A client creates an actor. `request` is 0 if the client does not wait for an answer."""
+    def on_create_actor(self, message: client_node.CreateActor, node: str) -> None:
+        client, actor, job, spec = message.client, message.actor, message.job, message.spec
+        answer = Responder(self._nodes, client, message.request)
         actor_event(actor, job, spec)  # raises before anything is committed
         command = commands.register_actor(
             actor,
             job,
             spec["name"],
-            marshal.dumps(spec),
+            marshal.dumps(dict(spec)),
             self._wall(),
             name=spec["registered"],
             namespace=spec["namespace"],
             detached=spec["detached"],
             max_restarts=spec["max_restarts"],
-            complete=spec["complete"],
+            complete="arguments" in spec,
         )
 
-        def registered(result: dict[str, Any]) -> None:
+        def registered(result: Result) -> None:
             error = result.get("error")
             if error == "name_taken":
-                self._use_existing(client, request, actor, spec, result["actor"])
+                self._use_existing(message, result["actor"])
                 return
             if error not in (None, "actor_exists"):
                 raise refusal(f"Actor {spec['name']} cannot be created", result)
-            if request:
-                answer = actor, spec["handle"]
-                self._nodes.to_client(client, ("answer", client, request, True, answer))
+            if message.request:
+                answer(FoundActor(actor, spec["handle"]))
             if actor in self.specs or self._state.actors[actor].state == records.DEAD:
                 return  # the message was sent again
             self.add(actor, job, spec)
             link = self._nodes.by_name.get(node)
             if not spec["detached"] and (link is None or client not in link.clients):
                 self.fail(actor, CREATOR_ENDED, restart=False)
-            elif spec["complete"]:
+            elif "arguments" in spec:
                 self._starts.demand(actor)
 
         self._nodes.by_name[node].clients.add(client)
         self._commits.submit(command, registered, retry_on=("busy",))
 
-    def _use_existing(
-        self, client: int, request: int, actor: bytes, spec: dict[str, Any], existing: bytes
-    ) -> None:
+    def _use_existing(self, message: client_node.CreateActor, existing: bytes) -> None:
         """Another actor has the name. With `get_if_exists`, the client receives that actor."""
+        spec = message.spec
         if not spec["get_if_exists"] or existing not in self.specs:
             raise ActorAlreadyExistsError(
                 f"Namespace {spec['namespace']!r} already has an actor named {spec['registered']!r}. Choose another "
                 "name, kill that actor, or use it with get_if_exists=True."
             )
-        answer = existing, self.specs[existing]["handle"]
-        self._nodes.to_client(client, ("forget_actor", actor))
-        self._nodes.to_client(client, ("answer", client, request, True, answer))
+        self._nodes.to_node_of(message.client, node_head.ForgetActor(message.actor))
+        Responder(self._nodes, message.client, message.request)(
+            FoundActor(existing, self.specs[existing]["handle"])
+        )
 
-    def add(self, actor: bytes, job: int, spec: dict[str, Any]) -> None:
+    def add(self, actor: bytes, job: JobNumber, spec: ActorSpec) -> None:
         self._callers.add(actor)
         self._owned.setdefault(ids.owner_of(actor), set()).add(actor)
         self._starts.add(actor, job, spec)
 
-    def refuse_create(
-        self, _node: str, error: RustRayError, client: int, request: int, actor: bytes, *_spec: Any
-    ) -> None:
+    def refuse_create(self, message: client_node.CreateActor, error: RustRayError) -> None:
         """The actor cannot be created. The client raises the error now, or at the first call of the actor."""
-        packed = error_packing.pack_system_error(error)
-        self._nodes.to_client(client, ("forget_actor", actor))
-        if request:
-            self._nodes.to_client(client, ("answer", client, request, False, packed))
+        self._nodes.to_node_of(message.client, node_head.ForgetActor(message.actor))
+        if message.request:
+            Responder(self._nodes, message.client, message.request).fail(error)
         else:
-            self._callers.keep_error(actor, "error", packed)
-            self._callers.on_refused(actor, client)
+            self._callers.keep_error(
+                client_node.ActorDead(message.actor, error=error_packing.pack_system_error(error))
+            )
+            self._callers.on_refused(message.actor, message.client)
 
-    def on_actor_arguments(self, _node: str, actor: bytes, args: Any, deps: Any) -> None:
-        def stored(result: dict[str, Any]) -> None:
+    def on_actor_arguments(self, message: client_node.ActorArguments, _node: str) -> None:
+        def stored(result: Result) -> None:
             if result.get("error") in ("bad_payload", "read_only"):
                 raise refusal("The arguments of the actor's constructor cannot be stored", result)
             if "error" not in result:
-                self._starts.set_arguments(actor, args, deps)
+                self._starts.set_arguments(message.actor, message.arguments)
 
-        command = commands.actor_arguments(actor, marshal.dumps((args, deps)))
+        command = commands.actor_arguments(message.actor, message.arguments)
         self._commits.submit(command, stored, retry_on=("busy",))
 
-    def refuse_arguments(self, _node: str, error: RustRayError, actor: bytes, *_arguments: Any) -> None:
+    def refuse_arguments(self, actor: bytes, error: RustRayError) -> None:
         """The arguments cannot be stored, so the actor cannot start."""
-        self._callers.keep_error(actor, "error", error_packing.pack_system_error(error))
+        self._callers.keep_error(client_node.ActorDead(actor, error=error_packing.pack_system_error(error)))
         self.fail(actor, str(error), restart=False)
 
     def on_infeasible(self, actor: bytes, text: str) -> None:
@@ -136,27 +138,28 @@ class Actors(Part):
             self.fail(actor, f"{record.cause}, and it cannot be started again: {text}", restart=False)
             return
         error = InfeasibleError(f"Actor {self.specs[actor]['name']} can never be placed: {text}")
-        self._callers.keep_error(actor, "error", error_packing.pack_system_error(error))
+        self._callers.keep_error(client_node.ActorDead(actor, error=error_packing.pack_system_error(error)))
         self.fail(actor, f"it cannot be placed: {text}", restart=False)
 
     # -- life ------------------------------------------------------------------------------------------
 
-    def on_actor_ready(self, node: str, actor: bytes, worker: int, incarnation: int, pid: int) -> None:
+    def on_actor_ready(self, message: node_head.ActorReady, node: str) -> None:
+        actor, worker, incarnation = message.process
         record = self._state.actors.get(actor)
         if record is None:
             return
 
-        def alive(result: dict[str, Any]) -> None:
+        def alive(result: Result) -> None:
             if record.state != records.ALIVE or (record.node, record.worker) != (node, worker):
                 # The actor has died since, or an earlier leader had started this process.
-                self._nodes.to_node(node, ("stop_actor", actor, False, REPLACED))
+                self._nodes.to_node(node, node_head.StopActor(actor, "kill", REPLACED))
             elif "error" not in result:
                 self._starts.backoff.on_alive(actor, self._now())
                 self._callers.connect_waiting(record)
 
-        self._commits.submit(commands.actor_alive(actor, incarnation, node, worker, pid), alive)
+        self._commits.submit(commands.actor_alive(actor, incarnation, node, worker, message.pid), alive)
 
-    def on_client_gone(self, client: int) -> None:
+    def on_client_gone(self, client: ClientNumber) -> None:
         """A client has ended. The actors that it created end too, except detached ones."""
         for actor in list(self._owned.pop(client, ())):
             if actor in self.specs:
@@ -185,19 +188,15 @@ class Actors(Part):
 
     # -- deaths ----------------------------------------------------------------------------------------
 
-    def on_actor_failed(self, _node: str, actor: bytes, packed: bytes) -> None:
+    def on_actor_failed(self, message: client_node.ActorFailed, _node: str) -> None:
         """The constructor raised, or one of its arguments is an error. Another start would fail again."""
-        self._callers.keep_error(actor, "constructor", packed)
-        self.fail(actor, "its constructor failed", restart=False)
+        self._callers.keep_error(
+            client_node.ActorDead(message.actor, error=message.error, in_constructor=True)
+        )
+        self.fail(message.actor, "its constructor failed", restart=False)
 
-    def on_actor_exited(
-        self, node: str, actor: bytes, worker: int, kind: str, text: str, incarnation: int
-    ) -> None:
-        """The process of an actor has ended.
-
-        `kind`: "killed" if RustRay killed it, "job" if it was not started because the job has ended, "unstarted" if an
-        argument of the constructor must first be created again.
-        """
+    def on_actor_exited(self, message: node_head.ActorExited, _node: str) -> None:
+        (actor, worker, incarnation), kind, text = message.process, message.kind, message.reason
         self._starts.on_exit(actor)
         if kind == "unstarted":
             self._starts.pause(actor)
@@ -210,41 +209,43 @@ class Actors(Part):
         cause = text if kind == "killed" else f"its worker {text}"
         self.fail(actor, cause, restart=kind != "job", incarnation=incarnation)
 
-    def on_kill_actor(self, _node: str, actor: bytes, no_restart: bool) -> None:
+    def on_kill_actor(self, message: client_node.KillActor, _node: str) -> None:
+        actor, no_restart = message.actor, message.no_restart
         record = self._state.actors.get(actor)
         if record is None:
             return
         cause = "it was killed by rustray.kill()"
         if record.state == records.DEAD:
             # The actor may have exited by itself, and its last calls may still be running. Its node is no longer known.
-            self._nodes.to_all(("stop_actor", actor, False, cause))
+            self._nodes.to_all(node_head.StopActor(actor, "kill", cause))
             return
         link = self._nodes.by_name.get(record.node)
         if record.state == records.ALIVE and not no_restart and link is not None:
-            link.send(("stop_actor", actor, False, cause))
+            link.send(node_head.StopActor(actor, "kill", cause))
             return  # the node will report the end of the process
 
-        def killed(result: dict[str, Any]) -> None:
+        def killed(result: Result) -> None:
             if "error" not in result:
                 if result["state"] == records.RESTARTING:  # a node may be starting it
-                    self._nodes.to_all(("stop_actor", actor, False, cause))
+                    self._nodes.to_all(node_head.StopActor(actor, "kill", cause))
                 self.after_failure(actor, kill=True)
 
         self._starts.submit_end(actor, commands.kill_actor(actor, cause, self._wall(), no_restart), killed)
 
-    def on_actor_unreferenced(self, _node: str, actor: bytes) -> None:
+    def on_actor_unreferenced(self, message: client_node.ActorUnreferenced, _node: str) -> None:
         """No process has a handle to the actor. It ends after its current calls, unless it is detached."""
+        actor = message.actor
         record = self._state.actors.get(actor)
         if record is None or record.state == records.DEAD or record.detached:
             return
         was_alive, node = record.state == records.ALIVE, record.node
 
-        def ended(result: dict[str, Any]) -> None:
+        def ended(result: Result) -> None:
             if "error" in result:
                 return
             self.after_failure(actor, stop=not was_alive)
             if was_alive:
-                self._nodes.to_node(node, ("stop_actor", actor, True, ""))
+                self._nodes.to_node(node, node_head.StopActor(actor, "when_idle"))
 
         cause = "no process has a handle to it"
         command = commands.actor_failed(actor, record.incarnation, cause, self._wall(), restart=False)
@@ -261,7 +262,7 @@ class Actors(Part):
         if record is None or record.state == records.DEAD:
             return
 
-        def failed(result: dict[str, Any]) -> None:
+        def failed(result: Result) -> None:
             if "error" not in result:
                 self.after_failure(actor, stop)
 
@@ -289,9 +290,8 @@ class Actors(Part):
         record = self._state.actors.get(actor)
         if self._starts.remove(actor) and record is not None:
             if stop:
-                message = ("stop_actor", actor, False) if kill else ("end_actor", actor)
-                self._nodes.to_all((*message, record.cause))
-            self._nodes.to_all(("forget_actor", actor))
+                self._nodes.to_all(node_head.StopActor(actor, "kill" if kill else "terminate", record.cause))
+            self._nodes.to_all(node_head.ForgetActor(actor))
             self._jobs.forget(record.job)
 
     # -- recovery by a new leader --------------------------------------------------------------------------
@@ -303,10 +303,9 @@ class Actors(Part):
             if record.state == records.DEAD:
                 continue
             try:
-                spec = marshal.loads(record.spec)
+                spec = from_plain(marshal.loads(record.spec), ActorSpec)
                 if record.arguments:
-                    spec["args"], spec["deps"] = marshal.loads(record.arguments)
-                    spec["complete"] = True
+                    spec["arguments"] = record.arguments
                 self.add(record.id, record.job, spec)
             except Exception as error:  # the spec of another version
                 log.exception("cannot restore actor %s", record.id.hex())
@@ -315,14 +314,14 @@ class Actors(Part):
             else:
                 self._starts.wait_for_report(record.id)
 
-    def on_report(self, link: NodeLink, report: dict[str, Any], clients: set[int]) -> None:
+    def on_report(self, link: NodeLink, report: node_head.NodeReport, clients: set[ClientNumber]) -> None:
         """A node has joined and reports its actors, including actors that are starting."""
         workers = {}
-        for actor, worker, incarnation in report.get("actors", ()):
+        for actor, worker, incarnation in report.actors:
             workers[actor] = worker
             record = self._state.actors.get(actor)
             if record is None or record.state == records.DEAD or record.incarnation != incarnation:
-                link.send(("stop_actor", actor, False, REPLACED))
+                link.send(node_head.StopActor(actor, "kill", REPLACED))
             elif actor in self._starts.unreported:
                 self._starts.demand(actor)
         for record in list(self._state.actors.values()):
@@ -333,7 +332,9 @@ class Actors(Part):
                     self._starts.demand(record.id)  # its process has ended, and the node will report how
             if record.state == records.DEAD:
                 if record.detached and record.job in link.jobs:
-                    link.send(("forget_actor", record.id))  # the node may not know that the actor is dead
+                    link.send(
+                        node_head.ForgetActor(record.id)
+                    )  # the node may not know that the actor is dead
             else:
                 owner = ids.owner_of(record.id)
                 if ids.node_of(owner) == link.number and owner not in clients:
@@ -370,13 +371,13 @@ class ActorCallers(Part):
 
     def __init__(self, shared: Shared) -> None:
         super().__init__(shared)
-        self._waiting: dict[bytes, set[int]] = {}
+        self._waiting: dict[bytes, set[ClientNumber]] = {}
         """By actor, the clients that wait until it is alive."""
-        self._connected: dict[bytes, set[int]] = {}
+        self._connected: dict[bytes, set[ClientNumber]] = {}
         """By actor, the clients that are connected to it."""
-        self._unknown: dict[bytes, tuple[float, set[int]]] = {}
+        self._unknown: dict[bytes, tuple[float, set[ClientNumber]]] = {}
         """By unregistered actor: the time of the first call, and the waiting clients."""
-        self._errors: dict[bytes, tuple[str, bytes]] = {}
+        self._errors: dict[bytes, client_node.ActorDead] = {}
 
     def add(self, actor: bytes) -> None:
         """Add a living actor. Clients that have already called it wait for it."""
@@ -386,38 +387,35 @@ class ActorCallers(Part):
 
     # -- connecting ------------------------------------------------------------------------------------
 
-    def on_connect_actor(self, node: str, client: int, actor: bytes, lost: int) -> None:
-        """A client wants to call an actor.
-
-        `lost`: the worker of the client's previous connection, which has ended. 0 if there was none.
-        """
+    def on_connect_actor(self, message: client_node.ConnectActor, node: str) -> None:
+        client, actor = message.client, message.actor
         self._nodes.by_name[node].clients.add(client)
         record = self._state.actors.get(actor)
         if record is None:
             self._unknown.setdefault(actor, (self._now(), set()))[1].add(client)
         elif record.state == records.DEAD:
             self._send_dead(client, actor)
-        elif record.state == records.ALIVE and record.worker != lost:
+        elif record.state == records.ALIVE and record.worker != message.lost:
             self._connect(client, record)
         else:
             self._waiting[actor].add(client)
             if record.state == records.RESTARTING:
                 self._send_restarting(client, record)
 
-    def _connect(self, client: int, record: records.Actor) -> None:
+    def _connect(self, client: ClientNumber, record: records.Actor) -> None:
         link = self._nodes.by_name.get(record.node)
         if link is None:
             self._waiting[record.id].add(client)  # until the node joins again, or the actor restarts
             return
         self._waiting[record.id].discard(client)
         self._connected[record.id].add(client)
-        link.send(("connect_caller", client, record.id))
+        link.send(node_head.ConnectCaller(client, record.id))
 
     def connect_waiting(self, record: records.Actor) -> None:
         for client in sorted(self._waiting.get(record.id, ())):
             self._connect(client, record)
 
-    def on_client_gone(self, client: int) -> None:
+    def on_client_gone(self, client: ClientNumber) -> None:
         for clients in (*self._waiting.values(), *self._connected.values()):
             clients.discard(client)
         for _since, clients in self._unknown.values():
@@ -446,23 +444,22 @@ class ActorCallers(Part):
         for client in {ids.owner_of(actor), *clients}:
             self._send_dead(client, actor)
 
-    def on_refused(self, actor: bytes, creator: int) -> None:
+    def on_refused(self, actor: bytes, creator: ClientNumber) -> None:
         """The actor was not registered. Notify the creator and the waiting clients."""
         _since, clients = self._unknown.pop(actor, (0.0, set()))
         for client in {creator, *clients}:
             self._send_dead(client, actor)
 
-    def keep_error(self, actor: bytes, kind: str, packed: bytes) -> None:
+    def keep_error(self, message: client_node.ActorDead) -> None:
         """Keep the error that calls of a dead actor raise."""
-        self._errors[actor] = kind, packed
+        self._errors[message.actor] = message
         if len(self._errors) > ERRORS_KEPT:
             del self._errors[next(iter(self._errors))]
 
-    def _send_restarting(self, client: int, record: records.Actor) -> None:
-        self._nodes.to_client(client, ("actor_restarting", client, record.id, record.cause))
+    def _send_restarting(self, client: ClientNumber, record: records.Actor) -> None:
+        self._nodes.to_client(client, client_node.ActorRestarting(record.id, record.cause))
 
-    def _send_dead(self, client: int, actor: bytes) -> None:
+    def _send_dead(self, client: ClientNumber, actor: bytes) -> None:
         record = self._state.actors.get(actor)
         cause = record.cause if record is not None else "it is unknown to this cluster, or died long ago"
-        kind, details = self._errors.get(actor, ("text", cause))
-        self._nodes.to_client(client, ("actor_dead", client, actor, kind, details))
+        self._nodes.to_client(client, self._errors.get(actor) or client_node.ActorDead(actor, cause))

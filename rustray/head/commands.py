@@ -16,15 +16,19 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, ParamSpec
+from typing import TYPE_CHECKING, Concatenate, NamedTuple, ParamSpec, TypeVar
 
 from rustray.head import records
 from rustray.head.records import Actor, Job, Node, PlacementGroup, Refused, Result
+from rustray.model.ids import NO_CLIENT, NO_NODE, ClientNumber, JobNumber, NodeNumber
+from rustray.wire.messages.specs import JobOptions
 
 if TYPE_CHECKING:
     from rustray.head.state import ClusterState
 
 P = ParamSpec("P")
+K = TypeVar("K")
+V = TypeVar("V")
 
 # Maximum numbers of ended jobs, removed nodes, dead actors and removed groups whose records are kept.
 ENDED_JOBS_KEPT = 1_000
@@ -40,7 +44,7 @@ class Command(NamedTuple):
     """An entry of the log, as plain values."""
 
     op: str
-    payload: dict[str, Any]
+    payload: dict[str, object]
 
     def once(self, operation: str) -> Command:
         """Return the command with an id. A second command with the same id only returns the result of the first."""
@@ -80,7 +84,7 @@ def command(
     return define
 
 
-def _keep_latest(table: dict[Any, Any], over: dict[Any, None], key: Any, maximum: int) -> None:
+def _keep_latest(table: dict[K, V], over: dict[K, None], key: K, maximum: int) -> None:
     """Mark a record as finished. Delete the oldest finished record if there are more than the maximum."""
     over[key] = None
     while len(over) > maximum:
@@ -108,7 +112,7 @@ def add_node(
     total: Mapping[str, int],
     labels: Mapping[str, str],
     time: float,
-    number: int = 0,
+    number: NodeNumber = NO_NODE,
 ) -> Result:
     """A node joins. If it has a `number`, it joins again, and its record is updated.
 
@@ -124,7 +128,7 @@ def add_node(
         raise Refused("node_exists", f"the cluster already has a node {node!r}")
     state.removed_nodes.pop(node, None)
     state.last_node += 1
-    state.nodes[node] = Node(node, state.last_node, address, dict(total), dict(labels), time)
+    state.nodes[node] = Node(node, NodeNumber(state.last_node), address, dict(total), dict(labels), time)
     return {"number": state.last_node}
 
 
@@ -168,11 +172,11 @@ def _member_node(state: ClusterState, name: str) -> Node:
 @command(upkeep=1 / 4)
 def start_job(
     state: ClusterState,
-    client: int,
+    client: ClientNumber,
     name: str,
     namespace: str,
     driver_info: bytes,
-    options: Mapping[str, Any],
+    options: JobOptions,
     time: float,
 ) -> Result:
     """A driver has connected. Submit the command with an id (`Command.once`), so that a repetition has no effect.
@@ -182,14 +186,14 @@ def start_job(
     -> {"job": its number, "namespace": its namespace}.
     """
     state.last_job += 1
-    number = state.last_job
-    job = Job(number, client, name, namespace or _own_namespace(number), dict(options), driver_info, time)
+    number = JobNumber(state.last_job)
+    job = Job(number, client, name, namespace or _own_namespace(number), options.copy(), driver_info, time)
     state.jobs[number] = job
     return {"job": number, "namespace": job.namespace}
 
 
 @command(upkeep=1 / 4)
-def end_job(state: ClusterState, job: int, time: float, cause: str = "") -> Result:
+def end_job(state: ClusterState, job: JobNumber, time: float, cause: str = "") -> Result:
     """End a job with its actors and placement groups, except detached ones.
 
     -> {"killed": [actor, ...]}.
@@ -214,11 +218,11 @@ def end_job(state: ClusterState, job: int, time: float, cause: str = "") -> Resu
     return {"killed": [actor.id for actor in killed]}
 
 
-def _own_namespace(job: int) -> str:
+def _own_namespace(job: JobNumber) -> str:
     return f"job-{job}"
 
 
-def _active_job(state: ClusterState, number: int) -> Job:
+def _active_job(state: ClusterState, number: JobNumber) -> Job:
     """Return the record of a job that has a driver or a detached actor."""
     job = state.jobs.get(number)
     if job is None:
@@ -242,7 +246,7 @@ def _finish_job(state: ClusterState, job: Job) -> None:
 def register_actor(
     state: ClusterState,
     actor: bytes,
-    job: int,
+    job: JobNumber,
     class_name: str,
     spec: bytes,
     time: float,
@@ -302,7 +306,7 @@ def actor_arguments(state: ClusterState, actor: bytes, arguments: bytes) -> Resu
 
 @command(upkeep=1 / 4)
 def actor_alive(
-    state: ClusterState, actor: bytes, incarnation: int, node: str, worker: int, pid: int
+    state: ClusterState, actor: bytes, incarnation: int, node: str, worker: ClientNumber, pid: int
 ) -> Result:
     """The constructor has returned in this process."""
     record = _find_actor(state, actor, records.ALIVE, incarnation)
@@ -356,13 +360,13 @@ def _restart_or_end(state: ClusterState, actor: Actor, cause: str, time: float, 
     actor.state, actor.cause = records.RESTARTING, cause
     actor.restarts += 1
     actor.incarnation += 1
-    actor.node, actor.worker, actor.pid = "", 0, 0
+    actor.node, actor.worker, actor.pid = "", NO_CLIENT, 0
 
 
 def _end_actor(state: ClusterState, actor: Actor, cause: str, time: float) -> None:
     """The actor is dead. Its placement groups end, and so does its job if this was the last detached actor."""
     actor.state, actor.cause, actor.died = records.DEAD, cause, time
-    actor.node, actor.worker, actor.pid = "", 0, 0
+    actor.node, actor.worker, actor.pid = "", NO_CLIENT, 0
     actor.spec = actor.arguments = b""
     if actor.name:
         del state.names[actor.namespace, actor.name]
@@ -383,7 +387,7 @@ def _end_actor(state: ClusterState, actor: Actor, cause: str, time: float) -> No
 def create_group(
     state: ClusterState,
     group: bytes,
-    job: int,
+    job: JobNumber,
     bundles: Sequence[Mapping[str, int]],
     strategy: str,
     time: float,
@@ -469,7 +473,7 @@ def _remove_group(state: ClusterState, group: PlacementGroup, cause: str, time: 
     _keep_latest(state.groups, state.removed_groups, group.id, REMOVED_GROUPS_KEPT)
 
 
-def _remove_groups_of(state: ClusterState, job: int, actor: bytes, cause: str, time: float) -> None:
+def _remove_groups_of(state: ClusterState, job: JobNumber, actor: bytes, cause: str, time: float) -> None:
     """Remove the groups that an actor created, or with b"" the groups that no actor created. Detached groups stay."""
     for group in list(state.groups.values()):
         if (

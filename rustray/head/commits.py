@@ -4,7 +4,7 @@
   happens immediately. If the log cannot take the command now, or the outcome is unknown, the command is submitted again
   with the same id.
 - Messages from a node are handled in order. The next message waits until the commands of the previous message are
-  committed. Exceptions: `NEED_NOT_WAIT` and `ORDERED_BY_LOG`.
+  committed. Exceptions: `_NEED_NOT_WAIT`, and messages with `is_ordered`.
 - If a handler raises, only this message is refused, and its sender receives the error. The message is still
   acknowledged, so the node does not send it to the next leader.
 """
@@ -13,31 +13,39 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
-from rustray.errors import NotCommittedError, OptionError, RustRayError, SessionError
+from rustray.errors import NotCommittedError, OptionError, RustRayError, SessionError, error_packing
 from rustray.head.commands import Command
+from rustray.head.records import Result
 from rustray.head.state import ClusterState
 from rustray.model import ids
+from rustray.model.ids import ClientNumber, JobNumber, NodeNumber
 from rustray.scheduler.events import Event
 from rustray.scheduler.status import Status
-from rustray.wire.frames import Message
-from rustray.wire.messages.tables import NEED_NOT_WAIT, ORDERED_BY_LOG
+from rustray.wire.messages import Message
+from rustray.wire.messages.client_node import ActorArguments, Answer, CreateActor, ToClient
+from rustray.wire.messages.directions import Acknowledged, HeadToNode, NodeToClient, Reported
+from rustray.wire.messages.node_head import StartJob
+from rustray.wire.messages.specs import NodeSpec, Row
 
 log = logging.getLogger(__name__)
 
-Then = Callable[[dict[str, Any]], None]
+Then = Callable[[Result], None]
 """Receives the result of a command (`ClusterState.apply`)."""
 
 _UNKNOWN = frozenset(("unknown_outcome", "not_leader"))
 """Errors of the log after which a command is always submitted again."""
 _NO_ROOM = ("read_only", "busy")
 """Errors of the log if the disks are full, or if too many commands are being committed."""
+_NEED_NOT_WAIT = (Reported, CreateActor, ActorArguments, StartJob)
+"""Messages that the head handles while it commits an earlier command of the same node. Either they do not change
+the replicated state, or the log keeps their order."""
 
 
-def refusal(problem: str, result: dict[str, Any]) -> RustRayError:
+def refusal(problem: str, result: Result) -> RustRayError:
     """Return the error for a client whose command was refused. `problem` is the beginning of its message."""
     kinds = {
         "bad_payload": OptionError,
@@ -47,7 +55,7 @@ def refusal(problem: str, result: dict[str, Any]) -> RustRayError:
     return kinds.get(result["error"], SessionError)(f"{problem}: {result['message']}.")
 
 
-Send = Callable[[Message], None]
+Send = Callable[[HeadToNode], None]
 Done = Callable[[], None]
 
 
@@ -57,19 +65,19 @@ class NodeLink:
 
     Attributes
     ----------
-    info: the node's description of itself (`wire.schema.NODE_INFO`).
+    info: the node's description of itself.
     delayed: why the node cannot start worker processes now, or "".
     busy: number of commands for messages from this node that are not committed yet.
     waiting: messages that wait until these commands are committed.
     """
 
     name: str
-    number: int
-    info: dict[str, Any]
+    number: NodeNumber
+    info: NodeSpec
     send: Send
-    jobs: set[int] = field(default_factory=set)
+    jobs: set[JobNumber] = field(default_factory=set)
     classes: set[bytes] = field(default_factory=set)
-    clients: set[int] = field(default_factory=set)
+    clients: set[ClientNumber] = field(default_factory=set)
     delayed: str = ""
     busy: int = 0
     waiting: deque[tuple[Message, str, Done | None]] = field(default_factory=deque)
@@ -86,8 +94,8 @@ class NodeLinks:
 
     def __init__(self) -> None:
         self.by_name: dict[str, NodeLink] = {}
-        self.by_number: dict[int, NodeLink] = {}
-        self.info: dict[str, dict[str, Any]] = {}
+        self.by_number: dict[NodeNumber, NodeLink] = {}
+        self.info: dict[str, NodeSpec] = {}
 
     def add(self, link: NodeLink) -> None:
         """Add a node that has joined. A new link replaces the old one of the same node."""
@@ -100,21 +108,42 @@ class NodeLinks:
             self.by_number.pop(link.number, None)
         return link
 
-    def to_node(self, name: str, message: Message) -> None:
+    def to_node(self, name: str, message: HeadToNode) -> None:
         """Send a message to a node. Does nothing if the node is not connected."""
         link = self.by_name.get(name)
         if link is not None:
             link.send(message)
 
-    def to_client(self, client: int, message: Message) -> None:
+    def to_node_of(self, client: ClientNumber, message: HeadToNode) -> None:
         """Send a message to the node of a driver or worker. Does nothing if the node is not connected."""
         link = self.by_number.get(ids.node_of(client))
         if link is not None:
             link.send(message)
 
-    def to_all(self, message: Message) -> None:
+    def to_client(self, client: ClientNumber, message: NodeToClient) -> None:
+        self.to_node_of(client, ToClient(client, message))
+
+    def is_gateway(self, name: str) -> bool:
+        return name in self.info and self.info[name]["gateway"]
+
+    def to_all(self, message: HeadToNode) -> None:
         for link in self.by_name.values():
             link.send(message)
+
+
+class Responder(NamedTuple):
+    """Answers one request of a client, now or later."""
+
+    nodes: NodeLinks
+    client: ClientNumber
+    request: int
+
+    def __call__(self, value: object) -> None:
+        self.nodes.to_client(self.client, Answer(self.request, value))
+
+    def fail(self, error: RustRayError | bytes) -> None:
+        packed = error if isinstance(error, bytes) else error_packing.pack_system_error(error)
+        self.nodes.to_client(self.client, Answer(self.request, error=packed))
 
 
 @dataclass(eq=False, repr=False, slots=True)
@@ -149,7 +178,7 @@ class Commits:
         log: Log,
         nodes: NodeLinks,
         name: str,
-        handle: Callable[[str, Message], None],
+        handle: Callable[[Message, str], None],
         refuse: Callable[[str, Message, Exception], None],
         on_result: Then,
     ) -> None:
@@ -195,7 +224,7 @@ class Commits:
         # If the node sends the message again, its commands get the same ids, so each command is applied once.
         operation = f"{handling.operation}.{handling.submitted}" if handling.operation else ""
 
-        def committed(result: dict[str, Any]) -> None:
+        def committed(result: Result) -> None:
             link = handling.link
             link.busy -= 1
             handling.pending -= 1
@@ -224,7 +253,7 @@ class Commits:
             return then
         handling.pending += 1
 
-        def release(result: dict[str, Any]) -> None:
+        def release(result: Result) -> None:
             then(result)
             handling.pending -= 1
             if not handling.pending and handling.done is not None and self._handling is not handling:
@@ -239,7 +268,7 @@ class Commits:
         self._own_commands += 1
         operation = f"{self._name}.{self._own_commands}" if self._name else ""
 
-        def committed(result: dict[str, Any]) -> None:
+        def committed(result: Result) -> None:
             try:
                 self._on_result(result)
                 then(result)
@@ -261,7 +290,7 @@ class Commits:
         def submit() -> None:
             self._log.submit(command.op, command.payload, done)
 
-        def done(result: dict[str, Any]) -> None:
+        def done(result: Result) -> None:
             nonlocal may_be_applied
             if self.closed:
                 return
@@ -300,8 +329,8 @@ class Commits:
         operation: the id of the message, the same if the node sends the message again. "" if it is sent only once.
         done: called when all commands of the message are committed.
         """
-        is_ordered = (message[3] if message[0] == "query" else message[0]) in ORDERED_BY_LOG
-        if not is_ordered and (link.waiting or link.busy and message[0] not in NEED_NOT_WAIT):
+        is_ordered = isinstance(message, Acknowledged) and message.is_ordered
+        if not is_ordered and (link.waiting or link.busy and not isinstance(message, _NEED_NOT_WAIT)):
             link.waiting.append((message, operation, done))
         else:
             self._handle(link, message, operation, done)
@@ -315,7 +344,7 @@ class Commits:
     def _handle(self, link: NodeLink, message: Message, operation: str, done: Done | None) -> None:
         handling = self._handling = _Handling(link, message, operation, done)
         try:
-            self._handle_message(link.name, message)
+            self._handle_message(message, link.name)
         except Exception as error:
             self._refuse(link.name, message, error)
         finally:
@@ -329,10 +358,10 @@ class Log(Protocol):
 
     state: ClusterState
 
-    def submit(self, op: str, payload: dict[str, Any], then: Then) -> None:
+    def submit(self, op: str, payload: Mapping[str, object], then: Then) -> None:
         """Commit a command. `then(result)` is called once, when the command is committed or has failed."""
 
-    def heads(self) -> list[dict[str, Any]]:
+    def heads(self) -> list[Row]:
         """Return a row for each head: see docs/metrics.md."""
 
 
@@ -343,11 +372,11 @@ class LocalLog:
         self.state = ClusterState()
         self._applied = 0
 
-    def submit(self, op: str, payload: dict[str, Any], then: Then) -> None:
+    def submit(self, op: str, payload: Mapping[str, object], then: Then) -> None:
         self._applied += 1
         then(self.state.apply(op, payload))
 
-    def heads(self) -> list[dict[str, Any]]:
+    def heads(self) -> list[Row]:
         row = {
             "address": "",
             "state": "leader",

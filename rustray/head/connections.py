@@ -1,13 +1,10 @@
 """The connections of nodes to the leading head: joining, heartbeats, acknowledgements and timeouts.
 
-A node connects and sends ``("join", versions, info, report)``. The answer is ``("joined", number, epoch, nodes,
-heads)`` or ``("refused", code, text)``. For the code "not_leader", the text is the address of the leader. For
-the other codes, it is a message for the user: "removed", "version", "invalid", and "unable" if the log cannot store
-the node now.
+A node connects and sends `Join`. The answer is `Joined` or `JoinRefused`.
 
-- Both sides then send messages (`wire.messages`). A message that must not be lost comes as ``("keep", n, message)``.
-  The head answers ``("ack", n)`` when all commands of the message are committed.
-- Each batch to a node starts with ``("epoch", n)``. A node ignores the batches of a former leader.
+- Both sides then send messages (`wire.messages.node_head`). A message that must not be lost comes inside `Numbered`.
+  The head answers with `Ack` when all commands of the message are committed.
+- Each batch to a node starts with `Epoch`. A node ignores the batches of a former leader.
 - A node is removed after `NODE_TIMEOUT_S` without a message. If the node is still connected and its address
   accepts connections, it counts as hung, and the limit is `HUNG_S`. A removed node that connects again is refused with
   "removed".
@@ -20,7 +17,7 @@ import logging
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from rustray.clusters.daemon import Ticks
 from rustray.head import nodes
@@ -28,10 +25,11 @@ from rustray.head.commands import NODE_LEFT
 from rustray.head.commits import Log
 from rustray.head.control_plane import Head
 from rustray.head.metrics import History
+from rustray.head.records import Result
+from rustray.model.ids import NO_NODE, NodeNumber
 from rustray.wire.builds import version_mismatch
-from rustray.wire.frames import Message
-from rustray.wire.messages.tables import JOIN, LINK_TO_HEAD, NODE_TO_HEAD
-from rustray.wire.schema import FieldError, check_message
+from rustray.wire.messages import FieldError, Invalid, Message, node_head
+from rustray.wire.messages.directions import Acknowledged, HeadToNode, Reported
 from rustray.wire.security import split_address
 
 if TYPE_CHECKING:
@@ -64,9 +62,9 @@ class _Connection:
     address: str
     channel: Channel
     received: float
-    number: int = 0
+    number: NodeNumber = NO_NODE
     closed: float | None = None
-    out: list[Message] = field(default_factory=list)
+    out: list[HeadToNode] = field(default_factory=list)
 
 
 class NodeConnections:
@@ -109,20 +107,19 @@ class NodeConnections:
     # -- joining ---------------------------------------------------------------------------------------
 
     def on_channel(self, channel: Channel, hello: Message) -> None:
-        versions = hello[1] if len(hello) > 1 else None
-        if problem := version_mismatch(versions, "node"):
-            self._refuse(channel, "version", problem)
+        if isinstance(hello, Invalid):  # the channel has checked the build already
+            self._refuse(
+                channel, node_head.JoinRefused("invalid", f"The head refused this node: {hello.problem}.")
+            )
             return
-        try:
-            JOIN.check(hello[1:])
-        except FieldError as error:
-            self._refuse(channel, "invalid", f"The head refused this node: {error}.")
+        assert isinstance(hello, node_head.Join)
+        if problem := version_mismatch(hello.versions, "node"):
+            self._refuse(channel, node_head.JoinRefused("version", problem))
             return
-        _join, _versions, info, report = hello
-        name = info["name"]
-        connection = _Connection(name, info.get("address", ""), channel, self._loop.time())
+        name = hello.spec["name"]
+        connection = _Connection(name, hello.spec["address"], channel, self._loop.time())
 
-        def joined(number: int) -> None:
+        def joined(number: NodeNumber) -> None:
             self._joining.discard(channel)
             previous = self._connections.get(name)
             if previous is not None:
@@ -130,50 +127,46 @@ class NodeConnections:
             connection.number = number
             self._connections[name] = connection
             members = [
-                (node.number, node.name, node.address)
+                node_head.NodeUp(node.number, node.name, node.address)
                 for node in self.head.state.nodes.values()
                 if node.removed is None
             ]
-            self._send(connection, ("joined", number, self.head.epoch, members, self._heads))
+            self._send(connection, node_head.Joined(number, self.head.epoch, members, self._heads))
 
-        def refused(result: dict[str, Any]) -> None:
+        def refused(result: Result) -> None:
             self._joining.discard(channel)
-            code = "removed" if result.get("error") in ("node_removed", "node_exists") else "unable"
-            self._refuse(channel, code, result.get("message", ""))
+            is_removed = result.get("error") in ("node_removed", "node_exists")
+            self._refuse(
+                channel,
+                node_head.JoinRefused("removed" if is_removed else "unable", result.get("message", "")),
+            )
 
         self._joining.add(channel)
         channel.on_messages = lambda messages: self._on_messages(connection, messages)
         channel.on_closed = lambda reason: self._on_closed(connection, reason)
         self.head.members.on_node_up(
-            name,
-            info["resources"],
-            info["labels"],
-            info,
-            lambda message: self._send_order(connection, message),
-            joined,
-            refused,
-            report,
+            hello.spec, lambda message: self._send_order(connection, message), joined, refused, hello.report
         )
 
-    def _refuse(self, channel: Channel, code: str, text: str) -> None:
-        channel.send(("refused", code, text))
+    def _refuse(self, channel: Channel, message: node_head.JoinRefused) -> None:
+        channel.send(message)
         channel.close()
 
     # -- messages --------------------------------------------------------------------------------------
 
-    def _send(self, connection: _Connection, message: Message) -> None:
+    def _send(self, connection: _Connection, message: HeadToNode) -> None:
         if not connection.out:
             self._loop.call_soon(self._flush, connection)
         connection.out.append(message)
 
-    def _send_order(self, connection: _Connection, message: Message) -> None:
+    def _send_order(self, connection: _Connection, message: HeadToNode) -> None:
         self._ticks.on_event()
         self._send(connection, message)
 
     def _flush(self, connection: _Connection) -> None:
         messages, connection.out = connection.out, []
         if not self.head.commits.closed:
-            connection.channel.send(("epoch", self.head.epoch), *messages)
+            connection.channel.send(node_head.Epoch(self.head.epoch), *messages)
 
     def _on_messages(self, connection: _Connection, messages: list[Message]) -> None:
         connection.received = self._loop.time()
@@ -183,29 +176,26 @@ class NodeConnections:
             self._on_message(connection, message)
 
     def _on_message(self, connection: _Connection, message: Message) -> None:
-        number, declared = 0, NODE_TO_HEAD
-        if message[0] == "keep" and len(message) == 3 and type(message[1]) is int:
-            _op, number, message = message
-        elif message[0] in LINK_TO_HEAD:
-            declared = LINK_TO_HEAD
-        try:
-            check_message(declared, message)
-        except FieldError as error:
-            self.head.refuse(connection.name, message, error)
-            if number:
-                self._send(connection, ("ack", number))  # otherwise the node would send it again and again
-            return
-        if number:
-            operation = f"node{connection.number}.{number}"
-            self.head.receive(
-                connection.name, message, operation, lambda: self._send(connection, ("ack", number))
-            )
-        elif declared is NODE_TO_HEAD:
-            self.head.receive(connection.name, message)
-        elif message[0] == "leaving":
-            self._remove(connection, NODE_LEFT)
-        elif message[0] == "heartbeat_echo":
-            self.head.metrics.head_rtt[connection.name] = connection.received - message[1]
+        match message:
+            case node_head.Numbered(number, inner):
+                operation = f"node{connection.number}.{number}"
+                self.head.receive(
+                    connection.name, inner, operation, lambda: self._send(connection, node_head.Ack(number))
+                )
+            case Invalid():
+                self.head.refuse(connection.name, message, FieldError(message.problem))
+                if (
+                    isinstance(message.unchecked, node_head.Numbered)
+                    and type(message.unchecked.number) is int
+                ):
+                    # Otherwise the node would send it again and again.
+                    self._send(connection, node_head.Ack(message.unchecked.number))
+            case node_head.Leaving():
+                self._remove(connection, NODE_LEFT)
+            case node_head.Pong():
+                self.head.metrics.head_rtt[connection.name] = connection.received - message.time
+            case Reported() | Acknowledged():
+                self.head.receive(connection.name, message)
 
     # -- timeouts --------------------------------------------------------------------------------------
 
@@ -248,7 +238,7 @@ class NodeConnections:
                 problem = "no message" if connection.closed is None else "no connection"
                 self._remove(connection, f"{problem} for {silence:.1f} s")
             elif beat and connection.closed is None:
-                self._send(connection, ("heartbeat", now))
+                self._send(connection, node_head.Ping(now))
         self.head.tick()
 
     def _is_lost(self, connection: _Connection, silence: float) -> bool:

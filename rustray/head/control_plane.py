@@ -7,15 +7,15 @@ scheduler's decisions go to the nodes as messages. There is no I/O and no clock 
 
 from __future__ import annotations
 
-import contextlib
 import logging
 from collections.abc import Callable
-from typing import Any
+from typing import assert_never
 
+from rustray.errors.error_packing import pack_system_error
 from rustray.head import commands
 from rustray.head.actor_starts import ActorStarts
 from rustray.head.actors import ActorCallers, Actors
-from rustray.head.commits import Commits, Done, Log, NodeLinks, Shared
+from rustray.head.commits import Commits, Done, Log, NodeLinks, Responder, Shared
 from rustray.head.durable_stores import DurableStores
 from rustray.head.jobs import Jobs, RunTimes, TaskClasses
 from rustray.head.leases import Leases
@@ -23,11 +23,12 @@ from rustray.head.metrics import History, NodeMetrics
 from rustray.head.nodes import NodeMembership
 from rustray.head.placement_groups import PlacementGroups
 from rustray.head.queries import Queries, RemoteQueries
+from rustray.head.records import Result
 from rustray.head.version_queries import NamedObjects, VersionQueries
 from rustray.scheduler import events
 from rustray.scheduler.core import Scheduler
-from rustray.wire.frames import Message
-from rustray.wire.schema import ErrorBoundary
+from rustray.wire.boundary import ErrorBoundary
+from rustray.wire.messages import Dispatcher, Message, client_node, node_head
 
 
 class Head:
@@ -62,9 +63,11 @@ class Head:
         self.epoch = epoch
         self._boundary = ErrorBoundary("head", logging.getLogger(__name__))
         self.state = log.state
+        self.handlers = Dispatcher[[str]]()
+        """The handlers of messages. They also receive the name of the sending node."""
         nodes = self.nodes = NodeLinks()
         commits = self.commits = Commits(
-            log, nodes, f"epoch{epoch}" if may_grow else "", self._handle, self.refuse, self._on_result
+            log, nodes, f"epoch{epoch}" if may_grow else "", self.handlers, self.refuse, self._on_result
         )
         self.scheduler = Scheduler(first_lease=epoch << 32, recovering=True)
         status, step = self.scheduler.status, self.step
@@ -86,74 +89,54 @@ class Head:
         named = self._named_objects = NamedObjects(shared)
         durable = self._durable = DurableStores(shared)
         self._versions = VersionQueries(shared, named, durable)
-        self.queries = Queries(
-            shared, log, classes, actors, metrics, (run_times, groups, remote, self._versions, named, durable)
+        self.queries = Queries(shared, log, classes, actors, metrics, run_times)
+        for part in (groups, remote, self._versions, named, durable):
+            part.add_queries(self.queries.handlers)
+
+        on = self.handlers.on
+        on(client_node.Ask, self.queries.on_ask)
+        on(node_head.StartJob, jobs.on_start_job)
+        on(node_head.EndJob, lambda message, _node: jobs.end(message.job))
+        on(node_head.ClientGone, self._on_client_gone)
+        on(client_node.AddClass, leases.on_class)
+        on(client_node.ClassesUnused, lambda message, node: leases.on_unused(node, message.keys))
+        on(client_node.NeedLeases, leases.on_demand)
+        on(node_head.LeaseReturned, lambda event, _node: step(event))
+        on(node_head.LeaseBlocked, lambda event, _node: step(event))
+        on(node_head.LeaseUnblocked, lambda event, _node: step(event))
+        on(node_head.LeaseResumed, lambda event, _node: step(event))
+        on(node_head.WorkerSuspended, leases.on_suspended)
+        on(client_node.CreateActor, actors.on_create_actor)
+        on(client_node.ActorArguments, actors.on_actor_arguments)
+        on(node_head.ActorReady, actors.on_actor_ready)
+        on(client_node.ActorFailed, actors.on_actor_failed)
+        on(
+            client_node.ActorEnded,
+            lambda end, _node: actors.fail(end.actor, end.reason, restart=False, stop=False),
         )
-        self._handlers: dict[str, Callable[..., None]] = {
-            "job_start": jobs.on_job_start,
-            "job_end": lambda _node, job: jobs.end(job),
-            "class": leases.on_class,
-            "unused": leases.on_unused,
-            "demand": leases.on_demand,
-            "returned": lambda _node, lease: step(events.LeaseReturned(lease)),
-            "worker_blocked": lambda _node, lease: step(events.LeaseBlocked(lease)),
-            "worker_unblocked": lambda _node, lease: step(events.LeaseUnblocked(lease)),
-            "suspended": leases.on_suspended,
-            "resumed": lambda _node, lease: step(events.LeaseResumed(lease)),
-            "create_actor": actors.on_create_actor,
-            "actor_arguments": actors.on_actor_arguments,
-            "actor_ready": actors.on_actor_ready,
-            "actor_failed": actors.on_actor_failed,
-            "actor_ended": lambda _node, actor, text: actors.fail(actor, text, restart=False, stop=False),
-            "actor_exited": actors.on_actor_exited,
-            "kill_actor": actors.on_kill_actor,
-            "actor_unreferenced": actors.on_actor_unreferenced,
-            "connect_actor": callers.on_connect_actor,
-            "client_gone": self._on_client_gone,
-            "draining": self._on_draining,
-            "workers_delayed": members.on_workers_delayed,
-            "unreachable": members.on_unreachable,
-            "sample": metrics.on_sample,
-            "task_metrics": metrics.on_task_metrics,
-            "custom_metrics": lambda _node, rows: metrics.custom.add(rows),
-            "run_times": run_times.on_run_times,
-            "worker_memory": run_times.on_worker_memory,
-            "gathered": remote.on_gathered,
-            "kept": named.on_kept,
-            "copied": named.on_copied,
-            "replicate": named.on_replicate,
-            "backups": named.on_backups,
-            "locate": named.on_locate,
-            "durable_records": durable.on_records,
-            "durable_written": durable.on_written,
-            "durable_loaded": durable.on_loaded,
-            "explained": remote.on_explained,
-            "query": self.queries.on_query,
-        }
-        """The handlers of messages by name: handler(node, *fields)."""
-        self._refusals: dict[str, Callable[..., None]] = {
-            "job_start": jobs.refuse,
-            "class": leases.refuse_class,
-            "create_actor": actors.refuse_create,
-            "actor_arguments": actors.refuse_arguments,
-            "query": self.queries.refuse,
-        }
-        """For messages whose sender waits for an answer: refuse(node, error, *fields) sends the error."""
-        self._actions: dict[type[Any], Callable[[Any], None]] = {
-            events.Grant: leases.on_grant,
-            events.Revoke: lambda action: nodes.to_client(
-                action.client, ("revoke", action.lease, action.client)
-            ),
-            events.Suspend: lambda action: nodes.to_node(action.node, ("suspend", action.lease)),
-            events.Resume: lambda action: nodes.to_node(action.node, ("resume", action.lease)),
-            events.Requeue: lambda action: nodes.to_node(action.node, ("requeue", action.lease)),
-            events.Evict: starts.on_evict,
-            events.Infeasible: leases.on_infeasible,
-            events.GroupPlaced: lambda action: commits.submit(
-                commands.group_placed(action.group, action.nodes)
-            ),
-        }
-        """The functions that carry out the decisions of the scheduler, by type."""
+        on(node_head.ActorExited, actors.on_actor_exited)
+        on(client_node.KillActor, actors.on_kill_actor)
+        on(client_node.ActorUnreferenced, actors.on_actor_unreferenced)
+        on(client_node.ConnectActor, callers.on_connect_actor)
+        on(node_head.Draining, self._on_draining)
+        on(node_head.WorkersDelayed, members.on_workers_delayed)
+        on(node_head.Unreachable, members.on_unreachable)
+        on(node_head.UsageSample, metrics.on_sample)
+        on(node_head.TaskReport, metrics.on_task_report)
+        on(client_node.NewSeries, lambda message, _node: metrics.custom.add(message.rows))
+        on(client_node.MeasuredRunTimes, run_times.on_run_times)
+        on(node_head.WorkerMemory, run_times.on_worker_memory)
+        on(node_head.Gathered, remote.on_gathered)
+        on(client_node.TaskDescribed, remote.on_described)
+        on(node_head.CheckKept, named.on_check_kept)
+        on(node_head.Copied, named.on_copied)
+        on(node_head.Replicate, named.on_replicate)
+        on(node_head.Backups, named.on_backups)
+        on(node_head.Locate, named.on_locate)
+        on(node_head.DurableRecords, durable.on_records)
+        on(node_head.DurableWritten, durable.on_written)
+        on(node_head.DurableLoaded, durable.on_loaded)
+
         jobs.restore()
         groups.restore()
         actors.restore()
@@ -163,36 +146,53 @@ class Head:
         """Handle a message from a node. For `operation` and `done` see `Commits.receive`."""
         self.commits.receive(self.nodes.by_name[node], message, operation, done)
 
-    def _handle(self, node: str, message: Message) -> None:
-        op, *fields = message
-        self._handlers[op](node, *fields)
-
     def refuse(self, node: str, message: Message, error: Exception) -> None:
         """Log the error of a message that could not be handled, and send it to the client that waits for an answer."""
-        refused = self._boundary.refuse(node, message[0], error)
-        refuse = self._refusals.get(message[0])
-        if refuse is not None:
-            with contextlib.suppress(Exception):  # the fields may be invalid
-                refuse(node, refused, *message[1:])
+        refused = self._boundary.refuse(node, message, error)
+        match message:
+            case node_head.StartJob():
+                self.nodes.to_node(node, node_head.JobRefused(message.client, pack_system_error(refused)))
+            case client_node.AddClass():
+                self.nodes.to_node(node, node_head.ClassRefused(message.client, message.key, str(refused)))
+            case client_node.CreateActor():
+                self.actors.refuse_create(message, refused)
+            case client_node.ActorArguments():
+                self.actors.refuse_arguments(message.actor, refused)
+            case client_node.Ask():
+                Responder(self.nodes, message.client, message.request).fail(refused)
 
-    def _on_result(self, result: dict[str, Any]) -> None:
+    def _on_result(self, result: Result) -> None:
         self._groups.release(result.get("groups_removed", ()))
         self._named_objects.release(result.get("released", ()))
         self._durable.advance()
         self._versions.wake_watchers()
 
-    def _on_draining(self, node: str) -> None:
+    def _on_draining(self, _message: node_head.Draining, node: str) -> None:
         self.step(events.NodeDraining(node))
         self._named_objects.on_draining(node)
 
-    def _on_client_gone(self, node: str, client: int) -> None:
-        self.members.on_client_gone(node, client)
-        self._versions.on_client_gone(client)
+    def _on_client_gone(self, message: node_head.ClientGone, node: str) -> None:
+        self.members.on_client_gone(node, message.client)
+        self._versions.on_client_gone(message.client)
 
     def step(self, event: events.Event) -> None:
         """Pass an event to the scheduler, and carry out its decisions."""
         for action in self.scheduler.step(event, self._now()):
-            self._actions[type(action)](action)
+            match action:
+                case events.Grant():
+                    self._leases.on_grant(action)
+                case events.Revoke():
+                    self.nodes.to_node_of(action.client, action)
+                case events.Suspend() | events.Resume() | events.Requeue():
+                    self.nodes.to_node(action.node, action)
+                case events.Evict():
+                    self.starts.on_evict(action)
+                case events.Infeasible():
+                    self._leases.on_infeasible(action)
+                case events.GroupPlaced():
+                    self.commits.submit(commands.group_placed(action.group, action.nodes))
+                case _:
+                    assert_never(action)
         wake = self.scheduler.next_wake()
         if wake is not None:
             self._wake_at(wake)

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from rustray.errors import ObjectLostError, RustRayError, VersionGoneError, error_packing
+from rustray.errors import ObjectLostError, VersionGoneError
 from rustray.head import version_commands
-from rustray.head.commits import NodeLink, Part, Shared, Then
-from rustray.head.queries import Answer
+from rustray.head.commits import NodeLink, Part, Responder, Shared, Then
 from rustray.head.records import Result
 from rustray.head.versions import Change, Name, new_change
-from rustray.model.durable import Record
 from rustray.model.ids import node_of
+from rustray.wire.messages import Dispatcher, node_head
+from rustray.wire.messages.queries import LoadVersion
 
 CHECK_S = 1.0
 """Seconds between two searches for values whose store has left the cluster."""
@@ -30,7 +30,7 @@ class DurableStores(Part):
         """The functions that wait for the result of each ticket."""
         self._sent: tuple[int, NodeLink] | None = None
         """The number of the last write that was sent, and the connection that it took."""
-        self._loading: dict[bytes, list[Answer]] = {}
+        self._loading: dict[bytes, list[Responder]] = {}
         self._rewritten: set[tuple[bytes, str]] = set()
         self._next_check = 0.0
 
@@ -58,19 +58,23 @@ class DurableStores(Part):
         link = self._nodes.by_number.get(state.writer)
         if state.write is not None and link is not None and self._sent != (state.write["number"], link):
             self._sent = state.write["number"], link
-            link.send(("durable_write", state.write))
+            link.send(node_head.DurableWrite(state.write))
 
-    def on_written(self, _node: str, number: int, outcome: str, store: str, reason: str) -> None:
-        self._commits.submit(version_commands.end_write(number, outcome, store, reason))
+    def on_written(self, message: node_head.DurableWritten, _node: str) -> None:
+        self._commits.submit(
+            version_commands.end_write(message.number, message.outcome, message.store, message.reason)
+        )
 
-    def on_records(self, node: str, store: str, records: list[Record], problem: str) -> None:
+    def on_records(self, message: node_head.DurableRecords, node: str) -> None:
         def committed(_result: Result) -> None:
             self.open_reports -= 1
 
         self.open_reports += 1
-        new = [record for record in records if self._state.durable.is_new(record)]
+        new = [record for record in message.records if self._state.durable.is_new(record)]
         number = self._nodes.by_name[node].number
-        self._commits.submit(version_commands.report_store(number, store, new, problem), committed)
+        self._commits.submit(
+            version_commands.report_store(number, message.store, new, message.problem), committed
+        )
 
     def tick(self, now: float) -> None:
         """If the store of a value has left the cluster, try once to write a copy in memory to another store."""
@@ -90,38 +94,41 @@ class DurableStores(Part):
 
     # -- loads
 
-    def ask_version_load(self, answer: Answer, client: int, namespace: str, name: str, number: int) -> None:
+    def add_queries(self, handlers: Dispatcher[[Responder]]) -> None:
+        handlers.on(LoadVersion, self._load)
+
+    def _load(self, query: LoadVersion, answer: Responder) -> None:
         """The client repeats this query until it has an answer. So the loss of the chosen node needs no handling."""
+        namespace, name, number = query.namespace, query.name, query.version
         versions = self._state.versions.names.get((namespace, name), Name()).versions
         version = next((each for each in versions if each.number == number), None)
         if version is None:
-            _refuse(answer, VersionGoneError(f"Version {number} of {name!r} was removed."))
+            answer.fail(VersionGoneError(f"Version {number} of {name!r} was removed."))
         elif not self._nodes.by_number.keys().isdisjoint(version.nodes):
-            answer(True, version.object)
+            answer(version.object)
         elif nodes := [node for node, store in self._state.durable.stores.items() if store == version.store]:
             self._loading.setdefault(version.key, []).append(answer)
             connected = [link for node in nodes if (link := self._nodes.by_number.get(node)) is not None]
             if connected:
-                link = min(connected, key=lambda link: link.number != node_of(client))
-                link.send(("durable_load", namespace, name, version.key))
+                link = min(connected, key=lambda link: link.number != node_of(query.client))
+                link.send(node_head.DurableLoad(namespace, name, version.key))
         else:
             text = (
                 f"Version {number} of {name!r} is in a durable store that no node of this cluster has. Start a node "
                 "on the machine that has stored it, or store the value again."
             )
-            _refuse(answer, ObjectLostError(text))
+            answer.fail(ObjectLostError(text))
 
-    def on_loaded(self, node: str, namespace: str, name: str, key: bytes, oid: bytes, error: bytes) -> None:
+    def on_loaded(self, message: node_head.DurableLoaded, node: str) -> None:
         def reply(_result: Result) -> None:
-            for answer in self._loading.pop(key, ()):
-                answer(not error, error or oid)
+            for answer in self._loading.pop(load.key, ()):
+                answer(message.object)
 
-        if error:
-            reply({})
+        load = message.load
+        if message.error:
+            for answer in self._loading.pop(load.key, ()):
+                answer.fail(message.error)
         else:
             number = self._nodes.by_name[node].number
-            self._commits.submit(version_commands.add_loaded(namespace, name, key, oid, number), reply)
-
-
-def _refuse(answer: Answer, error: RustRayError) -> None:
-    answer(False, error_packing.pack_system_error(error))
+            command = version_commands.add_loaded(load.namespace, load.name, load.key, message.object, number)
+            self._commits.submit(command, reply)

@@ -6,18 +6,20 @@ import logging
 import marshal
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any
 
-from rustray.errors import RustRayError, error_packing
 from rustray.head import commands, records
 from rustray.head.commits import NodeLink, Part, Shared, refusal
+from rustray.head.records import Result
+from rustray.model.ids import JobNumber
 from rustray.model.options import job_options
 from rustray.scheduler import events
+from rustray.wire.codec import from_plain
+from rustray.wire.messages import FieldError
+from rustray.wire.messages.client_node import MeasuredRunTimes
+from rustray.wire.messages.node_head import EndJob, JobInfo, JobStarted, StartJob, WorkerMemory
+from rustray.wire.messages.specs import ClassSpec, JobOptions, Row
 
 log = logging.getLogger(__name__)
-
-DRIVER_INFO = ("env", "cwd", "sys_path", "runtime_env", "warnings")
-"""The fields that the workers of a job need from its driver."""
 
 
 class Jobs(Part):
@@ -32,7 +34,7 @@ class Jobs(Part):
         super().__init__(shared)
         self._classes = classes
         self._on_actor_killed = on_actor_killed
-        self._ended: set[int] = set()
+        self._ended: set[JobNumber] = set()
         """Ended jobs that the scheduler still has, because a detached actor may submit tasks."""
 
     def restore(self) -> None:
@@ -49,22 +51,27 @@ class Jobs(Part):
                     )
                     self._add(job.id, {})
 
-    def _add(self, job: int, options: dict[str, Any]) -> None:
+    def _add(self, job: JobNumber, options: JobOptions) -> None:
         self._step(events.JobAdded(job, **options))
 
-    def on_job_start(self, node: str, client: int, info: dict[str, Any]) -> None:
-        options = job_options(**(info.get("options") or {}))  # raises before anything is committed
+    def on_start_job(self, message: StartJob, node: str) -> None:
+        client, info = message.client, message.spec
+        if "environment" not in info:
+            raise FieldError("Expected the environment of the driver - at `spec`")
+        options = from_plain(
+            job_options(**info.get("options", {})), JobOptions
+        )  # raises before anything is committed
         command = commands.start_job(
             client,
             info.get("name", ""),
             info.get("namespace") or "",
-            marshal.dumps({key: info.get(key) for key in DRIVER_INFO}),
+            marshal.dumps(dict(info["environment"])),
             options,
             self._wall(),
         )
         self._nodes.by_name[node].clients.add(client)
 
-        def started(result: dict[str, Any]) -> None:
+        def started(result: Result) -> None:
             if "error" in result:
                 raise refusal("This program cannot join the cluster", result)
             job = result["job"]
@@ -73,41 +80,37 @@ class Jobs(Part):
                 return  # the node was lost, and its jobs end
             self._add(job, options)
             link.jobs.add(job)
-            link.send(("job_started", client, job, {"namespace": result["namespace"], "driver": client}))
+            link.send(JobStarted(JobInfo(job, client, result["namespace"], info["environment"])))
 
         self._commits.submit(command, started, retry_on=("busy",))
 
-    def refuse(self, node: str, error: RustRayError, client: int, *_info: Any) -> None:
-        self._nodes.to_node(node, ("job_refused", client, error_packing.pack_system_error(error)))
-
-    def introduce(self, link: NodeLink, job: int) -> bool:
+    def introduce(self, link: NodeLink, job: JobNumber) -> bool:
         """Send the job to a node that does not know it yet. Return False if the job is over."""
         record = self._state.jobs[job]
         if not record.driver_info:
             return False
         if job not in link.jobs:
             link.jobs.add(job)
-            session = {"namespace": record.namespace, "driver": record.client}
-            info = {**marshal.loads(record.driver_info), "session": session}
-            link.send(("job", job, record.client, info, record.end is not None))
+            environment = marshal.loads(record.driver_info)
+            link.send(JobInfo(job, record.client, record.namespace, environment, record.end is not None))
         return True
 
-    def end(self, job: int, cause: str = "its driver has ended") -> None:
+    def end(self, job: JobNumber, cause: str = "its driver has ended") -> None:
         """End a job and its actors, except detached ones."""
 
-        def ended(result: dict[str, Any]) -> None:
+        def ended(result: Result) -> None:
             for actor in result.get("killed", ()):
                 self._on_actor_killed(actor)
             self._ended.add(job)
             for link in self._nodes.by_name.values():
                 if job in link.jobs:
                     link.jobs.discard(job)
-                    link.send(("job_ended", job))
+                    link.send(EndJob(job))
             self.forget(job)
 
         self._commits.submit(commands.end_job(job, self._wall(), cause), ended)
 
-    def forget(self, job: int) -> None:
+    def forget(self, job: JobNumber) -> None:
         """Remove an ended job and its classes from the scheduler, unless one of its actors is alive."""
         living = (actor for actor in self._state.actors.values() if actor.state != records.DEAD)
         if job in self._ended and all(actor.job != job for actor in living):
@@ -119,16 +122,12 @@ class Jobs(Part):
                 link.classes.difference_update(removed)
 
 
-Spec = dict[str, Any]
-"""The description of a scheduling class (`wire.schema.CLASS`)."""
-
-
 @dataclass(slots=True)
 class TaskClass:
     """A scheduling class of tasks. `users` are the nodes whose clients use it."""
 
-    job: int
-    spec: Spec
+    job: JobNumber
+    spec: ClassSpec
     users: set[str] = field(default_factory=set)
 
 
@@ -144,7 +143,7 @@ class TaskClasses(dict[bytes, TaskClass]):
             self.pop(key, None)
             self.unused.pop(key, None)
 
-    def spec_of(self, key: bytes) -> Spec | None:
+    def spec_of(self, key: bytes) -> ClassSpec | None:
         return self[key].spec if key in self else None
 
     def use(self, key: bytes, node: str) -> None:
@@ -209,20 +208,19 @@ class RunTimes(Part):
         self._functions: dict[bytes, Estimate] = {}
         """In the order of their latest reports."""
 
-    def estimate(self, spec: dict[str, Any] | None) -> Estimate | None:
+    def estimate(self, spec: ClassSpec | None) -> Estimate | None:
         """Return the estimate for tasks of the scheduling class with this spec, or None if its function never ran."""
         return self._functions.get(spec.get("function", b"")) if spec is not None else None
 
-    def on_run_times(self, _node: str, rows: Iterable[tuple[bytes, int, float]]) -> None:
-        """A client has measured tasks: (class, number of tasks, total seconds). Invalid rows are ignored."""
-        for key, count, seconds in rows:
+    def on_run_times(self, message: MeasuredRunTimes, _node: str) -> None:
+        """Rows with impossible values are ignored."""
+        for key, count, seconds in message.rows:
             if count > 0 and 0 <= seconds <= MAX_SECONDS * count and (function := self._function_of(key)):
                 function.add_tasks(count, seconds / count)
                 self._update_scheduler(key)
 
-    def on_worker_memory(self, _node: str, rows: Iterable[tuple[bytes, int]]) -> None:
-        """The memory of workers has changed: (class that the worker runs, bytes). Invalid rows are ignored."""
-        for key, size in rows:
+    def on_worker_memory(self, message: WorkerMemory, _node: str) -> None:
+        for key, size in message.sizes.items():
             if 0 < size <= MAX_BYTES and (function := self._function_of(key)):
                 function.add_memory(size)
                 self._update_scheduler(key)
@@ -242,7 +240,7 @@ class RunTimes(Part):
         assert estimate is not None
         self._step(events.EstimateChanged(key, estimate.run_s, estimate.memory))
 
-    def functions(self) -> list[dict[str, Any]]:
+    def functions(self) -> list[Row]:
         """Return the functions of running jobs for `rustray.status`. The function that ran last comes first."""
         specs = {
             spec["function"]: spec

@@ -7,17 +7,19 @@ was lost with the connection does no harm.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
 
-from rustray.errors import RustRayError, error_packing
 from rustray.head.actor_starts import HEAD_CLIENT, ActorStarts
 from rustray.head.actors import Actors
 from rustray.head.commits import NodeLink, Part, Shared
-from rustray.head.jobs import Jobs, RunTimes, Spec, TaskClass, TaskClasses
+from rustray.head.jobs import Jobs, RunTimes, TaskClass, TaskClasses
+from rustray.model.ids import ClientNumber, JobNumber
 from rustray.model.resources import Resources
 from rustray.scheduler import events
 from rustray.scheduler.events import Constraint, Infeasible
 from rustray.text import shortage_text
+from rustray.wire.messages.client_node import AddClass, ClassesUnused, ClassInfeasible, NeedLeases
+from rustray.wire.messages.node_head import KnownClass, NodeReport, WorkerSuspended
+from rustray.wire.messages.specs import ClassSpec
 
 
 class Leases(Part):
@@ -45,7 +47,7 @@ class Leases(Part):
         self._may_grow = may_grow
         self._all_joined = False
         """Whether all nodes of the cluster have joined this leader. A node that has not joined yet may be suitable."""
-        self._postponed: dict[tuple[bytes, int], Infeasible] = {}
+        self._postponed: dict[tuple[bytes, ClientNumber], Infeasible] = {}
         """Infeasible classes by (class, client). They are checked again when all nodes have joined, or when it is known
         whether an actor restarts."""
 
@@ -60,17 +62,17 @@ class Leases(Part):
             return  # the job and its leases are being removed
         if action.key not in link.classes:
             link.classes.add(action.key)
-            link.send(("class", action.key, job, spec))
-        link.send(("grant", action.lease, action.key, action.client))
+            link.send(AddClass(action.key, spec, job))
+        link.send(action)
 
     # -- scheduling classes ------------------------------------------------------------------------------
 
-    def on_class(self, node: str, key: bytes, job: int, spec: Spec, _client: int) -> None:
-        self._add_class(self._nodes.by_name[node], key, job, spec)
-        self._classes.use(key, node)
+    def on_class(self, message: AddClass, node: str) -> None:
+        self._add_class(self._nodes.by_name[node], message.key, message.job, message.spec)
+        self._classes.use(message.key, node)
 
-    def _add_class(self, link: NodeLink, key: bytes, job: int, spec: Spec) -> None:
-        if key not in self._classes and "incarnation" not in spec:  # the spec of an actor has an incarnation
+    def _add_class(self, link: NodeLink, key: bytes, job: JobNumber, spec: ClassSpec) -> None:
+        if key not in self._classes:
             estimate = self._run_times.estimate(spec)
             event = events.ClassAdded(
                 key,
@@ -88,12 +90,6 @@ class Leases(Part):
             self._step(event)
         link.classes.add(key)
 
-    def refuse_class(
-        self, node: str, error: RustRayError, key: bytes, _job: int, _spec: Spec, client: int
-    ) -> None:
-        """Send the error to the client. Its tasks of this class fail."""
-        self._nodes.to_node(node, ("class_refused", client, key, error_packing.pack_system_error(error)))
-
     def on_unused(self, node: str, keys: Iterable[bytes]) -> None:
         """The clients on this node no longer use these classes. Remove the classes that no other node uses."""
         self._classes.stop_using(keys, node)
@@ -107,33 +103,27 @@ class Leases(Part):
             unused = [key for key in removed if key in link.classes]
             if unused:
                 link.classes.difference_update(unused)
-                link.send(("unused", unused))
+                link.send(ClassesUnused(unused))
 
     # -- messages from nodes -----------------------------------------------------------------------------
 
-    def on_demand(
-        self, node: str, key: bytes, client: int, count: int, near: dict[int, int] | None = None
-    ) -> None:
-        """A client wants this number of leases for a class.
-
-        `near`: bytes of the tasks' arguments, by the number of the node that has them.
-        """
+    def on_demand(self, message: NeedLeases, node: str) -> None:
+        client, near = message.client, message.near
         self._nodes.by_name[node].clients.add(client)
         places: dict[str, int] | None = None
         if near:
             links = ((self._nodes.by_number.get(number), size) for number, size in near.items())
             places = {link.name: size for link, size in links if link is not None}
-        self._step(events.DemandChanged(key, client, count, places))
+        self._step(events.DemandChanged(message.key, client, message.count, places))
 
-    def on_suspended(self, _node: str, lease: int, memory: int) -> None:
-        """The worker was suspended. It still uses this memory in bytes."""
-        self._step(events.LeaseMemory(lease, memory))
-        self._step(events.LeaseSuspended(lease))
+    def on_suspended(self, message: WorkerSuspended, _node: str) -> None:
+        self._step(events.LeaseMemory(message.lease, message.memory))
+        self._step(events.LeaseSuspended(message.lease))
 
     # -- reports from nodes that join --------------------------------------------------------------------
 
-    def restore_classes(self, link: NodeLink, classes: Iterable[tuple[bytes, int, Spec, bool]]) -> None:
-        """Add the classes that the node knows: (key, job, spec, whether a client on the node uses it)."""
+    def restore_classes(self, link: NodeLink, classes: Iterable[KnownClass]) -> None:
+        """Add the classes that the node knows."""
         used = set()
         for key, job, spec, is_used in classes:
             self._add_class(link, key, job, spec)
@@ -158,10 +148,10 @@ class Leases(Part):
             step(events.LeaseSuspended(number) if lease.suspended else events.LeaseResumed(number))
             step(events.OrdersLost(number))
 
-    def restore_demands(self, report: dict[str, Any], clients: Iterable[int]) -> None:
+    def restore_demands(self, report: NodeReport, clients: Iterable[ClientNumber]) -> None:
         """Replace the demands of the clients on a node."""
         step, status = self._step, self._status
-        counts = {(key, client): count for key, client, count in report.get("demands", ())}
+        counts = {(demand.key, demand.client): demand.count for demand in report.demands}
         for client in clients:
             for key in status.demanded_by(client):
                 if (key, client) not in counts:
@@ -187,7 +177,7 @@ class Leases(Part):
         """The process of this actor may have ended. Check again whether a node can run the actor."""
         self._check_again(actor, HEAD_CLIENT)
 
-    def _check_again(self, key: bytes, client: int) -> None:
+    def _check_again(self, key: bytes, client: ClientNumber) -> None:
         action = self._postponed.pop((key, client), None)
         if action is not None and self._status.explain(key, client)["state"] == "infeasible":
             self.on_infeasible(action)
@@ -204,7 +194,7 @@ class Leases(Part):
         if is_actor:
             self._actors.on_infeasible(action.key, text)
         else:
-            self._nodes.to_client(action.client, ("infeasible", action.key, action.client, text))
+            self._nodes.to_client(action.client, ClassInfeasible(action.key, text))
 
     def _is_bound(self, key: bytes) -> bool:
         """Return whether the class needs a certain node or placement group that cannot be replaced."""

@@ -6,17 +6,20 @@
 from __future__ import annotations
 
 import itertools
-import marshal
 from array import array
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple
 
 from rustray.head.commits import Part, Shared
-from rustray.metrics.functions import Functions
-from rustray.metrics.prometheus import CustomMetrics
-from rustray.metrics.task_events import TaskEvents
+from rustray.metrics.functions import Functions, PackedMetrics
+from rustray.metrics.series import CustomMetrics, Series
+from rustray.metrics.task_events import Event, RunningTask, TaskEvents
 from rustray.scheduler import events
+from rustray.wire.codec import decoder_of, encode
+from rustray.wire.messages import Message
+from rustray.wire.messages.node_head import GpuRow, LinkUsage, TaskReport, UsageSample
+from rustray.wire.messages.specs import Row
 
 _OF_MACHINES = (
     "cpus",
@@ -42,14 +45,22 @@ _OF_NODES = (
 )
 NODE_COLUMNS = ("time", "cpu", *_OF_MACHINES, *_OF_NODES, "suspended", "objects")
 
-SchedulerValues = Callable[[], Mapping[str, Any]]
+SchedulerValues = Callable[[], Row]
 """Returns the scheduler's part of a sample of the cluster (`Status.totals`)."""
 
 KEEP = 600
 """Number of stored samples: five minutes with two samples per second."""
 
-NodeSample = tuple["array[float]", list[dict[str, Any]]]
+NodeSample = tuple["array[float]", list[GpuRow]]
 """(the values of NODE_COLUMNS, the GPUs). An array needs a fifth of the memory of a dict."""
+
+
+class LatestSample(NamedTuple):
+    """The latest `NodeSample` of a node, for the other heads."""
+
+    node: str
+    values: list[float]
+    gpus: list[GpuRow]
 
 
 class Samples:
@@ -61,9 +72,9 @@ class Samples:
     """
 
     def __init__(self) -> None:
-        self._cluster: deque[dict[str, Any]] = deque(maxlen=KEEP)
-        self._latest: dict[str, dict[str, Any]] = {}
-        self._gateways: dict[str, dict[str, Any]] = {}
+        self._cluster: deque[Row] = deque(maxlen=KEEP)
+        self._latest: dict[str, Row] = {}
+        self._gateways: dict[str, Row] = {}
         self._nodes: dict[str, deque[NodeSample]] = {}
 
     def become_leader(self) -> None:
@@ -71,9 +82,7 @@ class Samples:
         self._latest.clear()
         self._gateways.clear()
 
-    def add(
-        self, node: str, sample: dict[str, Any], scheduler: SchedulerValues, gateway: bool = False
-    ) -> None:
+    def add(self, node: str, sample: Row, scheduler: SchedulerValues, gateway: bool = False) -> None:
         """Add a sample of a node or gateway."""
         if gateway:
             self._gateways[node] = sample
@@ -90,10 +99,10 @@ class Samples:
         if node == next(iter(self._latest or self._gateways)):
             self._cluster.append(self._cluster_sample(sample["time"], scheduler))
 
-    def _cluster_sample(self, time: float, scheduler: SchedulerValues) -> dict[str, Any]:
+    def _cluster_sample(self, time: float, scheduler: SchedulerValues) -> Row:
         nodes = self._latest.values()
         machines = {node["machine"]: node for node in sorted(nodes, key=lambda node: node["time"])}.values()
-        total: dict[str, Any] = {name: sum(node[name] for node in nodes) for name in _OF_NODES}
+        total: Row = {name: sum(node[name] for node in nodes) for name in _OF_NODES}
         total |= {name: sum(machine[name] for machine in machines) for name in _OF_MACHINES}
         for name in _OF_DRIVERS:
             total[name] += sum(gateway[name] for gateway in self._gateways.values())
@@ -108,12 +117,12 @@ class Samples:
         self._gateways.pop(node, None)
         self._nodes.pop(node, None)
 
-    def since(self, time: float) -> list[dict[str, Any]]:
+    def since(self, time: float) -> list[Row]:
         """Return the samples of the cluster that are newer than `time`, oldest first."""
         newer = itertools.takewhile(lambda sample: sample["time"] > time, reversed(self._cluster))
         return list(newer)[::-1]
 
-    def of_nodes(self, time: float) -> dict[str, list[dict[str, Any]]]:
+    def of_nodes(self, time: float) -> dict[str, list[Row]]:
         """Return the samples of each node that are newer than `time`, by its name. They include "gpus"."""
         answer = {}
         for node, samples in self._nodes.items():
@@ -122,13 +131,16 @@ class Samples:
             answer[node] = rows[::-1]
         return answer
 
-    def changes(self, since: float) -> tuple[list[dict[str, Any]], list[tuple[str, list[float], Any]]]:
+    def changes(self, since: float) -> tuple[list[Row], list[LatestSample]]:
         """Return the samples of the cluster after `since`, and the latest sample of up to NODES_SENT nodes."""
         latest = ((name, *samples[-1]) for name, samples in self._nodes.items())
-        nodes = [(name, values.tolist(), gpus) for name, values, gpus in itertools.islice(latest, NODES_SENT)]
+        nodes = [
+            LatestSample(name, values.tolist(), gpus)
+            for name, values, gpus in itertools.islice(latest, NODES_SENT)
+        ]
         return self.since(since), nodes
 
-    def apply(self, cluster: Sequence[dict[str, Any]], nodes: Iterable[tuple[str, list[float], Any]]) -> None:
+    def apply(self, cluster: Sequence[Row], nodes: Iterable[LatestSample]) -> None:
         while cluster and self._cluster and self._cluster[-1]["time"] >= cluster[0]["time"]:
             self._cluster.pop()
         self._cluster.extend(cluster)
@@ -146,8 +158,8 @@ class NodeMetrics(Part):
 
     Attributes
     ----------
-    network: by node, its connections: (number of the other node, round-trip time in seconds, sent bytes per second).
-    running: by node, its long-running tasks: (start in seconds since the epoch, pid, function, task id).
+    network: by node, its connections.
+    running: by node, its long-running tasks.
     head_rtt: by node, the round-trip time in seconds between the head and the node.
     """
 
@@ -158,41 +170,29 @@ class NodeMetrics(Part):
         self.custom = history.custom
         self._received: dict[str, float] = {}
         """When the latest sample of each node was received, by the clock of this machine."""
-        self.running: dict[str, list[tuple[Any, ...]]] = {}
-        self.network: dict[str, list[tuple[int, float, float]]] = {}
+        self.running: dict[str, list[RunningTask]] = {}
+        self.network: dict[str, list[LinkUsage]] = {}
         self.head_rtt: dict[str, float] = {}
 
-    def on_sample(self, node: str, sample: dict[str, Any]) -> None:
+    def on_sample(self, message: UsageSample, node: str) -> None:
+        sample: Row = {**message.values, "machine": message.machine, "gpus": message.gpus}
         self._step(events.NodeMemory(node, int(sample["memory_total"] - sample["memory"])))
-        gateway = self._nodes.info.get(node, {}).get("gateway", False)
+        gateway = self._nodes.is_gateway(node)
         self._received[node] = self._wall()
         self.samples.add(node, sample, self._status.totals, gateway=gateway)
-        self.network[node] = sample["links"]
+        self.network[node] = message.links
 
     def silence(self, node: str) -> float:
         """Return the seconds since the latest sample of the node, or 0 before the first one."""
         now = self._wall()
         return now - self._received.get(node, now)
 
-    def on_task_metrics(
-        self,
-        node: str,
-        ran: Iterable[tuple[Any, ...]],
-        owned: Iterable[tuple[Any, ...]],
-        ended: Iterable[tuple[Any, ...]],
-        skipped: int,
-        running: list[tuple[Any, ...]],
-    ) -> None:
-        """A node has sent the metrics of its workers and of the owners of tasks (`metrics.functions`).
-
-        `ended` are finished tasks: (start, seconds, pid, function, outcome, task id). `skipped` counts
-        the other finished tasks.
-        """
+    def on_task_report(self, report: TaskReport, node: str) -> None:
         now = self._wall()
-        self.functions.ran(ran, now)
-        self.functions.owned(node, owned, now)
-        self.events.add(((start, seconds, node, *fields) for start, seconds, *fields in ended), skipped)
-        self.running[node] = running
+        self.functions.ran(report.ran, now)
+        self.functions.owned(node, report.owned, now)
+        self.events.add((event._replace(node=node) for event in report.ended), report.skipped)
+        self.running[node] = [task._replace(node=node) for task in report.running]
 
     def forget(self, node: str) -> None:
         self.samples.forget(node)
@@ -210,6 +210,17 @@ MAX_MESSAGE_BYTES = 768 << 10
 """Maximum size of a message to the other heads. Larger messages are not sent."""
 EPOCH_SHIFT = 32
 """The numbers of events start at epoch << 32. So `TaskEvents` recognizes the cursors of earlier leaders."""
+
+
+class HistoryChanges(Message):
+    """From the leader to the other heads: new metrics. `custom` is None if these series have not changed."""
+
+    epoch: int
+    cluster: list[Row]
+    nodes: list[LatestSample]
+    functions: dict[str, PackedMetrics]
+    events: list[Event]
+    custom: list[Series] | None
 
 
 class History:
@@ -242,17 +253,19 @@ class History:
         if cluster:
             self._sent_until = cluster[-1]["time"]
         functions = self.functions.changes(everything)
-        custom = list(map(tuple, self.custom.rows())) if everything or self.custom.changed else None
-        packed = marshal.dumps((self._epoch, cluster, nodes, functions, self.events.changes(), custom), 4)
+        custom = self.custom.rows() if everything or self.custom.changed else None
+        packed = encode(
+            [HistoryChanges(self._epoch, cluster, nodes, functions, self.events.changes(), custom)]
+        )
         return packed if len(packed) <= MAX_MESSAGE_BYTES else b""
 
     def apply(self, packed: bytes) -> None:
         """Apply the `changes` of the leader. Messages of earlier leaders are ignored."""
-        epoch, cluster, nodes, functions, events, custom = marshal.loads(packed)
-        if epoch >= self._epoch:
-            self._epoch = epoch
-            self.samples.apply(cluster, nodes)
-            self.functions.apply(functions)
-            self.events.add(map(tuple, events))
-            if custom is not None:
-                self.custom.replace(custom)
+        (changes,) = decoder_of(HistoryChanges).decode(packed)
+        if isinstance(changes, HistoryChanges) and changes.epoch >= self._epoch:
+            self._epoch = changes.epoch
+            self.samples.apply(changes.cluster, changes.nodes)
+            self.functions.apply(changes.functions)
+            self.events.add(changes.events)
+            if changes.custom is not None:
+                self.custom.replace(changes.custom)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable
-from typing import Any
 
 from rustray.head import commands
 from rustray.head.actor_starts import ActorStarts
@@ -17,9 +16,13 @@ from rustray.head.commits import NodeLink, Part, Send, Shared
 from rustray.head.jobs import Jobs
 from rustray.head.leases import Leases
 from rustray.head.metrics import NodeMetrics
+from rustray.head.records import Result
 from rustray.model import ids
+from rustray.model.ids import ClientNumber, NodeNumber
 from rustray.model.resources import NODE_ID, Resources
 from rustray.scheduler import events
+from rustray.wire.messages.node_head import EndJob, NodeDown, NodeReport, NodeUp, Unreachable, WorkersDelayed
+from rustray.wire.messages.specs import NodeSpec
 from rustray.wire.security import split_address
 
 SETTLE_S = 1.0
@@ -71,14 +74,11 @@ class NodeMembership(Part):
 
     def on_node_up(
         self,
-        name: str,
-        resources: dict[str, float],
-        labels: dict[str, str],
-        info: dict[str, Any],
+        info: NodeSpec,
         send: Send,
-        joined: Callable[[int], None] = lambda _number: None,
-        refused: Callable[[dict[str, Any]], None] = lambda _result: None,
-        report: dict[str, Any] | None = None,
+        joined: Callable[[NodeNumber], None] = lambda _number: None,
+        refused: Callable[[Result], None] = lambda _result: None,
+        report: NodeReport | None = None,
     ) -> None:
         """A node joins, for the first time or again.
 
@@ -86,9 +86,9 @@ class NodeMembership(Part):
         ----------
         joined: called with the node's number before the first `send`.
         refused: called with the error of the log, if the node was removed or the log cannot store the node now.
-        report: the state of a node that joins again (`wire.schema.REPORT`).
+        report: the state of a node that joins again.
         """
-        address = info.get("address", "")
+        name, resources, labels, address = info["name"], info["resources"], info["labels"], info["address"]
         record = self._state.nodes.get(name)
         if resources:
             # As in Ray, tasks can choose a node by its label or by these resources.
@@ -98,14 +98,14 @@ class NodeMembership(Part):
             if name == self._first:
                 resources["node:__internal_head__"] = 1.0
         total = Resources.of(**resources)
-        number = info.get("number", 0)
+        number = info["number"]
         if not number and record is not None and record.removed is None:
             number = record.number  # the node has joined before, and did not receive the answer
         if name in self._expected:
             self._expected[name] = self._now() + NODE_TIMEOUT_S
-        state = report or {}
+        state = report or NodeReport()
 
-        def added(result: dict[str, Any]) -> None:
+        def added(result: Result) -> None:
             number = result.get("number", 0)
             if not number:
                 refused(result)
@@ -114,17 +114,17 @@ class NodeMembership(Part):
             link = NodeLink(name, number, info, send)
             if previous is not None:
                 link.clients = previous.clients
-            link.jobs = set(state.get("jobs", ()))
+            link.jobs = set(state.jobs)
             joined(number)
             self._nodes.remove(name)
-            self._nodes.to_all(("node_up", number, name, address))
+            self._nodes.to_all(NodeUp(number, name, address))
             self._nodes.add(link)
-            self._leases.restore_classes(link, state.get("classes", ()))
+            self._leases.restore_classes(link, state.classes)
             leases = tuple(
                 events.LeaseAdopted(lease, key, client, name, blocked, suspended)
-                for lease, key, client, blocked, suspended in state.get("leases", ())
+                for lease, key, client, blocked, suspended in state.leases
             )
-            self._starts.expect_exits(name, state.get("exits", ()))
+            self._starts.expect_exits(name, state.exits)
             if previous is not None:
                 self._leases.restore_leases(name, leases)
             else:
@@ -136,13 +136,13 @@ class NodeMembership(Part):
         command = commands.add_node(name, address, dict(total), labels, self._wall(), number)
         self._commits.submit_own(command, added, retry_on=())
 
-    def _on_report(self, link: NodeLink, report: dict[str, Any]) -> None:
+    def _on_report(self, link: NodeLink, report: NodeReport) -> None:
         """Update jobs, clients, actors and demands. Anything that is missing in the report has ended."""
         for job in link.jobs:
             record = self._state.jobs.get(job)
             if record is None or record.end is not None:
-                link.send(("job_ended", job))
-        clients = {client for client, _job in report.get("clients", ())}
+                link.send(EndJob(job))
+        clients = set(report.clients)
         ended = link.clients - clients
         link.clients = clients
         for client in ended:
@@ -155,7 +155,7 @@ class NodeMembership(Part):
             ):
                 self._jobs.end(record.id)
         self._actors.on_report(link, report, clients)
-        if report.get("draining"):
+        if report.draining:
             self._step(events.NodeDraining(link.name))
         self._leases.restore_demands(report, clients)
 
@@ -174,19 +174,19 @@ class NodeMembership(Part):
 
     # -- messages --------------------------------------------------------------------------------------
 
-    def on_workers_delayed(self, node: str, reason: str) -> None:
-        self._nodes.by_name[node].delayed = reason
+    def on_workers_delayed(self, message: WorkersDelayed, node: str) -> None:
+        self._nodes.by_name[node].delayed = message.reason
 
-    def on_client_gone(self, node: str, client: int) -> None:
+    def on_client_gone(self, node: str, client: ClientNumber) -> None:
         self._nodes.by_name[node].clients.discard(client)
         self._remove_client(client)
 
-    def _remove_client(self, client: int) -> None:
+    def _remove_client(self, client: ClientNumber) -> None:
         self._step(events.ClientGone(client))
         self._actors.on_client_gone(client)
 
-    def on_unreachable(self, node: str, others: list[int]) -> None:
-        self._unreachable.add(self._now(), self._nodes.by_name[node].number, others)
+    def on_unreachable(self, message: Unreachable, node: str) -> None:
+        self._unreachable.add(self._now(), self._nodes.by_name[node].number, message.nodes)
 
     @property
     def is_idle(self) -> bool:
@@ -218,13 +218,13 @@ class NodeMembership(Part):
             return
         self._metrics.forget(name)
 
-        def removed(result: dict[str, Any]) -> None:
+        def removed(result: Result) -> None:
             if "error" in result:
                 return  # it was removed before
             rejoined = self._nodes.by_name.get(name)
             if rejoined is not None and rejoined.number == node.number:
                 self._disconnect(name, cause)  # it joined again too late
-            self._nodes.to_all(("node_down", node.number, cause))
+            self._nodes.to_all(NodeDown(node.number))
             for old in self._nodes.info.keys() - self._state.nodes.keys():
                 del self._nodes.info[old]
             self._actors.remove_node(name)
@@ -259,10 +259,10 @@ class UnreachableNodes:
     """
 
     def __init__(self) -> None:
-        self.reports: dict[tuple[int, int], tuple[float, float]] = {}
+        self.reports: dict[tuple[NodeNumber, NodeNumber], tuple[float, float]] = {}
         """(first, latest) time of a report, by (sender, unreachable node)."""
 
-    def add(self, now: float, sender: int, unreachable: Iterable[int]) -> None:
+    def add(self, now: float, sender: NodeNumber, unreachable: Iterable[NodeNumber]) -> None:
         """A node reports that it cannot reach these nodes."""
         for node in unreachable:
             first, _latest = self.reports.get((sender, node), (now, now))
@@ -270,7 +270,7 @@ class UnreachableNodes:
 
     def choose(
         self, now: float, members: Collection[int], with_drivers: Collection[int]
-    ) -> tuple[int, int] | None:
+    ) -> tuple[NodeNumber, NodeNumber] | None:
         """Return (node to remove, a node that it cannot reach), or None. `members` are connected to the head.
 
         The node with the most unreachable neighbours is chosen. Among equal nodes, a node without drivers is
@@ -284,7 +284,7 @@ class UnreachableNodes:
         confirmed = [pair for pair, (first, _latest) in self.reports.items() if now - first >= CONFIRM_S]
         if not confirmed:
             return None
-        neighbours: dict[int, set[int]] = defaultdict(set)
+        neighbours: dict[NodeNumber, set[NodeNumber]] = defaultdict(set)
         for sender, other in self.reports:
             neighbours[sender].add(other)
             neighbours[other].add(sender)

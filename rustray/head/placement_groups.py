@@ -7,22 +7,24 @@ the job or actor that created it. When a command ends the creator, its result ha
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
-from typing import Any
+from collections.abc import Iterable
 
-from rustray.errors import OptionError, PlacementGroupNotFoundError, RustRayError, error_packing
+from rustray.errors import OptionError, PlacementGroupNotFoundError, RustRayError
 from rustray.head import commands, records
-from rustray.head.commits import Part, refusal
+from rustray.head.commits import Part, Responder, refusal
+from rustray.head.records import Result
+from rustray.model.ids import NO_JOB
 from rustray.model.resources import UNIT, Resources, parse_selector
 from rustray.scheduler import events
+from rustray.wire.messages import Dispatcher
+from rustray.wire.messages.queries import CreateGroup, FindGroup, FoundGroup, ListGroups, RemoveGroup
+from rustray.wire.messages.specs import GroupSpec, Row
 
 log = logging.getLogger(__name__)
 
-Answer = Callable[[bool, Any], None]
-
 
 class PlacementGroups(Part):
-    """The placement groups of one cluster. Answers the queries ``group_...``."""
+    """The placement groups of one cluster."""
 
     def restore(self) -> None:
         """Add the groups of the replicated state to the scheduler of a new leader, before it has any node."""
@@ -41,7 +43,7 @@ class PlacementGroups(Part):
         self._step(
             events.PlacementGroupAdded(
                 group.id,
-                0 if group.detached else group.job,
+                NO_JOB if group.detached else group.job,
                 tuple(Resources(bundle) for bundle in group.bundles),
                 group.strategy,
                 tuple(tuple(parse_selector(selector)) for selector in group.selectors),
@@ -54,8 +56,14 @@ class PlacementGroups(Part):
         for group in groups:
             self._step(events.PlacementGroupRemoved(group))
 
-    def ask_group_create(self, answer: Answer, group: bytes, job: int, spec: dict[str, Any]) -> None:
-        """Create a group. It gets its nodes later. For `spec` see `wire.schema.GROUP`."""
+    def add_queries(self, handlers: Dispatcher[[Responder]]) -> None:
+        handlers.on(CreateGroup, self._create)
+        handlers.on(RemoveGroup, self._remove)
+        handlers.on(FindGroup, self._find)
+        handlers.on(ListGroups, self._list)
+
+    def _create(self, query: CreateGroup, answer: Responder) -> None:
+        group, job, spec = query.group, query.job, query.spec
         for selector in spec["selectors"]:
             parse_selector(selector)
         command = commands.create_group(
@@ -71,38 +79,34 @@ class PlacementGroups(Part):
             detached=spec["detached"],
         )
 
-        def created(result: dict[str, Any]) -> None:
+        def created(result: Result) -> None:
             if result.get("error") not in (None, "group_exists"):
-                answer(False, error_packing.pack_system_error(_refusal(spec, result)))
+                answer.fail(_refusal(spec, result))
                 return
             self._add(self._state.groups[group])
-            answer(True, None)
+            answer(None)
 
         self._commits.submit(command, created, retry_on=())
 
-    def ask_group_remove(self, answer: Answer, group: bytes) -> None:
-        """Remove a group and kill the tasks and actors in it. Also succeeds if the group was removed before."""
+    def _remove(self, query: RemoveGroup, answer: Responder) -> None:
+        def removed(_result: Result) -> None:
+            self.release((query.group,))
+            answer(None)
 
-        def removed(_result: dict[str, Any]) -> None:
-            self.release((group,))
-            answer(True, None)
+        self._commits.submit(commands.remove_group(query.group, "it was removed", self._wall()), removed)
 
-        self._commits.submit(commands.remove_group(group, "it was removed", self._wall()), removed)
+    def _find(self, query: FindGroup, answer: Responder) -> None:
+        group = self._state.group_named(query.namespace, query.name)
+        if group is None:
+            raise PlacementGroupNotFoundError(
+                f"Namespace {query.namespace!r} has no placement group named {query.name!r}."
+            )
+        answer(FoundGroup(group.id, _amounts(group)))
 
-    def ask_group_named(self, answer: Answer, name: str, namespace: str) -> None:
-        """Answer with (id, bundles) of a group, or with PlacementGroupNotFoundError."""
-        group = self._state.group_named(namespace, name)
-        if group is not None:
-            answer(True, (group.id, _amounts(group)))
-            return
-        error = PlacementGroupNotFoundError(f"Namespace {namespace!r} has no placement group named {name!r}.")
-        answer(False, error_packing.pack_system_error(error))
+    def _list(self, query: ListGroups, answer: Responder) -> None:
+        answer([self._row(each) for each in self._state.groups.values() if query.group in (None, each.id)])
 
-    def ask_group_table(self, answer: Answer, group: bytes | None) -> None:
-        """Answer with a row for each group, or for the given group. Groups that were removed recently are included."""
-        answer(True, [self._row(each) for each in self._state.groups.values() if group in (None, each.id)])
-
-    def _row(self, group: records.PlacementGroup) -> dict[str, Any]:
+    def _row(self, group: records.PlacementGroup) -> Row:
         is_waiting = group.state in (records.PENDING, records.RESCHEDULING)
         return {
             "id": group.id,
@@ -119,7 +123,7 @@ class PlacementGroups(Part):
         }
 
 
-def _refusal(spec: dict[str, Any], result: dict[str, Any]) -> RustRayError:
+def _refusal(spec: GroupSpec, result: Result) -> RustRayError:
     if result["error"] == "name_taken":
         return OptionError(
             f"Namespace {spec['namespace']!r} already has a placement group named {spec['name']!r}. Choose another "

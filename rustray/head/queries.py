@@ -2,44 +2,33 @@
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
-from typing import Any
 
-from rustray.errors import ActorNotFoundError, OptionError, RustRayError, SessionError, error_packing
+from rustray.errors import ActorNotFoundError, OptionError, SessionError
 from rustray.head import commands, records
 from rustray.head.actor_starts import HEAD_CLIENT
 from rustray.head.actors import Actors
-from rustray.head.commits import Log, NodeLink, Part, Shared, refusal
+from rustray.head.commits import Log, NodeLink, Part, Responder, Shared, refusal
 from rustray.head.jobs import RunTimes, TaskClasses
 from rustray.head.metrics import NodeMetrics
-from rustray.metrics.task_events import ANSWERED
+from rustray.head.records import Result
+from rustray.metrics.task_events import EventPage
 from rustray.model import ids
-from rustray.model.ids import is_internal_name
+from rustray.model.ids import ClientNumber, is_internal_name
 from rustray.scheduler.fairness import ALLOTMENTS
 from rustray.scheduler.records import visible
-from rustray.wire.messages.tables import QUESTIONS
-from rustray.wire.schema import ErrorBoundary, check_message
-
-logger = logging.getLogger(__name__)
-
-Answer = Callable[[bool, Any], None]
-"""answer(True, plain value) or answer(False, packed error)"""
-
+from rustray.wire.messages import Dispatcher, queries
+from rustray.wire.messages.client_node import Ask, DescribeTask, TaskDescribed
+from rustray.wire.messages.node_head import Gather, Gathered
+from rustray.wire.messages.specs import Description, Row
 
 EMBEDDED_HEAD = "head"
-"""The name of an embedded head in the answer to "network". It has no address."""
+"""The name of an embedded head in the answer to `ListLinks`. It has no address."""
 
 
 class Queries(Part):
-    """Answers the queries of clients. `wire.messages.QUESTIONS` and docs/metrics.md describe them.
-
-    Queries that change or read the replicated log, and queries to other processes, are answered later. For each
-    other query, a method of the same name returns the value.
-
-    `others`: more objects that answer queries. A method `ask_<query>(answer, *args)` calls `answer` later.
-    """
+    """Answers the queries of clients. Other parts of the head add their own queries to `handlers`."""
 
     def __init__(
         self,
@@ -48,62 +37,86 @@ class Queries(Part):
         classes: TaskClasses,
         actors: Actors,
         metrics: NodeMetrics,
-        others: Sequence[object],
+        run_times: RunTimes,
     ) -> None:
         super().__init__(shared)
         self._log = log
         self._classes = classes
         self._actors = actors
         self._metrics = metrics
-        self._parts = (self, self._status, *others)
-        self._boundary = ErrorBoundary("head", logger)
+        self.handlers = Dispatcher[[Responder]]()
+        on, status = self.handlers.on, self._status
+        on(
+            queries.KvPut,
+            lambda put, answer: self._ask_log(
+                commands.kv_put(put.namespace, put.key, put.value, put.overwrite), answer
+            ),
+        )
+        on(
+            queries.KvGet,
+            lambda query, answer: self._ask_log(commands.kv_get(query.namespace, query.key), answer),
+        )
+        on(
+            queries.KvDelete,
+            lambda query, answer: self._ask_log(commands.kv_delete(query.namespace, query.key), answer),
+        )
+        on(
+            queries.KvExists,
+            lambda query, answer: self._ask_log(commands.kv_exists(query.namespace, query.key), answer),
+        )
+        on(
+            queries.KvKeys,
+            lambda query, answer: self._ask_log(commands.kv_keys(query.namespace, query.key), answer),
+        )
+        on(
+            queries.GetResources,
+            lambda _, answer: answer(queries.ClusterResources(status.total(), status.available())),
+        )
+        on(queries.ListNodes, lambda query, answer: answer(self.nodes(query.gateways)))
+        on(queries.ListGoneNodes, lambda _, answer: answer(self.gone_nodes()))
+        on(
+            queries.GetLeader,
+            lambda _, answer: answer({"leader": self._state.leader, "epoch": self._state.epoch}),
+        )
+        on(queries.ListHeads, lambda _, answer: answer(self.heads()))
+        on(queries.ListLinks, lambda _, answer: answer(self.network()))
+        on(queries.ListActors, lambda _, answer: answer(self.actors()))
+        on(queries.FindActor, lambda query, answer: answer(self.actor_named(query.name, query.namespace)))
+        on(queries.ListActorNames, lambda query, answer: answer(self.actor_names(query.namespace)))
+        on(queries.ListJobs, lambda _, answer: answer(self.jobs()))
+        on(queries.ListCodeNames, lambda _, answer: answer(self.names()))
+        on(queries.ListEstimates, lambda _, answer: answer(run_times.functions()))
+        on(queries.ExpectedRunTimes, lambda query, answer: answer(run_times.expected(query.classes)))
+        on(queries.ListWaiting, lambda _, answer: answer(status.waiting()))
+        on(queries.ExplainClass, lambda query, answer: answer(status.explain(query.key, query.client)))
+        on(queries.ListLevels, lambda _, answer: answer(self.levels()))
+        on(queries.CountTasks, lambda _, answer: answer(self.tasks()))
+        on(queries.ClusterSamples, lambda query, answer: answer(metrics.samples.since(query.since)))
+        on(queries.NodeSamples, lambda query, answer: answer(metrics.samples.of_nodes(query.since)))
+        on(
+            queries.ListFunctionMetrics,
+            lambda query, answer: answer(metrics.functions.rows(query.histograms)),
+        )
+        on(queries.ListSeries, lambda _, answer: answer(metrics.custom.rows()))
+        on(queries.ListTaskEvents, lambda query, answer: answer(self.task_events(query.cursor, query.limit)))
 
-    def on_query(self, _node: str, client: int, request: int, query: str, args: tuple[Any, ...]) -> None:
-        self.ask(query, args, lambda ok, value: self._answer(client, request, ok, value))
+    def on_ask(self, ask: Ask, _node: str) -> None:
+        self.handlers(ask.query, Responder(self._nodes, ask.client, ask.request))
 
-    def refuse(self, _node: str, error: RustRayError, client: int, request: int, *_query: Any) -> None:
-        self._answer(client, request, False, error_packing.pack_system_error(error))
-
-    def _answer(self, client: int, request: int, ok: bool, value: Any) -> None:
-        self._nodes.to_client(client, ("answer", client, request, ok, value))
-
-    def ask(self, query: str, args: Iterable[Any], answer: Answer) -> None:
-        """Answer a query, now or later."""
-        try:
-            args = tuple(args)
-            check_message(QUESTIONS, (query, *args))
-            if query.startswith("kv_"):
-                self._ask_log(getattr(commands, query)(*args), answer)
-                return
-            for part in self._parts:
-                if (ask := getattr(part, f"ask_{query}", None)) is not None:
-                    ask(answer, *args)
-                    return
-            value = next(getattr(part, query) for part in self._parts if hasattr(part, query))(*args)
-        except Exception as error:
-            refused = self._boundary.refuse("a client", query, error)
-            answer(False, error_packing.pack_system_error(refused))
-            return
-        answer(True, value)
-
-    def _ask_log(self, command: commands.Command, answer: Answer) -> None:
+    def _ask_log(self, command: commands.Command, answer: Responder) -> None:
         """Answer with the only value of the command's result. Reads use the log too, so they see all earlier writes."""
 
-        def done(result: dict[str, Any]) -> None:
+        def done(result: Result) -> None:
             if "error" in result:
-                error = refusal("The key-value operation failed", result)
-                answer(False, error_packing.pack_system_error(error))
+                answer.fail(refusal("The key-value operation failed", result))
             else:
-                answer(True, *result.values())
+                answer(*result.values())
 
         self._commits.submit(command, done, retry_on=())
 
     # -- nodes, jobs and actors ------------------------------------------------------------------------
 
-    def resources(self) -> tuple[dict[str, float], dict[str, float]]:
-        return self._status.total(), self._status.available()
-
-    def nodes(self, gateways: bool = False) -> list[dict[str, Any]]:
+    def nodes(self, gateways: bool = False) -> list[Row]:
         """Return a row for each node, including nodes that have not joined a new leader yet.
 
         "silent_s" is the time since the node's latest sample.
@@ -112,7 +125,7 @@ class Queries(Part):
         """
         joined, rows = self._status.nodes(), []
         for node in self._state.nodes.values():
-            info = self._nodes.info.get(node.name, {})
+            info: Mapping[str, object] = self._nodes.info.get(node.name, {})
             if node.removed is None and (gateways or not info.get("gateway", not node.total)):
                 usage = joined.get(node.name) or {
                     "total": visible(node.total),
@@ -138,7 +151,7 @@ class Queries(Part):
                 )
         return rows
 
-    def gone_nodes(self) -> list[dict[str, Any]]:
+    def gone_nodes(self) -> list[Row]:
         """Return a row for each node that was removed recently, except gateways, in the order of removal.
 
         "removed" is in seconds since the epoch.
@@ -150,7 +163,7 @@ class Queries(Part):
                 "number": node.number,
                 "alive": False,
                 "address": node.address,
-                "hostname": self._nodes.info.get(node.name, {}).get("hostname", ""),
+                "hostname": info["hostname"] if (info := self._nodes.info.get(node.name)) else "",
                 "labels": dict(node.labels),
                 "removed": node.removed,
                 "cause": node.cause,
@@ -158,10 +171,7 @@ class Queries(Part):
             for node in sorted(removed, key=lambda node: node.removed or 0.0)
         ]
 
-    def leader(self) -> dict[str, Any]:
-        return {"leader": self._state.leader, "epoch": self._state.epoch}
-
-    def actors(self) -> list[dict[str, Any]]:
+    def actors(self) -> list[Row]:
         """Return a row for each actor, including actors that died recently."""
         rows = [asdict(actor) for actor in self._state.actors.values()]
         for row in rows:
@@ -169,7 +179,7 @@ class Queries(Part):
             row["id"] = row["id"].hex()
         return rows
 
-    def jobs(self) -> list[dict[str, Any]]:
+    def jobs(self) -> list[Row]:
         """Return a row for each job. The driver's environment is left out, because it may contain secrets."""
         rows = [asdict(job) for job in self._state.jobs.values()]
         for row in rows:
@@ -181,8 +191,7 @@ class Queries(Part):
         specs = (each.spec for each in self._classes.values())
         return sorted({spec["name"] for spec in (*specs, *self._actors.specs.values())})
 
-    def actor_named(self, name: str, namespace: str) -> tuple[bytes, Any]:
-        """Return (id, handle) of a living actor. Raises ActorNotFoundError."""
+    def actor_named(self, name: str, namespace: str) -> queries.FoundActor:
         record = self._state.actor_named(namespace, name)
         if record is None:
             names = sorted(
@@ -195,46 +204,33 @@ class Queries(Part):
                 f"Namespace {namespace!r} has no actor named {name!r}. Named actors there: {existing}. To find an "
                 "actor in another namespace, give its namespace."
             )
-        return record.id, self._actors.specs[record.id]["handle"]
+        return queries.FoundActor(record.id, self._actors.specs[record.id]["handle"])
 
-    def actor_names(self, namespace: str | None) -> list[tuple[str, str]]:
-        """Return (namespace, name) of the living actors in one namespace. None means all namespaces."""
-        return [(space, name) for space, name in self._state.names if namespace is None or space == namespace]
+    def actor_names(self, namespace: str | None) -> list[queries.ActorName]:
+        return [
+            queries.ActorName(space, name) for space, name in self._state.names if namespace in (None, space)
+        ]
 
     # -- metrics ---------------------------------------------------------------------------------------
 
-    def metrics(self, since: float = 0.0) -> list[dict[str, Any]]:
-        return self._metrics.samples.since(since)
-
-    def node_metrics(self, since: float = 0.0) -> dict[str, list[dict[str, Any]]]:
-        return self._metrics.samples.of_nodes(since)
-
-    def function_metrics(self, histograms: bool = True) -> list[dict[str, Any]]:
-        return self._metrics.functions.rows(histograms)
-
-    def custom_metrics(self) -> list[dict[str, Any]]:
-        return [series._asdict() for series in self._metrics.custom.rows()]
-
-    def task_events(self, cursor: int = 0, limit: int = ANSWERED) -> dict[str, Any]:
-        running = [
-            (start, node, *fields) for node, rows in self._metrics.running.items() for start, *fields in rows
-        ]
+    def task_events(self, cursor: int, limit: int) -> EventPage:
+        running = [task for tasks in self._metrics.running.values() for task in tasks]
         return {**self._metrics.events.since(cursor, limit), "running": running}
 
-    def tasks(self) -> list[dict[str, Any]]:
+    def tasks(self) -> list[Row]:
         names = {node.number: node.name for node in self._state.nodes.values()}
         return self._metrics.functions.tasks(names)
 
-    def levels(self) -> list[dict[str, Any]]:
+    def levels(self) -> list[Row]:
         rows = self._status.queues()
         return [
             {**row, "quantum_s": ALLOTMENTS[row["level"]] if row is not rows[-1] else None} for row in rows
         ]
 
-    def heads(self) -> list[dict[str, Any]]:
+    def heads(self) -> list[Row]:
         return [{**row, "epoch": self._state.epoch} for row in self._log.heads()]
 
-    def network(self) -> list[dict[str, Any]]:
+    def network(self) -> list[Row]:
         head = self._state.leader or EMBEDDED_HEAD
         names = {node.number: node.name for node in self._state.nodes.values()}
         rows: list[tuple[str, str, float, float | None]]
@@ -260,7 +256,6 @@ class Queries(Part):
 NODES_ANSWER_S = 1.0
 """Nodes that need more than this time in seconds are left out of an answer."""
 OWNER_ANSWERS_S = 2.0
-LARGEST = 20
 HOLDERS_SHOWN = 5
 
 
@@ -268,11 +263,11 @@ HOLDERS_SHOWN = 5
 class _Pending:
     """A query that waits for the owner of a task, or for nodes."""
 
-    answer: Answer
+    answer: Responder
     deadline: float
     task: str = ""
     nodes: set[str] = field(default_factory=set)
-    rows: list[dict[str, Any]] = field(default_factory=list)
+    rows: list[Row] = field(default_factory=list)
 
 
 class RemoteQueries(Part):
@@ -289,6 +284,13 @@ class RemoteQueries(Part):
         self._run_times = run_times
         self._pending: dict[int, _Pending] = {}
         self._tokens = 0
+
+    def add_queries(self, handlers: Dispatcher[[Responder]]) -> None:
+        handlers.on(queries.ListObjects, self._list_objects)
+        handlers.on(
+            queries.CompleteDescription, lambda query, answer: answer(self.complete(query.description))
+        )
+        handlers.on(queries.ExplainTask, self._explain_task)
 
     def _wait(self, pending: _Pending) -> int:
         self._tokens += 1
@@ -311,16 +313,16 @@ class RemoteQueries(Part):
 
     # -- objects ---------------------------------------------------------------------------------------
 
-    def ask_objects(self, answer: Answer, largest: int = LARGEST) -> None:
-        """Answer with a row for each node that responds in time."""
+    def _list_objects(self, query: queries.ListObjects, answer: Responder) -> None:
         names = {link.name for link in self._nodes.by_name.values() if not link.info.get("gateway")}
         token = self._wait(_Pending(answer, self._now() + NODES_ANSWER_S, nodes=set(names)))
         for name in names:
-            self._nodes.to_node(name, ("gather", token, largest))
+            self._nodes.to_node(name, Gather(token, query.largest))
         if not names:
             self._finish(token)
 
-    def on_gathered(self, node: str, token: int, row: dict[str, Any]) -> None:
+    def on_gathered(self, message: Gathered, node: str) -> None:
+        token, row = message.token, message.row
         pending = self._pending.get(token)
         if pending is None or node not in pending.nodes:
             return  # too late
@@ -334,16 +336,12 @@ class RemoteQueries(Part):
 
     def _finish(self, token: int) -> None:
         pending = self._pending.pop(token)
-        pending.answer(True, sorted(pending.rows, key=lambda row: str(row["node"])))
+        pending.answer(sorted(pending.rows, key=lambda row: str(row["node"])))
 
     # -- waiting tasks ---------------------------------------------------------------------------------
 
-    def ask_explained(self, answer: Answer, description: dict[str, Any]) -> None:
-        """Complete a description that the owner itself has sent."""
-        answer(True, self.complete(description))
-
-    def ask_explain_task(self, answer: Answer, name: str) -> None:
-        """Explain the task or actor with this id. The id of an object stands for the task that creates it."""
+    def _explain_task(self, query: queries.ExplainTask, answer: Responder) -> None:
+        name = query.id
         try:
             oid = bytes.fromhex(name)
         except ValueError:
@@ -356,29 +354,28 @@ class RemoteQueries(Part):
                 f"digits, and an object id (ref.hex()) has {2 * ids.OBJECT_ID_BYTES}."
             )
         if oid in self._state.actors:
-            answer(True, self.complete({"task": "", "state": "actor", "actor": oid}))
+            answer(self.complete({"task": "", "state": "actor", "actor": oid}))
             return
         owner = ids.owner_of(oid)
         token = self._wait(_Pending(answer, self._now() + OWNER_ANSWERS_S, task=name))
-        self._nodes.to_client(owner, ("explain", owner, token, ids.number_of(oid)))
+        self._nodes.to_node_of(owner, DescribeTask(owner, token, ids.number_of(oid)))
 
-    def on_explained(self, _node: str, token: int, description: dict[str, Any] | None) -> None:
-        """The owner has answered. If the owner has ended, its node answers with None."""
-        pending = self._pending.pop(token, None)
+    def on_described(self, message: TaskDescribed, _node: str) -> None:
+        pending, description = self._pending.pop(message.token, None), message.description
         if pending is None:
             return  # too late
         if description is None:
             self._fail(pending, "has ended, and so have its tasks")
         else:
-            pending.answer(True, self.complete(description))
+            pending.answer(self.complete(description))
 
     def _fail(self, pending: _Pending, text: str) -> None:
         error = SessionError(f"Cannot explain {pending.task}: the process that submitted it {text}.")
-        pending.answer(False, error_packing.pack_system_error(error))
+        pending.answer.fail(error)
 
     # -- details from the head -------------------------------------------------------------------------
 
-    def complete(self, description: dict[str, Any]) -> dict[str, Any]:
+    def complete(self, description: Description) -> Row:
         """Add details from the head to a description.
 
         - "node", "hostname": where the worker is; "delayed": the reason if this node cannot start the worker now
@@ -412,11 +409,11 @@ class RemoteQueries(Part):
                 details.pop("predicted_start", None)
         return details
 
-    def _of_actor(self, actor: bytes) -> dict[str, Any]:
+    def _of_actor(self, actor: bytes) -> Row:
         record = self._state.actors.get(actor)
         if record is None:
             return {"actor_state": "unknown"}
-        details: dict[str, Any] = {
+        details: Description = {
             "actor_state": record.state,
             "actor_name": record.class_name if not record.name else f"{record.class_name} {record.name!r}",
             "restarts": record.restarts,
@@ -431,7 +428,7 @@ class RemoteQueries(Part):
             details |= self._of_delay(actor)
         return details
 
-    def _of_delay(self, key: bytes) -> dict[str, Any]:
+    def _of_delay(self, key: bytes) -> Row:
         """Return the node that has a lease for this class or actor, but cannot start a worker for it now."""
         for name in self._status.nodes_of(key):
             link = self._nodes.by_name.get(name)
@@ -439,18 +436,18 @@ class RemoteQueries(Part):
                 return {**_of_node(link), "delayed": link.delayed}
         return {}
 
-    def _of_lease(self, key: bytes, client: int) -> dict[str, Any]:
+    def _of_lease(self, key: bytes, client: ClientNumber) -> Row:
         lease = self._status.explain(key, client)
         if lease.get("missing"):
             lease["holders"] = self._status.holders(key, lease["missing"])[:HOLDERS_SHOWN]
         return lease
 
 
-def _of_node(link: NodeLink) -> dict[str, Any]:
+def _of_node(link: NodeLink) -> Row:
     return {"node": link.name, "hostname": link.info.get("hostname", "")}
 
 
-def _start_s(details: dict[str, Any]) -> float | None:
+def _start_s(details: Description) -> float | None:
     """Estimate the seconds until a task starts. The tasks that are ahead of it run first."""
     run_s: float | None = details.get("estimate", {}).get("run_s")
     if run_s is not None:

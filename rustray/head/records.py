@@ -8,6 +8,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
+from rustray.model.ids import NO_CLIENT, ClientNumber, JobNumber, NodeNumber
+from rustray.wire.messages.specs import JobOptions
+
 # States of actors
 PENDING = "PENDING"
 ALIVE = "ALIVE"
@@ -40,11 +43,11 @@ class Job:
     end: None while the driver runs.
     """
 
-    id: int
-    client: int
+    id: JobNumber
+    client: ClientNumber
     name: str
     namespace: str
-    options: dict[str, Any]
+    options: JobOptions
     driver_info: bytes
     start: float
     detached: int = 0
@@ -63,7 +66,7 @@ class Node:
     """
 
     name: str
-    number: int
+    number: NodeNumber
     address: str
     total: dict[str, int]
     labels: dict[str, str]
@@ -85,7 +88,7 @@ class Actor:
     """
 
     id: bytes
-    job: int
+    job: JobNumber
     name: str
     namespace: str
     class_name: str
@@ -99,7 +102,7 @@ class Actor:
     state: str = PENDING
     incarnation: int = 0
     node: str = ""
-    worker: int = 0
+    worker: ClientNumber = NO_CLIENT
     pid: int = 0
     cause: str = ""
     died: float | None = None
@@ -119,7 +122,7 @@ class PlacementGroup:
     """
 
     id: bytes
-    job: int
+    job: JobNumber
     actor: bytes
     name: str
     namespace: str
@@ -141,5 +144,5 @@ Result = dict[str, Any]
 class Refused(Exception):
     """The command cannot be applied. `ClusterState.apply` returns `result`."""
 
-    def __init__(self, code: str, message: str, **details: Any) -> None:
+    def __init__(self, code: str, message: str, **details: object) -> None:
         self.result: Result = {"error": code, "message": message, **details}

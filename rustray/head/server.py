@@ -12,7 +12,7 @@ import os
 import shutil
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from rustray.clusters import registry
 from rustray.clusters.daemon import Daemon, read_settings
@@ -22,10 +22,13 @@ from rustray.errors import ClusterStartError, OptionError, VersionMismatchError
 from rustray.head import commands
 from rustray.head.connections import NodeConnections, accepts_connections
 from rustray.head.metrics import SEND_EVERY_S, History
+from rustray.head.records import Result
 from rustray.head.state import ClusterState
 from rustray.system.files import write_private
 from rustray.wire.builds import build_of
-from rustray.wire.frames import Message
+from rustray.wire.messages import Invalid, Message
+from rustray.wire.messages.directions import NodeToHead
+from rustray.wire.messages.node_head import Join, JoinRefused
 from rustray.wire.security import (
     Security,
     check_bind,
@@ -45,7 +48,14 @@ CHECK_VOTE_S = 0.5
 """How often a head without a vote checks whether it can vote now."""
 RETRY_S = 0.5
 """If an elected head cannot commit its election, it tries again after this time. Its disk may have space then."""
-STATE_BUILD = build_of("head/commands", "head/records", "head/state", "head/versions")
+STATE_BUILD = build_of(
+    "head/commands",
+    "head/records",
+    "head/state",
+    "head/version_commands",
+    "head/versions",
+    "wire/messages/specs",
+)
 """Identifies the code that gives the journal its meaning. Other code may skip or misread its entries."""
 STATE_BUILD_FILE = "state-build"
 
@@ -90,7 +100,7 @@ class HeadProcess(Daemon[HeadSettings]):
         settings = self.settings
         security = Security.load(settings.token, settings.tls_folder)
         check_bind(settings.host, security, settings.insecure)
-        self._channels = ChannelServer(security, self._on_channel)
+        self._channels = ChannelServer(security, self._on_channel, NodeToHead)
         bound = await self._channels.start(settings.host, settings.port)
         self._heads = list(settings.heads) or [reachable_address(bound)]
         self._address = _own_address(bound, self._heads)
@@ -152,7 +162,7 @@ class HeadProcess(Daemon[HeadSettings]):
             op, payload = commands.become_leader(self._address, time.time())
             self._replica.submit(op, payload, lambda result: self._on_committed(election, result))
 
-    def _on_committed(self, election: int, result: dict[str, Any]) -> None:
+    def _on_committed(self, election: int, result: Result) -> None:
         if self._replica is None or not self._replica.is_leader or election != self._elections:
             return
         if "epoch" not in result:
@@ -203,14 +213,14 @@ class HeadProcess(Daemon[HeadSettings]):
     # -- nodes -----------------------------------------------------------------------------------------
 
     def _on_channel(self, channel: Channel, hello: Message) -> None:
-        if hello[0] != "join":
-            channel.close(f"a head accepts nodes only, and the first message was {hello[0]!r}")
+        if not isinstance(hello.unchecked if isinstance(hello, Invalid) else hello, Join):
+            channel.close("a head accepts nodes only, and the first message was not 'Join'")
         elif self._connections is not None:
             self._connections.on_channel(channel, hello)
         else:
             leader = self._replica.leader if self._replica is not None else None
             address = grpc_address(leader) if leader is not None else ""
-            channel.send(("refused", "not_leader", address if address != self._address else ""))
+            channel.send(JoinRefused("not_leader", address if address != self._address else ""))
             channel.close()
 
     async def end(self) -> None:

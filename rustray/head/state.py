@@ -19,6 +19,7 @@ from rustray.head import commands
 from rustray.head.records import DEAD, REMOVED, Actor, Job, Node, PlacementGroup, Refused, Result
 from rustray.head.version_commands import DurableState, forget_removed_nodes
 from rustray.head.versions import VersionIndex
+from rustray.model.ids import JobNumber, NodeNumber
 
 log = logging.getLogger(__name__)
 
@@ -59,7 +60,7 @@ class ClusterState:
         self.leads_since = 0.0
         self.last_node = 0
         self.last_job = 0
-        self.jobs: dict[int, Job] = {}
+        self.jobs: dict[JobNumber, Job] = {}
         self.nodes: dict[str, Node] = {}
         self.actors: dict[bytes, Actor] = {}
         self.names: dict[tuple[str, str], bytes] = {}
@@ -68,7 +69,7 @@ class ClusterState:
         self.kv: dict[str, dict[bytes, bytes]] = {}
         self.versions = VersionIndex()
         self.durable = DurableState()
-        self.ended_jobs: dict[int, None] = {}
+        self.ended_jobs: dict[JobNumber, None] = {}
         self.removed_nodes: dict[str, None] = {}
         self.dead_actors: dict[bytes, None] = {}
         self.removed_groups: dict[bytes, None] = {}
@@ -76,10 +77,10 @@ class ClusterState:
         self._results: dict[str, Result] = {}
         """The results of commands with an id (`Command.once`)."""
 
-    def apply(self, op: str, payload: Mapping[str, Any]) -> Result:
+    def apply(self, op: str, payload: Mapping[str, object]) -> Result:
         """Run a command and return its result. Never raises."""
         fields = dict(payload)
-        operation = fields.pop("operation", "")
+        operation = str(fields.pop("operation", ""))
         if operation in self._results:
             return deepcopy(self._results[operation])
         try:
@@ -109,7 +110,7 @@ class ClusterState:
         self.versions.close_snapshots(self.versions.snapshots_of(node=number))
         forget_removed_nodes(self)
 
-    def member_numbers(self) -> set[int]:
+    def member_numbers(self) -> set[NodeNumber]:
         """Return the numbers of the nodes that have not left the cluster."""
         return {node.number for node in self.nodes.values() if node.removed is None}
 
@@ -122,7 +123,7 @@ class ClusterState:
         group = self.group_names.get((namespace, name))
         return self.groups[group] if group is not None else None
 
-    def to_dict(self) -> dict[str, Any]:
+    def to_dict(self) -> dict[str, object]:
         """Return a copy of the state as plain values, for a snapshot."""
         return {
             **{name: deepcopy(getattr(self, name)) for name in _VALUES},

@@ -15,12 +15,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from rustray.head.commands import command
 from rustray.head.records import Refused, Result
 from rustray.head.versions import Change, Name, Version, VersionIndex
 from rustray.model.durable import FAILED, STALE, UNKNOWN, WRITTEN, Entry, Record, Write
+from rustray.model.ids import NO_NODE, ClientNumber, NodeNumber
 
 if TYPE_CHECKING:
     from rustray.head.state import ClusterState
@@ -42,21 +43,21 @@ class DurableState:
     deferred: reports of other nodes, as store and records. They may contain `write`, so they wait for its outcome.
     """
 
-    stores: dict[int, str] = field(default_factory=dict)
-    problems: dict[int, str] = field(default_factory=dict)
+    stores: dict[NodeNumber, str] = field(default_factory=dict)
+    problems: dict[NodeNumber, str] = field(default_factory=dict)
     times: dict[tuple[str, str], float] = field(default_factory=dict)
     homes: dict[tuple[str, str], str] = field(default_factory=dict)
     queue: dict[int, Change] = field(default_factory=dict)
     results: dict[int, Result] = field(default_factory=dict)
     write: Write | None = None
-    writer: int = 0
+    writer: NodeNumber = NO_NODE
     deferred: list[tuple[str, list[Record]]] = field(default_factory=list)
     last_number: int = 0
 
     def is_new(self, record: Record) -> bool:
         return record["time"] > self.times.get((record["namespace"], record["name"]), 0.0)
 
-    def is_stranded(self, version: Version, members: set[int]) -> bool:
+    def is_stranded(self, version: Version, members: set[NodeNumber]) -> bool:
         """Return whether no node has the store of a durable version, but a node has its value in memory."""
         return (
             bool(version.store)
@@ -64,7 +65,7 @@ class DurableState:
             and not members.isdisjoint(version.nodes)
         )
 
-    def queued_objects(self) -> dict[bytes, list[int]]:
+    def queued_objects(self) -> dict[bytes, list[NodeNumber]]:
         """Return the objects of the waiting commits, with the nodes that keep them."""
         puts = [fields for change in self.queue.values() for _name, _keep, fields in change["puts"]]
         return {fields["object"]: fields["nodes"] for fields in puts}
@@ -121,7 +122,7 @@ def _end_write(state: ClusterState, write: Write, outcome: str, store: str, reas
     elif outcome != STALE:
         code = "not_written" if outcome == FAILED else "outcome_unknown"
         _finish(state, ticket, Refused(code, reason).result)
-    durable.write, durable.writer = None, 0
+    durable.write, durable.writer = None, NO_NODE
     deferred, durable.deferred = durable.deferred, []
     for report in deferred:
         _add_report(state, *report)
@@ -129,7 +130,9 @@ def _end_write(state: ClusterState, write: Write, outcome: str, store: str, reas
 
 
 @command(upkeep=1 / 4)
-def report_store(state: ClusterState, node: int, store: str, records: list[Record], problem: str) -> Result:
+def report_store(
+    state: ClusterState, node: NodeNumber, store: str, records: list[Record], problem: str
+) -> Result:
     """A node has read new records in its durable store, or cannot read the store because of `problem`. -> {}."""
     durable, write = state.durable, state.durable.write
     if node not in state.member_numbers():
@@ -158,8 +161,9 @@ def forget_removed_nodes(state: ClusterState) -> None:
 
 def _names(change: Change) -> list[str]:
     """Return the names that a commit changes."""
-    rows: list[Sequence[Any]] = [*change["deletes"], *change["puts"], *change["aliases"]]
-    return list(dict.fromkeys([*(row[0] for row in rows), *change["rewrites"]]))
+    names = [name for name, _number in change["deletes"]] + [name for name, _keep, _fields in change["puts"]]
+    names += [name for name, _alias, _number in change["aliases"]]
+    return list(dict.fromkeys([*names, *change["rewrites"]]))
 
 
 def _is_durable(index: VersionIndex, change: Change) -> bool:
@@ -194,7 +198,7 @@ def _finish(state: ClusterState, ticket: int, result: Result) -> None:
         del durable.results[next(iter(durable.results))]
 
 
-def _choose_writer(state: ClusterState, change: Change) -> int:
+def _choose_writer(state: ClusterState, change: Change) -> NodeNumber:
     """Return a node with the store of a changed name, or else with the store of the oldest node that has a store.
 
     Among these nodes, prefer the node of the client. It has the values, and it was running a moment ago.
@@ -295,7 +299,7 @@ def _add_records(state: ClusterState, store: str, records: Sequence[Record]) -> 
 
 @command(upkeep=1 / 4)
 def add_loaded(
-    state: ClusterState, namespace: str, name: str, key: bytes, object: bytes, node: int
+    state: ClusterState, namespace: str, name: str, key: bytes, object: bytes, node: NodeNumber
 ) -> Result:
     """A node has loaded a durable value into an object. -> {}."""
     index = state.versions
@@ -308,7 +312,7 @@ def add_loaded(
 
 
 @command(upkeep=1 / 4)
-def place_object(state: ClusterState, object: bytes, nodes: Sequence[int]) -> Result:
+def place_object(state: ClusterState, object: bytes, nodes: Sequence[NodeNumber]) -> Result:
     """These nodes keep an object now. -> {}. Errors: unknown_object."""
     version = state.versions.objects().get(object)
     if version is None:
@@ -318,7 +322,7 @@ def place_object(state: ClusterState, object: bytes, nodes: Sequence[int]) -> Re
 
 
 @command(upkeep=1 / 4)
-def open_snapshot(state: ClusterState, client: int) -> Result:
+def open_snapshot(state: ClusterState, client: ClientNumber) -> Result:
     """Open a snapshot for a client. -> {"snapshot": its number, "commit": the last commit that it contains}."""
     return {"snapshot": state.versions.open_snapshot(client), "commit": state.versions.commit}
 

@@ -8,7 +8,6 @@ import random
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
 
 from rustray.errors import (
     ConflictError,
@@ -17,14 +16,14 @@ from rustray.errors import (
     ObjectNotFoundError,
     OutcomeUnknownError,
     RustRayError,
-    error_packing,
 )
 from rustray.head import version_commands
-from rustray.head.commits import Part, Shared, refusal
+from rustray.head.commits import Part, Responder, Shared, refusal
 from rustray.head.durable_stores import DurableStores
-from rustray.head.queries import Answer
-from rustray.head.versions import Name, Selector, Version, new_change
-from rustray.model.ids import node_client, node_of, owner_node_of
+from rustray.head.records import Result
+from rustray.head.versions import Name, Version, new_change
+from rustray.model.ids import ClientNumber, NodeNumber, node_client, node_of, owner_node_of
+from rustray.wire.messages import Dispatcher, node_head, queries
 
 WAIT_S = 2.0
 """Maximum time that a query waits for a new version. The client then repeats the query, perhaps to another head."""
@@ -37,24 +36,36 @@ SENT_VALUES_BYTES = 64 << 10
 
 
 class VersionQueries(Part):
-    """The named values of the cluster, on the leading head. `wire.messages.QUESTIONS` describes the queries."""
+    """The named values of the cluster, on the leading head."""
 
     def __init__(self, shared: Shared, objects: NamedObjects, durable: DurableStores) -> None:
         super().__init__(shared)
         self.objects = objects
         self._durable = durable
         self._watched_commit = 0
-        self._waiting: list[tuple[float, Callable[[], bool], Answer]] = []
+        self._waiting: list[tuple[float, Callable[[], bool], Responder]] = []
         """Clients that wait for a version: deadline, function that answers if the version exists, and client."""
+
+    def add_queries(self, handlers: Dispatcher[[Responder]]) -> None:
+        handlers.on(queries.CommitVersions, self._commit)
+        handlers.on(queries.OpenSnapshot, self._open_snapshot)
+        handlers.on(queries.CloseSnapshot, self._close_snapshot)
+        handlers.on(queries.FindVersion, self._find)
+        handlers.on(queries.ListNames, self._list_names)
+        handlers.on(queries.ListVersions, self._list_versions)
+        handlers.on(queries.FindSafety, self._find_safety)
+        handlers.on(queries.FindInSnapshot, self._find_in_snapshot)
+        handlers.on(queries.ListSnapshot, self._list_snapshot)
+        handlers.on(queries.AwaitVersions, self._await_versions)
 
     # -- changes ---------------------------------------------------------------------------------------
 
-    def ask_version_commit(self, answer: Answer, client: int, namespace: str, *fields: Any) -> None:
-        """Commit a change. For the arguments see `versions.Change`."""
-        change = new_change(namespace, self._wall(), *fields)
-        change["node"] = node_of(client)
+    def _commit(self, query: queries.CommitVersions, answer: Responder) -> None:
+        changes = query.reads, query.prefixes, query.puts, query.deletes, query.aliases
+        change = new_change(query.namespace, self._wall(), query.snapshot, *changes)
+        change["node"] = node_of(query.client)
 
-        def done(result: dict[str, Any]) -> None:
+        def done(result: Result) -> None:
             if "error" in result:
                 needed = self._state.versions.nodes_of_objects()  # an unknown outcome may be a commit
                 objects = [(put["object"], put["nodes"]) for _name, _keep, put in change["puts"]]
@@ -74,50 +85,57 @@ class VersionQueries(Part):
         for problem in self._state.durable.problems.values():
             raise DurableStoreError(problem)
 
-    def ask_snapshot_open(self, answer: Answer, client: int, namespace: str) -> None:
-        def done(result: dict[str, Any]) -> None:
-            _answer(answer, result, lambda: (result["snapshot"], result["commit"], names(result["commit"])))
+    def _open_snapshot(self, query: queries.OpenSnapshot, answer: Responder) -> None:
+        def done(result: Result) -> None:
+            _answer(
+                answer,
+                result,
+                lambda: queries.OpenedSnapshot(result["snapshot"], result["commit"], names(result["commit"])),
+            )
             if "snapshot" in result and self._state.durable.problems:
                 self._commits.submit(version_commands.close_snapshots([result["snapshot"]]))
 
-        def names(commit: int) -> list[dict[str, Any]] | None:
+        def names(commit: int) -> list[queries.VersionRow] | None:
             self._check_stores()
             found = list(
-                itertools.islice(self._state.versions.list_from(namespace, "", commit), SENT_NAMES + 1)
+                itertools.islice(self._state.versions.list_from(query.namespace, "", commit), SENT_NAMES + 1)
             )
             return self._rows(found, SENT_VALUES_BYTES) if len(found) <= SENT_NAMES else None
 
-        self._commits.submit(version_commands.open_snapshot(client), done)
+        self._commits.submit(version_commands.open_snapshot(query.client), done)
 
-    def ask_snapshot_close(self, answer: Answer, snapshot: int) -> None:
+    def _close_snapshot(self, query: queries.CloseSnapshot, answer: Responder) -> None:
         self._commits.submit(
-            version_commands.close_snapshots([snapshot]), lambda result: _answer(answer, result, lambda: None)
+            version_commands.close_snapshots([query.snapshot]),
+            lambda result: _answer(answer, result, lambda: None),
         )
 
-    def on_client_gone(self, client: int) -> None:
+    def on_client_gone(self, client: ClientNumber) -> None:
         """A client has ended. Close its snapshots."""
         if snapshots := self._state.versions.snapshots_of(client):
             self._commits.submit(version_commands.close_snapshots(snapshots))
 
     # -- reads -----------------------------------------------------------------------------------------
 
-    def _read(self, answer: Answer, read: Callable[[], Any]) -> None:
+    def _read(self, answer: Responder, read: Callable[[], object]) -> None:
         """Answer with `read()` after all earlier changes."""
         self._commits.submit(
             version_commands.read_versions(), lambda result: _answer(answer, result, read), retry_on=()
         )
 
-    def ask_version_find(self, answer: Answer, namespace: str, name: str, version: Selector) -> None:
-        def find() -> dict[str, Any] | None:
-            found = self._state.versions.find(namespace, name, version)
+    def _find(self, query: queries.FindVersion, answer: Responder) -> None:
+        def find() -> queries.VersionRow | None:
+            found = self._state.versions.find(query.namespace, query.name, query.version)
             if found is None or found.key:
                 self._check_stores()
-            return self._rows([(name, found)])[0] if found is not None else None
+            return self._rows([(query.name, found)])[0] if found is not None else None
 
         self._read(answer, find)
 
-    def ask_version_names(self, answer: Answer, namespace: str, prefix: str) -> None:
-        def find() -> list[dict[str, Any]]:
+    def _list_names(self, query: queries.ListNames, answer: Responder) -> None:
+        namespace, prefix = query.namespace, query.prefix
+
+        def find() -> list[queries.VersionRow]:
             self._check_stores()
             index = self._state.versions
             return [
@@ -127,38 +145,47 @@ class VersionQueries(Part):
 
         self._read(answer, find)
 
-    def ask_version_copies(self, answer: Answer, namespace: str, names: list[str]) -> None:
-        def find() -> list[tuple[bool, int]]:
+    def _find_safety(self, query: queries.FindSafety, answer: Responder) -> None:
+        namespace, names = query.namespace, query.names
+
+        def find() -> list[queries.Safety]:
             newest = [self._state.versions.find(namespace, name) for name in names]
             if any(each is None for each in newest):
                 self._check_stores()  # the name may be durable
             found = [each for each in newest if each is not None]
             # A transaction may move a value to a new name, so a new name is as safe as all others.
-            safest = any(each.key for each in found), max((each.replicas for each in found), default=1)
-            return [(bool(each.key), each.replicas) if each is not None else safest for each in newest]
+            safest = queries.Safety(
+                any(each.key for each in found), max((each.replicas for each in found), default=1)
+            )
+            return [
+                queries.Safety(bool(each.key), each.replicas) if each is not None else safest
+                for each in newest
+            ]
 
         if self._durable.open_reports:
             self._read(answer, find)
         else:
             _answer(answer, {}, find)
 
-    def snapshot_find(
-        self, namespace: str, name: str, version: Selector, commit: int
-    ) -> list[dict[str, Any]]:
+    def _find_in_snapshot(self, query: queries.FindInSnapshot, answer: Responder) -> None:
+        namespace, name, version, commit = query.namespace, query.name, query.version, query.commit
+
         index = self._state.versions
         if version is None:
             found = list(itertools.islice(index.list_from(namespace, name, commit), FOLLOWING_NAMES))
         else:
             selected = index.find(namespace, name, version, commit)
             found = [(name, selected)] if selected is not None else []
-        return self._rows(found, SENT_VALUES_BYTES)
+        answer(self._rows(found, SENT_VALUES_BYTES))
 
-    def snapshot_names(self, namespace: str, prefix: str, commit: int) -> list[dict[str, Any]]:
-        names = self._state.versions.list_names(namespace, prefix, commit)
-        return self._rows(names, SENT_VALUES_BYTES)
+    def _list_snapshot(self, query: queries.ListSnapshot, answer: Responder) -> None:
+        names = self._state.versions.list_names(query.namespace, query.prefix, query.commit)
+        answer(self._rows(names, SENT_VALUES_BYTES))
 
-    def ask_version_list(self, answer: Answer, namespace: str, name: str) -> None:
-        def find() -> list[dict[str, Any]]:
+    def _list_versions(self, query: queries.ListVersions, answer: Responder) -> None:
+        namespace, name = query.namespace, query.name
+
+        def find() -> list[queries.VersionRow]:
             self._check_stores()
             record = self._state.versions.names.get((namespace, name))
             if record is None:
@@ -170,14 +197,16 @@ class VersionQueries(Part):
 
         self._read(answer, find)
 
-    def ask_version_wait(self, answer: Answer, namespace: str, name: str, first: int) -> None:
+    def _await_versions(self, query: queries.AwaitVersions, answer: Responder) -> None:
+        namespace, name, first = query.namespace, query.name, query.first
+
         def look() -> bool:
             last = self._state.versions.last_number(namespace, name)
             if last < first:
                 return False
             record = self._state.versions.names.get((namespace, name), Name())
             later = [each for each in record.versions if not each.ended and each.number >= first]
-            answer(True, (last, self._rows([(name, version) for version in later])))
+            answer(queries.NewVersions(last, self._rows([(name, version) for version in later])))
             return True
 
         if self._state.durable.problems and self._state.versions.find(namespace, name) is None:
@@ -192,15 +221,15 @@ class VersionQueries(Part):
         self.objects.tick(now)
         for deadline, _look, answer in self._waiting:
             if now >= deadline:
-                answer(True, (0, []))
+                answer(queries.NewVersions(0, []))
         self._waiting = [each for each in self._waiting if now < each[0]]
 
     def _rows(
         self, named: Iterable[tuple[str, Version]], values_bytes: float = math.inf
-    ) -> list[dict[str, Any]]:
+    ) -> list[queries.VersionRow]:
         """Describe versions for a client. If their small values are larger than `values_bytes` together, omit some."""
         members = self._state.member_numbers()
-        rows = []
+        rows: list[queries.VersionRow] = []
         for name, version in named:
             # A durable value is loaded again, instead of waiting for a node that may be lost.
             nodes = [
@@ -227,17 +256,13 @@ class VersionQueries(Part):
         return rows
 
 
-Objects = list[tuple[bytes, list[int]]]
-"""Objects, and the nodes that keep each of them."""
-
-
 @dataclass(slots=True)
 class _Copying:
     """An object that nodes are copying. `then` receives all nodes that keep it."""
 
-    nodes: list[int]
-    missing: set[int]
-    then: Callable[[list[int]], None]
+    nodes: list[NodeNumber]
+    missing: set[NodeNumber]
+    then: Callable[[list[NodeNumber]], None]
 
 
 CHECK_S = 1.0
@@ -252,24 +277,27 @@ class NamedObjects(Part):
     def __init__(self, shared: Shared) -> None:
         super().__init__(shared)
         self._copying: dict[bytes, _Copying] = {}
-        self._draining: set[int] = set()
-        self._backups: dict[int, set[bytes]] = {}
+        self._draining: set[NodeNumber] = set()
+        self._backups: dict[NodeNumber, set[bytes]] = {}
         """For each node, the objects of other nodes that it keeps if their owner node is lost."""
         self._next_check = 0.0
 
-    def ask_version_copy(
-        self, answer: Answer, oid: bytes, nodes: list[int], replicas: int, preferred: list[int], keep: bool
-    ) -> None:
-        self._copy(oid, nodes, replicas, lambda nodes: answer(True, nodes), keep, preferred)
+    def add_queries(self, handlers: Dispatcher[[Responder]]) -> None:
+        handlers.on(queries.CopyToNodes, self._copy_to_nodes)
+        handlers.on(queries.AbandonVersions, self._abandon)
 
-    def on_replicate(self, _node: str, oid: bytes, nodes: list[int], replicas: int) -> None:
+    def _copy_to_nodes(self, query: queries.CopyToNodes, answer: Responder) -> None:
+        self._copy(query.object, query.nodes, query.replicas, answer.__call__, query.keep, query.preferred)
+
+    def on_replicate(self, message: node_head.Replicate, _node: str) -> None:
         """An object without a name needs more copies, or the list of nodes with a copy has changed.
 
         Its owner node counts the copies. The nodes with a copy also keep it if the owner node is lost.
         """
+        oid, nodes, replicas = message.object, message.nodes, message.replicas
         for node in nodes[:replicas]:
             if node != owner_node_of(oid) and oid not in self._backups.get(node, ()):
-                self._nodes.to_client(node_client(node), ("copy", oid, False))
+                self._nodes.to_node_of(node_client(node), node_head.CopyObject(oid, False))
         # A node reports a new copy to the head and to the owner node. The second report may still be on its way.
         reported = [node for node, oids in self._backups.items() if oid in oids and node not in nodes]
         self._copy(oid, nodes + reported, replicas, lambda _nodes: None, keep=False)
@@ -277,11 +305,11 @@ class NamedObjects(Part):
     def _copy(
         self,
         oid: bytes,
-        nodes: list[int],
+        nodes: list[NodeNumber],
         replicas: int,
-        then: Callable[[list[int]], None],
+        then: Callable[[list[NodeNumber]], None],
         keep: bool = True,
-        preferred: Sequence[int] = (),
+        preferred: Sequence[NodeNumber] = (),
     ) -> None:
         """Copy an object to more nodes, first to the preferred ones. If there are too few nodes, use all."""
         if (copying := self._copying.get(oid)) is not None:
@@ -296,18 +324,19 @@ class NamedObjects(Part):
             return
         self._copying[oid] = _Copying(list(nodes), set(targets), then)
         for node in targets:
-            self._nodes.to_client(node_client(node), ("copy", oid, keep))
+            self._nodes.to_node_of(node_client(node), node_head.CopyObject(oid, keep))
 
-    def _usable_nodes(self) -> set[int]:
+    def _usable_nodes(self) -> set[NodeNumber]:
         return {
             link.number for link in self._nodes.by_name.values() if not link.info.get("gateway")
         } - self._draining
 
-    def on_copied(self, node: str, oid: bytes, ok: bool) -> None:
+    def on_copied(self, message: node_head.Copied, node: str) -> None:
+        oid = message.object
         number, copying = self._nodes.by_name[node].number, self._copying.get(oid)
         if copying is not None and number in copying.missing:
             copying.missing.discard(number)
-            if ok:
+            if message.ok:
                 copying.nodes.append(number)
             self._finish(oid, copying)
 
@@ -316,9 +345,9 @@ class NamedObjects(Part):
             del self._copying[oid]
             copying.then(copying.nodes)
 
-    def ask_version_abandon(self, answer: Answer, objects: Objects) -> None:
-        self.release(objects)
-        answer(True, None)
+    def _abandon(self, query: queries.AbandonVersions, answer: Responder) -> None:
+        self.release(query.objects.items())
+        answer(None)
 
     def on_draining(self, node: str) -> None:
         """The node will leave. Other nodes copy its objects."""
@@ -351,19 +380,19 @@ class NamedObjects(Part):
             if is_missing and not connected.isdisjoint(version.nodes) and oid not in self._copying:
                 self._copy(oid, nodes, version.replicas, partial(self._place, oid, list(version.nodes)))
 
-    def _place(self, oid: bytes, before: list[int], nodes: list[int]) -> None:
+    def _place(self, oid: bytes, before: list[NodeNumber], nodes: list[NodeNumber]) -> None:
         """Other nodes keep an object now."""
 
-        def placed(result: dict[str, Any]) -> None:
+        def placed(result: Result) -> None:
             if "error" not in result:
                 self.release([(oid, [node for node in before if node not in nodes])])
 
         if nodes and set(nodes) != set(before):
             self._commits.submit_own(version_commands.place_object(oid, nodes), placed)
 
-    def release(self, objects: Iterable[tuple[bytes, list[int]]], is_removed: bool = True) -> None:
+    def release(self, objects: Iterable[tuple[bytes, list[NodeNumber]]], is_removed: bool = True) -> None:
         """Nodes can forget these objects: their versions were removed, or other nodes keep them now."""
-        by_node: dict[int, list[bytes]] = {}
+        by_node: dict[NodeNumber, list[bytes]] = {}
         for oid, nodes in objects:
             owner = self._nodes.by_number.get(owner_node_of(oid))
             # A gateway keeps the objects of its program too, although no version lists it.
@@ -371,29 +400,29 @@ class NamedObjects(Part):
             for node in (*nodes, *gateway):
                 by_node.setdefault(node, []).append(oid)
         for node, oids in by_node.items():
-            self._nodes.to_client(node_client(node), ("unkeep", oids, is_removed))
+            self._nodes.to_node_of(node_client(node), node_head.Unkeep(oids, is_removed))
 
-    def on_kept(self, node: str, objects: list[bytes]) -> None:
+    def on_check_kept(self, message: node_head.CheckKept, node: str) -> None:
         """A node asks which objects it must keep. All earlier changes from this node are committed."""
         needed = self._state.durable.queued_objects() | self._state.versions.nodes_of_objects()
         number = self._nodes.by_name[node].number
-        settled = [oid for oid in objects if oid not in self._copying]
+        settled = [oid for oid in message.objects if oid not in self._copying]
         removed = [oid for oid in settled if oid not in needed]
         elsewhere = [oid for oid in settled if oid in needed and number not in needed[oid]]
-        self._nodes.to_node(node, ("unkeep", removed, True))
-        self._nodes.to_node(node, ("unkeep", elsewhere, False))
+        self._nodes.to_node(node, node_head.Unkeep(removed, True))
+        self._nodes.to_node(node, node_head.Unkeep(elsewhere, False))
 
-    def on_backups(self, node: str, oids: list[bytes], exist: bool) -> None:
+    def on_backups(self, message: node_head.Backups, node: str) -> None:
         backups = self._backups.setdefault(self._nodes.by_name[node].number, set())
-        (backups.update if exist else backups.difference_update)(oids)
+        (backups.update if message.exist else backups.difference_update)(message.objects)
 
-    def on_locate(self, node: str, oid: bytes) -> None:
+    def on_locate(self, message: node_head.Locate, node: str) -> None:
         """A node needs an object whose owner node is lost.
 
         Other nodes may have copies because of `replicas=`, or because it is the object of a named value. Otherwise, a
         named value may contain its ref. The nodes with a copy of that value also have the object.
         """
-        objects = self._state.versions.objects()
+        oid, objects = message.object, self._state.versions.objects()
         versions = [objects[oid]] if oid in objects else objects.values()
         nodes = {
             number: None
@@ -407,22 +436,22 @@ class NamedObjects(Part):
             for number, oids in self._backups.items()
             if oid in oids and number in self._nodes.by_number
         ]
-        self._nodes.to_node(node, ("located", oid, list(dict.fromkeys([*backups, *nodes]))))
+        self._nodes.to_node(node, node_head.Located(oid, list(dict.fromkeys([*backups, *nodes]))))
 
 
-def _answer(answer: Answer, result: dict[str, Any], value: Callable[[], Any]) -> None:
+def _answer(answer: Responder, result: Result, value: Callable[[], object]) -> None:
     if "error" in result:
-        answer(False, error_packing.pack_system_error(_error(result)))
+        answer.fail(_error(result))
         return
     try:
         found = value()
     except DurableStoreError as error:
-        answer(False, error_packing.pack_system_error(error))
+        answer.fail(error)
     else:
-        answer(True, found)
+        answer(found)
 
 
-def _error(result: dict[str, Any]) -> RustRayError:
+def _error(result: Result) -> RustRayError:
     """Return the error for the client whose command was refused."""
     match result["error"]:
         case "conflict":

@@ -16,14 +16,13 @@ from itertools import takewhile
 from typing import Any, TypedDict
 
 from rustray.head.records import Refused, Result
-from rustray.model.durable import Record
-from rustray.model.ids import node_of
+from rustray.model.durable import Record, VersionInfo
+from rustray.model.ids import NO_NODE, ClientNumber, NodeNumber, node_of
+from rustray.wire.messages.queries import NewVersion, Selector
+from rustray.wire.messages.specs import Payload
 
 KEPT_VERSIONS = 10
 """Default number of versions that are kept of each name."""
-
-Selector = int | str | None
-"""Selects a version of a name: by its number, by an alias, or the newest one with None."""
 
 
 class Change(TypedDict):
@@ -44,11 +43,11 @@ class Change(TypedDict):
     snapshot: int
     reads: Sequence[tuple[str, Selector, int]]
     prefixes: Sequence[str]
-    puts: Sequence[tuple[str, int, Mapping[str, Any]]]
+    puts: Sequence[tuple[str, int, NewVersion]]
     deletes: Sequence[tuple[str, int]]
     aliases: Sequence[tuple[str, str, int]]
     rewrites: Sequence[str]
-    node: int
+    node: NodeNumber
 
 
 def new_change(
@@ -57,7 +56,7 @@ def new_change(
     snapshot: int = 0,
     reads: Sequence[tuple[str, Selector, int]] = (),
     prefixes: Sequence[str] = (),
-    puts: Sequence[tuple[str, int, Mapping[str, Any]]] = (),
+    puts: Sequence[tuple[str, int, NewVersion]] = (),
     deletes: Sequence[tuple[str, int]] = (),
     aliases: Sequence[tuple[str, str, int]] = (),
     rewrites: Sequence[str] = (),
@@ -72,7 +71,7 @@ def new_change(
         "deletes": deletes,
         "aliases": aliases,
         "rewrites": rewrites,
-        "node": 0,
+        "node": NO_NODE,
     }
 
 
@@ -99,12 +98,12 @@ class Version:
     time: float
     digest: bytes
     size: int
-    value: Any
+    value: Payload
     object: bytes
-    nodes: list[int]
+    nodes: list[NodeNumber]
     replicas: int
     key: bytes
-    info: dict[str, Any]
+    info: VersionInfo
     ended: int = 0
     store: str = ""
 
@@ -180,8 +179,8 @@ class VersionIndex:
         """The keys of `names`, sorted."""
         self.snapshots: dict[int, tuple[int, int]] = {}
         self.last_snapshot = 0
-        self.replaced: list[tuple[int, bytes, list[int]]] = []
-        self.released: list[tuple[bytes, list[int]]] = []
+        self.replaced: list[tuple[int, bytes, list[NodeNumber]]] = []
+        self.released: list[tuple[bytes, list[NodeNumber]]] = []
         self._retained: dict[tuple[str, str], None] = {}
         """The names that have removed versions or aliases, which are kept for open snapshots."""
 
@@ -222,7 +221,7 @@ class VersionIndex:
             if version.object
         }
 
-    def nodes_of_objects(self) -> dict[bytes, list[int]]:
+    def nodes_of_objects(self) -> dict[bytes, list[NodeNumber]]:
         """Return the nodes that must keep each object."""
         replaced = {oid: nodes for _commit, oid, nodes in self.replaced}
         return replaced | {oid: version.nodes for oid, version in self.objects().items()}
@@ -275,7 +274,7 @@ class VersionIndex:
                     text = f"{name!r} has no version {number}. rustray.versions({name!r}) lists its versions."
                 raise Refused("unknown_version", text, name=name)
 
-    def apply(self, change: Change, members: set[int]) -> Result:
+    def apply(self, change: Change, members: set[NodeNumber]) -> Result:
         """Apply a valid change as the next commit. `members` are the nodes of the cluster."""
         namespace = change["namespace"]
         self.commit += 1
@@ -314,7 +313,7 @@ class VersionIndex:
         return self.names[key]
 
     def put(
-        self, namespace: str, name: str, keep: int, time: float, fields: Mapping[str, Any], members: set[int]
+        self, namespace: str, name: str, keep: int, time: float, fields: NewVersion, members: set[NodeNumber]
     ) -> int:
         """Add a version, unless the newest one has the same bytes. Return its number.
 
@@ -337,7 +336,7 @@ class VersionIndex:
         record.versions.append(Version(record.last, self.commit, time, **fields))
         return record.last
 
-    def _keep_better(self, version: Version, fields: Mapping[str, Any], members: set[int]) -> None:
+    def _keep_better(self, version: Version, fields: NewVersion, members: set[NodeNumber]) -> None:
         """Keep one of two equal values: the new one if it is durable, has more replicas, or the old one is lost.
 
         A durable value is always written again, so storing a value repairs its damaged file.
@@ -351,7 +350,7 @@ class VersionIndex:
         elif fields["object"]:
             self.released.append((fields["object"], fields["nodes"]))
 
-    def replace_object(self, version: Version, new: bytes, nodes: list[int]) -> None:
+    def replace_object(self, version: Version, new: bytes, nodes: list[NodeNumber]) -> None:
         if version.object:
             self.replaced.append((self.commit, version.object, version.nodes))
             self._release_replaced()
@@ -470,7 +469,7 @@ class VersionIndex:
 
     # -- snapshots -------------------------------------------------------------------------------------
 
-    def open_snapshot(self, client: int, commit: int = 0) -> int:
+    def open_snapshot(self, client: ClientNumber, commit: int = 0) -> int:
         """Open a snapshot of a commit, or of the last one if `commit` is 0. Return the snapshot's number."""
         self.last_snapshot += 1
         self.snapshots[self.last_snapshot] = commit or self.commit, client
@@ -494,7 +493,7 @@ class VersionIndex:
 
     # -- snapshots of the whole state ------------------------------------------------------------------
 
-    def to_dict(self) -> dict[str, Any]:
+    def to_dict(self) -> dict[str, object]:
         """Return a copy as plain values."""
         return {
             "commit": self.commit,

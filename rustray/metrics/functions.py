@@ -8,9 +8,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from rustray.metrics.histogram import BYTES, SECONDS, Histogram, Sparse
+from rustray.model.ids import NodeNumber
+from rustray.model.structs import Amount, Count, Text
 
 FUNCTIONS = 300
 """Maximum number of functions with separate metrics."""
@@ -33,14 +35,14 @@ class Ran(NamedTuple):
         function.
     """
 
-    name: str
+    name: Text
     runs: Sparse
-    seconds: float
-    errors: int
-    longest: float
-    cpu: float
-    memory: int
-    stopped: int
+    seconds: Amount
+    errors: Count
+    longest: Amount
+    cpu: Amount
+    memory: Count
+    stopped: Count
 
 
 class Owned(NamedTuple):
@@ -57,15 +59,15 @@ class Owned(NamedTuple):
     retried: number of runs that failed and were repeated.
     """
 
-    name: str
-    waiting: int
-    running: list[tuple[int, int]]
-    suspended: list[tuple[int, int]]
+    name: Text
+    waiting: Count
+    running: list[tuple[NodeNumber, Count]]
+    suspended: list[tuple[NodeNumber, Count]]
     waits: Sparse
-    waited: float
-    failed: int
-    cancelled: int
-    retried: int
+    waited: Amount
+    failed: Count
+    cancelled: Count
+    retried: Count
 
 
 class Functions:
@@ -106,9 +108,9 @@ class Functions:
         self._other.add(metrics.pack())
         return True
 
-    def ran(self, rows: Iterable[tuple[Any, ...]], now: float) -> None:
-        """Process a report from workers. The rows have the fields of `Ran`."""
-        for row in map(Ran._make, rows):
+    def ran(self, rows: Iterable[Ran], now: float) -> None:
+        """Process a report from workers."""
+        for row in rows:
             metrics = self._of(row.name, now)
             metrics.run.merge(row.runs, row.seconds)
             metrics.errors += row.errors
@@ -119,13 +121,13 @@ class Functions:
                 metrics.memory.add(row.memory)
                 metrics.peak = max(metrics.peak, row.memory)
 
-    def owned(self, node: str, rows: Iterable[tuple[Any, ...]], now: float) -> None:
-        """Process the report from a node about its owners. The rows have the fields of `Owned`.
+    def owned(self, node: str, rows: Iterable[Owned], now: float) -> None:
+        """Process the report from a node about its owners.
 
         The report replaces the node's previous one: functions without a row have no tasks there.
         """
         self._present[node] = present = []
-        for row in map(Owned._make, rows):
+        for row in rows:
             metrics = self._of(row.name, now)
             metrics.wait.merge(row.waits, row.waited)
             metrics.failed += row.failed
@@ -137,18 +139,18 @@ class Functions:
     def forget(self, node: str) -> None:
         self._present.pop(node, None)
 
-    def changes(self, everything: bool = True) -> list[tuple[str, Packed]]:
-        """Return (name, metrics) of all functions, or only of functions with reports since the previous call."""
+    def changes(self, everything: bool = True) -> dict[str, PackedMetrics]:
+        """Return the metrics of all functions, or only of functions with reports since the previous call."""
         since, self._sent_until = (
             self._sent_until,
             max((each.last for each in self._metrics.values()), default=0.0),
         )
         changed = {name: each for name, each in self._metrics.items() if everything or each.last >= since}
-        return [(name, each.pack()) for name, each in {**changed, OTHER: self._other}.items()]
+        return {name: each.pack() for name, each in {**changed, OTHER: self._other}.items()}
 
-    def apply(self, changes: Iterable[tuple[str, Packed]]) -> None:
+    def apply(self, changes: dict[str, PackedMetrics]) -> None:
         """Apply the result of `changes` from the leader."""
-        for name, packed in changes:
+        for name, packed in changes.items():
             if name == OTHER:
                 self._other = FunctionMetrics().add(packed)
             else:
@@ -159,7 +161,7 @@ class Functions:
         """This head becomes the leader. The nodes send it new reports."""
         self._present.clear()
 
-    def rows(self, histograms: bool = True) -> list[dict[str, Any]]:
+    def rows(self, histograms: bool = True) -> list[dict[str, object]]:
         """Return one row per function (docs/metrics.md). The most recently reported functions come first, OTHER last.
 
         "ahead" is the number of runs that workers have reported and owners have not. Without `histograms`, the rows
@@ -175,7 +177,7 @@ class Functions:
             functions.append((OTHER, self._other))
         return [metrics.row(name, running[name], waiting[name], histograms) for name, metrics in functions]
 
-    def tasks(self, names: dict[int, str]) -> list[dict[str, Any]]:
+    def tasks(self, names: dict[NodeNumber, str]) -> list[dict[str, object]]:
         """Return the number of tasks by function, state and node. `names` are the nodes by number."""
         counts: Counter[tuple[str, str, str]] = Counter()
         for name, row in self._now():
@@ -194,8 +196,12 @@ class Functions:
         return ((row.name if row.name in self._metrics else OTHER, row) for row in rows)
 
 
-Packed = tuple[Any, ...]
-"""Metrics in the form in which heads send them to each other."""
+class PackedMetrics(NamedTuple):
+    """The attributes of `FunctionMetrics`, as heads send them to each other. A histogram has its counts and its sum."""
+
+    histograms: dict[str, tuple[Sparse, float]]
+    numbers: dict[str, int | float]
+
 
 _HISTOGRAMS = ("run", "wait", "memory")
 _COUNTS = ("errors", "stopped", "failed", "cancelled", "retried", "cpu")
@@ -218,29 +224,28 @@ class FunctionMetrics:
         self.longest = self.cpu = self.last = 0.0
         self.peak = 0
 
-    def pack(self) -> Packed:
-        histograms = [(each.sparse(), each.sum) for each in (self.run, self.wait, self.memory)]
-        return (*histograms, *(getattr(self, name) for name in (*_COUNTS, *_MOST)))
+    def pack(self) -> PackedMetrics:
+        histograms = {name: (getattr(self, name).sparse(), getattr(self, name).sum) for name in _HISTOGRAMS}
+        return PackedMetrics(histograms, {name: getattr(self, name) for name in (*_COUNTS, *_MOST)})
 
-    def add(self, packed: Packed) -> FunctionMetrics:
+    def add(self, packed: PackedMetrics) -> FunctionMetrics:
         """Add the result of `pack` to these metrics."""
-        values = dict(zip((*_HISTOGRAMS, *_COUNTS, *_MOST), packed, strict=True))
         for name in _HISTOGRAMS:
-            getattr(self, name).merge(*values[name])
+            getattr(self, name).merge(*packed.histograms[name])
         for name in _COUNTS:
-            setattr(self, name, getattr(self, name) + values[name])
+            setattr(self, name, getattr(self, name) + packed.numbers[name])
         for name in _MOST:
-            setattr(self, name, max(getattr(self, name), values[name]))
+            setattr(self, name, max(getattr(self, name), packed.numbers[name]))
         return self
 
-    def row(self, name: str, running: int, waiting: int, histograms: bool) -> dict[str, Any]:
+    def row(self, name: str, running: int, waiting: int, histograms: bool) -> dict[str, object]:
         run, wait = self.run, self.wait
         longest = self.longest or None
 
         def limited(seconds: float | None) -> float | None:
             return seconds if seconds is None or longest is None else min(seconds, longest)
 
-        row = {
+        row: dict[str, object] = {
             "name": name,
             "finished": run.count - self.errors,
             "failed": self.failed,

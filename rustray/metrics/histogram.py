@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
+from typing import Annotated
+
+from rustray.model.structs import Count, Meta
 
 SECONDS = tuple(float(f"{10 ** (k / 4 - 5):.3g}") for k in range(33))
 """Upper bounds from 10 µs to 1000 s, four per decade. So a quantile can be wrong by a factor of up to 1.8."""
 BYTES = tuple(float(1 << k) for k in range(20, 42))
 """Upper bounds from 1 MiB to 2 TiB. Each is twice the previous one."""
 
-Sparse = list[tuple[int, int]]
+Sparse = list[tuple[Annotated[int, Meta(ge=0, le=len(SECONDS))], Count]]
 """(index of the bucket, count) of the buckets that are not empty. Processes send histograms in this form."""
 
 

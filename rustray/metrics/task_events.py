@@ -6,7 +6,9 @@ from collections import deque
 from collections.abc import Iterable
 from heapq import nlargest
 from itertools import islice, takewhile
-from typing import Any
+from typing import NamedTuple, TypedDict
+
+from rustray.model.structs import Amount, Count, Number, Text
 
 BUDGET = 250
 """Maximum number of events that a process or a node reports in half a second."""
@@ -19,23 +21,52 @@ NOT_OK_S = 1.0
 
 OK, FAILED, CANCELLED = "ok", "failed", "cancelled"
 
-Event = tuple[Any, ...]
-"""(start in seconds since the epoch, seconds, node, worker's process id, function, outcome, task id in hexadecimal)"""
+
+class Event(NamedTuple):
+    """A finished task. `start` is in seconds since the epoch, and `task` is its id in hexadecimal.
+
+    The node adds `pid`, and the head adds `node`.
+    """
+
+    start: Number
+    seconds: Amount
+    node: Text
+    pid: Count
+    function: Text
+    outcome: Text
+    task: Text
+
+
+class RunningTask(NamedTuple):
+    """A task that has been running for a while. For the fields see `Event`."""
+
+    start: Number
+    node: Text
+    pid: Count
+    function: Text
+    task: Text
+
+
+class EventPage(TypedDict):
+    """`next` is the cursor for the next page. `skipped` counts the finished tasks without an event."""
+
+    next: int
+    events: list[Event]
+    skipped: int
+    running: list[RunningTask]
 
 
 def notable(events: Iterable[Event], budget: int = BUDGET) -> list[Event]:
     """Select at most `budget` events: the longest tasks, and short ones that failed or were cancelled.
 
     The result is in the order of the start times.
-
-    `events`: tuples that start with (start, seconds) and end with (outcome, task id).
     """
     chosen = nlargest(budget, events, key=_weight)
-    return sorted(chosen, key=lambda event: event[0])
+    return sorted(chosen, key=lambda event: event.start)
 
 
 def _weight(event: Event) -> float:
-    return float(event[1]) if event[-2] == OK else max(event[1], NOT_OK_S)
+    return event.seconds if event.outcome == OK else max(event.seconds, NOT_OK_S)
 
 
 class TaskEvents:
@@ -67,17 +98,19 @@ class TaskEvents:
         since, self._sent_until = self._sent_until, self._next
         return notable(event for _number, event in self._newer(since))
 
-    def since(self, cursor: int, limit: int = ANSWERED) -> dict[str, Any]:
-        """Return the events since `cursor`.
-
-        The keys are "next": the cursor for the next call; "events": at most `limit`, oldest first; "skipped": number of
-        tasks without an event that have finished since `cursor`. Tasks under an earlier leader do not count.
+    def since(self, cursor: int, limit: int = ANSWERED) -> EventPage:
+        """Return at most `limit` events, oldest first. Tasks under an earlier leader do not count as skipped.
 
         `cursor`: 0 for all stored events, or -n for the newest n.
         """
         if cursor < 0:
             newest = list(islice(reversed(self._ring), min(-cursor, limit)))[::-1]
-            return {"next": self._next, "events": [event for _number, event in newest], "skipped": 0}
+            return {
+                "next": self._next,
+                "events": [event for _number, event in newest],
+                "skipped": 0,
+                "running": [],
+            }
         if cursor > self._next:
             cursor = self._first  # the cursor is from another cluster
         events = self._newer(cursor)
@@ -90,6 +123,7 @@ class TaskEvents:
             "next": after,
             "events": [event for _number, event in events],
             "skipped": max(0, after - max(cursor, self._first) - counted),
+            "running": [],
         }
 
     def _newer(self, cursor: int) -> list[tuple[int, Event]]:
@@ -113,13 +147,13 @@ _COLOURS = {OK: "good", FAILED: "terrible", CANCELLED: "grey", RUNNING: "thread_
 """Colour names of Chrome by outcome. Perfetto chooses colours by event name, so the name contains the outcome too."""
 
 
-def chrome_trace(events: Iterable[Event]) -> list[dict[str, Any]]:
+def chrome_trace(events: Iterable[Event]) -> list[dict[str, object]]:
     """Return the events of a trace. The names of nodes and workers come first."""
     nodes: dict[str, int] = {}
     threads: dict[tuple[str, int], list[int]] = {}
     """End of the latest event of each thread in microseconds, by worker."""
-    spans = []
-    for start, seconds, node, pid, function, outcome, task in sorted(events, key=lambda event: event[0]):
+    spans: list[dict[str, object]] = []
+    for start, seconds, node, pid, function, outcome, task in sorted(events, key=lambda event: event.start):
         process = nodes.setdefault(node, len(nodes) + 1)
         took = _microseconds(seconds)
         thread, begin = _place(threads.setdefault((node, pid), []), _microseconds(start), took)
@@ -159,5 +193,5 @@ def _microseconds(seconds: float) -> int:
     return round(seconds * 1e6)
 
 
-def _named(what: str, process: int, thread: int, name: str) -> dict[str, Any]:
+def _named(what: str, process: int, thread: int, name: str) -> dict[str, object]:
     return {"name": what, "ph": "M", "pid": process, "tid": thread, "args": {"name": name}}

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import Any, TypedDict
 
+VersionInfo = dict[str, Any]
+"""Details that the writer of a version has added, such as its Python version and its namespace ("origin")."""
+
 
 class Entry(TypedDict):
     """One durable version of a name.
@@ -19,7 +22,7 @@ class Entry(TypedDict):
     digest: bytes
     size: int
     replicas: int
-    info: dict[str, Any]
+    info: VersionInfo
     aliases: list[str]
 
 

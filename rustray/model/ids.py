@@ -22,6 +22,7 @@ ClientNumber = NewType("ClientNumber", Annotated[int, Meta(ge=0, lt=1 << 48)])
 NodeNumber = NewType("NodeNumber", Annotated[int, Meta(ge=0, lt=1 << 20)])
 JobNumber = NewType("JobNumber", Count)
 LeaseNumber = NewType("LeaseNumber", Count)
+NO_CLIENT, NO_NODE, NO_JOB = ClientNumber(0), NodeNumber(0), JobNumber(0)
 
 OBJECT_ID_BYTES = 16
 NODE_SHIFT = 28
@@ -49,17 +50,17 @@ def make_stream_id(client: int, number: int, index: int) -> bytes:
     return make_object_id(client, number | (place >> 16) << 40, place & MAX_INDEX)
 
 
-def owner_of(oid: bytes) -> int:
+def owner_of(oid: bytes) -> ClientNumber:
     """Return the client that owns the object: it submitted the task or called `put`."""
-    return _from_bytes(oid[:6], "big")
+    return ClientNumber(_from_bytes(oid[:6], "big"))
 
 
-def node_of(client: int) -> int:
-    return client >> NODE_SHIFT
+def node_of(client: int) -> NodeNumber:
+    return NodeNumber(client >> NODE_SHIFT)
 
 
-def node_client(node: int) -> int:
-    return node << NODE_SHIFT
+def node_client(node: int) -> ClientNumber:
+    return ClientNumber(node << NODE_SHIFT)
 
 
 def is_node(client: int) -> bool:
@@ -67,9 +68,9 @@ def is_node(client: int) -> bool:
     return not client & _CLIENT_MASK
 
 
-def owner_node_of(oid: bytes) -> int:
+def owner_node_of(oid: bytes) -> NodeNumber:
     """Return the node of the object's owner. This node knows the holders and the copies of the object."""
-    return _from_bytes(oid[:6], "big") >> NODE_SHIFT
+    return NodeNumber(_from_bytes(oid[:6], "big") >> NODE_SHIFT)
 
 
 def number_of(oid: bytes) -> int:

@@ -10,7 +10,9 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Iterable, Mapping
-from typing import NoReturn
+from typing import Annotated, NoReturn
+
+from rustray.model.structs import Meta, Text
 
 UNIT = 10_000
 """Units in one CPU, one GPU, one byte of memory or one custom resource."""
@@ -116,7 +118,7 @@ IN, NOT_IN, EXISTS, ABSENT = "in", "not in", "exists", "absent"
 NODE_ID = "ray.io/node-id"
 """The label that contains the name of the node. Every node has it."""
 
-Match = tuple[str, str, tuple[str, ...]]
+Match = tuple[Text, Annotated[str, Meta(pattern=r"^(in|not in|exists|absent)\Z")], tuple[Text, ...]]
 
 _WORD = r"[a-zA-Z0-9](?:[a-zA-Z0-9_.-]{0,61}[a-zA-Z0-9])?"
 _PREFIX = r"[a-zA-Z0-9](?:[a-zA-Z0-9.-]{0,251}[a-zA-Z0-9])?"

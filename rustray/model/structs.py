@@ -21,6 +21,7 @@ else:
         __struct_fields__ = ()
 
         def __init_subclass__(cls, **_options):
+            super().__init_subclass__()
             cls.__struct_fields__ = tuple(dict.fromkeys((*cls.__struct_fields__, *cls.__annotations__)))
 
         def __init__(self, *values, **named):

@@ -5,17 +5,19 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any
+
+from msgspec.structs import replace
 
 from rustray.errors import RustRayError
 from rustray.errors.error_packing import pack_system_error
-from rustray.model.ids import is_internal_code, owner_of
+from rustray.model.ids import NO_CLIENT, ClientNumber, is_internal_code, owner_of
 from rustray.node.clients import Clients, WorkerProcess
 from rustray.node.jobs import Jobs
 from rustray.node.leases import Leases
 from rustray.node.object_store import StoreService
 from rustray.node.worker_pool import WorkerPool
-from rustray.wire.frames import Message
+from rustray.wire.messages import client_node, node_head
+from rustray.wire.messages.directions import NodeToHead
 
 log = logging.getLogger(__name__)
 
@@ -29,102 +31,103 @@ class Actors:
     _leases: Leases
     _pool: WorkerPool
     _store: StoreService
-    _head: Callable[[Message], None]
+    _head: Callable[[NodeToHead], None]
     hosted: dict[bytes, WorkerProcess] = field(default_factory=dict, init=False)
     _last_channel: int = field(default=-1, init=False)
     """Number of the last connection to an actor. It is negative, because leases have positive numbers."""
 
     # -- creators and callers --------------------------------------------------------------------------
 
-    def on_create(self, client: int, request: int, actor: bytes, spec: dict[str, Any]) -> None:
-        """A client of this node creates an actor. `request` is 0 if the client does not wait for an answer."""
+    def on_create(self, message: client_node.CreateActor, client: ClientNumber) -> None:
         job = self._clients.connected[client].job
-        if spec["detached"]:
-            self._jobs.keep_for(actor, job)
-            self._store.keep(actor)
-        self._head(("create_actor", client, request, actor, job, spec))
+        if message.spec["detached"]:
+            self._jobs.keep_for(message.actor, job)
+            self._store.keep(message.actor)
+        self._head(replace(message, job=job, client=client))
 
     def refuse_create(
-        self, client: int, error: RustRayError, request: int, actor: bytes, *_spec: Any
+        self, message: client_node.CreateActor, client: ClientNumber, error: RustRayError
     ) -> None:
         """The actor was refused. Its creator receives `error` as the answer, or from its first call of the actor."""
-        if owner_of(actor) == client:
-            self.on_over(actor)
-        if request:
-            self._clients.send(client, ("answer", request, False, pack_system_error(error)))
+        if owner_of(message.actor) == client:
+            self.on_over(message.actor)
+        if message.request:
+            self._clients.send(client, client_node.Answer(message.request, error=pack_system_error(error)))
         else:
-            self._clients.send(client, ("actor_dead", actor, "error", pack_system_error(error)))
+            self._clients.send(client, client_node.ActorDead(message.actor, error=pack_system_error(error)))
 
-    def on_connect(self, client: int, actor: bytes, lost: int) -> None:
-        """A client needs a connection to the actor, but not to the worker `lost`."""
-        self._clients.connected[client].awaited[actor] = lost
-        self._head(("connect_actor", client, actor, lost))
+    def on_connect(self, message: client_node.ConnectActor, client: ClientNumber) -> None:
+        self._clients.connected[client].awaited[message.actor] = message.lost
+        self._head(replace(message, client=client))
 
     def request_again(self) -> None:
         """Request all missing connections again. A new leader or another node may not know of the first request."""
         for client in self._clients.connected.values():
             for actor, lost in client.awaited.items():
-                self._head(("connect_actor", client.client, actor, lost))
+                self._head(client_node.ConnectActor(actor, lost, client.client))
 
-    def on_connect_caller(self, client: int, actor: bytes) -> None:
+    def on_connect_caller(self, message: node_head.ConnectCaller) -> None:
+        client, actor = message.client, message.actor
         worker = self.hosted.get(actor)
         if worker is None or worker.exited or worker.termination is not None:
-            return  # the head will receive "actor_exited" and inform the client
+            return  # the head will receive `ActorExited` and inform the client
         self._last_channel -= 1
         local = self._clients.connected.get(client)
         if local is not None:
             local.awaited.pop(actor, None)
-        message = ("actor_channel", actor, worker.client)
-        self._leases.open_lease_channel(worker, client, self._last_channel, message, {})
-
-    def on_dead(self, client: int, actor: bytes, kind: str, cause: Any) -> None:
-        local = self._clients.connected.get(client)
-        if local is not None:
-            local.awaited.pop(actor, None)
-        self._clients.send(client, ("actor_dead", actor, kind, cause))
+        serve = client_node.Serve(self._last_channel, client, {})
+        self._leases.open_lease_channel(worker, serve, client_node.ActorConnected(actor, worker.client))
 
     # -- hosted actors ---------------------------------------------------------------------------------
 
-    def on_start(self, lease: int, actor: bytes, job: int, spec: dict[str, Any]) -> None:
+    def on_start(self, message: node_head.StartActor) -> None:
+        lease, actor, job, spec = message.lease, message.actor, message.job, message.spec
         if job not in self._jobs.by_number:
             text = "was not started because its job has ended"
-            self._head(("actor_exited", actor, 0, "job", text, spec["incarnation"]))
-            self._head(("returned", lease))
+            self._head(
+                node_head.ActorExited(
+                    node_head.ActorProcess(actor, NO_CLIENT, spec["incarnation"]), "job", text
+                )
+            )
+            self._head(node_head.LeaseReturned(lease))
             return
         if spec["detached"]:
             self._jobs.keep_for(actor, job)
-        worker = self._leases.open(lease, 0, actor, job, spec)
+        worker = self._leases.open(lease, NO_CLIENT, actor, job, spec)
         worker.actor = actor
         worker.incarnation = spec["incarnation"]
         worker.is_internal = is_internal_code(spec["name"])
         self.hosted[actor] = worker
-        self._clients.send(worker.client, ("host", actor, spec))
+        self._clients.send(worker.client, client_node.HostActor(actor, spec))
 
-    def on_ready(self, client: int, actor: bytes, borrowed: list[bytes]) -> None:
-        worker = self._worker_of(client, actor)
+    def on_constructed(self, message: client_node.ActorConstructed, client: ClientNumber) -> None:
+        worker = self._worker_of(client, message.actor)
         if worker is not None:
-            self._store.borrow(client, actor, borrowed)
-            self._head(("actor_ready", actor, client, worker.incarnation, worker.pid))
+            self._store.borrow(client, message.actor, message.borrowed)
+            self._head(
+                node_head.ActorReady(
+                    node_head.ActorProcess(message.actor, client, worker.incarnation), worker.pid
+                )
+            )
 
-    def on_failed(self, client: int, actor: bytes, error: bytes) -> None:
-        """The constructor has raised an exception, or the actor's creator could not provide the arguments."""
-        if owner_of(actor) == client or self._worker_of(client, actor) is not None:
-            self._head(("actor_failed", actor, error))
+    def on_failed(self, message: client_node.ActorFailed, client: ClientNumber) -> None:
+        if owner_of(message.actor) == client or self._worker_of(client, message.actor) is not None:
+            self._head(message)
 
-    def on_ended(self, client: int, actor: bytes, text: str) -> None:
-        worker = self._worker_of(client, actor)
+    def on_ended(self, message: client_node.ActorEnded, client: ClientNumber) -> None:
+        worker = self._worker_of(client, message.actor)
         if worker is not None and worker.termination is None:
-            worker.actor_end = text
+            worker.actor_end = message.reason
 
-    def on_unstarted(self, client: int, actor: bytes) -> None:
-        worker = self._worker_of(client, actor)
+    def on_unstarted(self, message: client_node.ActorUnstarted, client: ClientNumber) -> None:
+        worker = self._worker_of(client, message.actor)
         if worker is not None and worker.termination is None:
             worker.termination = (
                 "unstarted",
                 "ended before its constructor started, because an argument is lost",
             )
 
-    def _worker_of(self, client: int, actor: bytes) -> WorkerProcess | None:
+    def _worker_of(self, client: ClientNumber, actor: bytes) -> WorkerProcess | None:
         worker = self._clients.connected[client].worker
         if worker is None or worker.actor != actor:
             log.warning("ignored a message: client %x does not host actor %s", client, actor.hex())
@@ -136,22 +139,23 @@ class Actors:
         if self.hosted.get(worker.actor) is worker:
             del self.hosted[worker.actor]
         if worker.actor_end:
-            self._head(("actor_ended", worker.actor, worker.actor_end))
-        self._head(("actor_exited", worker.actor, worker.client, kind, text, worker.incarnation))
+            self._head(client_node.ActorEnded(worker.actor, worker.actor_end))
+        self._head(
+            node_head.ActorExited(
+                node_head.ActorProcess(worker.actor, worker.client, worker.incarnation), kind, text
+            )
+        )
 
-    def on_stop(self, actor: bytes, when_idle: bool, text: str) -> None:
-        worker = self.hosted.get(actor)
+    def on_stop(self, message: node_head.StopActor) -> None:
+        worker = self.hosted.get(message.actor)
         if worker is None:
             return
-        if when_idle:
-            self._clients.send(worker.client, ("exit_when_idle",))
+        if message.how == "when_idle":
+            self._clients.send(worker.client, client_node.ExitWhenIdle())
+        elif message.how == "terminate":
+            self._pool.terminate(worker, "killed", message.reason)
         else:
-            self._pool.kill(worker, "killed", text)
-
-    def on_end(self, actor: bytes, text: str) -> None:
-        worker = self.hosted.get(actor)
-        if worker is not None:
-            self._pool.terminate(worker, "killed", text)
+            self._pool.kill(worker, "killed", message.reason)
 
     def on_over(self, actor: bytes) -> None:
         """The actor has ended and does not restart."""

@@ -12,10 +12,10 @@ import os
 import time
 from collections import deque
 from collections.abc import Callable
-from typing import Any
 
+from rustray.errors import RustRayError
 from rustray.errors.error_packing import unpack_error
-from rustray.model.ids import node_of, owner_of
+from rustray.model.ids import ClientNumber, NodeNumber, node_of, owner_of
 from rustray.node.actors import Actors
 from rustray.node.client_messages import ClientMessages, HeadOutage, Queries
 from rustray.node.clients import Client, Clients, WorkerProcess
@@ -30,8 +30,9 @@ from rustray.node.relays import Relays
 from rustray.node.spawner import Spawner
 from rustray.node.worker_pool import WorkerLogs, WorkerPool
 from rustray.system.limits import can_open_files
-from rustray.wire.frames import Message
-from rustray.wire.schema import ErrorBoundary
+from rustray.wire.boundary import ErrorBoundary
+from rustray.wire.messages import Dispatcher, FieldError, Message, client_node, node_head, node_node
+from rustray.wire.messages.directions import NodeToHead
 
 log = logging.getLogger(__name__)
 
@@ -39,13 +40,11 @@ CONNECT_S = 2.0
 """Seconds between two requests for missing connections to actors."""
 PING_S = 1.0
 """Seconds between two measurements of the round trips to other nodes."""
-OPENS_FILES = frozenset(("grant", "start_actor", "connect_caller"))
+OPENS_FILES = (node_head.Grant, node_head.StartActor, node_head.ConnectCaller)
 """Messages from the head that make the node open sockets and pages."""
 TOO_MANY_FILES = "Too many open files (the node has reached its limit, see ulimit -n)"
 MAX_PRESTART = 8
 """Maximum number of workers that start with a new job, before its first task."""
-
-Handlers = dict[str, Callable[..., None]]
 
 
 class NodeAgent:
@@ -71,7 +70,7 @@ class NodeAgent:
         spawner: Spawner,
         object_store_memory: int | None,
         neighbours: Neighbours,
-        head: Callable[[Message], None],
+        head: Callable[[NodeToHead], None],
         on_driver_gone: Callable[[], None] = lambda: None,
         spill_folder: str = "",
     ) -> None:
@@ -98,12 +97,11 @@ class NodeAgent:
         self.named_objects = NamedObjects(loop, clients, store, not resources, neighbours, head)
         self.durable = DurableValues(loop, store, self.named_objects, not resources, head)
         self.outage = HeadOutage(loop, clients)
-        details = {"node": name, "folder": folder, "store_bytes": store.ledger.stats()["capacity"]}
-        messages = self.messages = ClientMessages(loop, details, clients, store, self.outage, head)
+        messages = self.messages = ClientMessages(loop, name, folder, clients, store, self.outage, head)
         logs = WorkerLogs(os.path.join(folder, "logs"))
         pool = self.pool = WorkerPool(spawner, clients, messages.add_worker, logs, keep=max(2, cpus))
         self.task_metrics = MetricsCollector(pool)
-        self.queries = Queries(clients, pool, store, self.durable.refresh, head)
+        self.queries = Queries(clients, pool, store, self.named_objects, self.durable.refresh, head)
 
         classes = self.classes = TaskClasses(clients, head)
         prestart = min(cpus, MAX_PRESTART)
@@ -115,111 +113,128 @@ class NodeAgent:
         )
         self.actors = Actors(clients, jobs, self.leases, pool, store, head)
 
-        refusals: Handlers = {
-            "class": classes.refuse,
-            "create_actor": self.actors.refuse_create,
-            "query": self.queries.refuse,
-        }
+        refusals = Dispatcher[[ClientNumber, RustRayError]]()
+        refusals.on(
+            client_node.AddClass,
+            lambda message, client, error: classes.refuse(client, message.key, str(error)),
+        )
+        refusals.on(client_node.CreateActor, self.actors.refuse_create)
+        refusals.on(client_node.Ask, self.queries.refuse)
         messages.serve(self._client_handlers(spawner), refusals, self.on_client_closed)
-        self._head_handlers = self._make_head_handlers()
-        neighbours.serve(self._node_handlers(), self._on_node_down)
+        self.head_handlers = self._head_handlers()
+        self._add_node_handlers()
+        neighbours.serve(self._on_node_down)
 
     # -- which part handles which message --------------------------------------------------------------
 
-    def _client_handlers(self, spawner: Spawner) -> Handlers:
-        head, send = self.head, self.clients.send
-        return {
-            **self.store.handlers,
-            "class": self.classes.on_class,
-            "unused": self.classes.on_unused,
-            "demand": self.classes.on_demand,
-            "return": self._on_return,
-            "blocked": lambda client: self.leases.on_blocked(client, True),
-            "unblocked": lambda client: self.leases.on_blocked(client, False),
-            "kill_worker": self._on_kill,
-            "started": spawner.on_started,
-            "setup_failed": self.pool.on_setup_failed,
-            "still_busy": self.pool.on_still_busy,
-            "terminating": self.pool.on_terminating,
-            "task_counts": self.task_metrics.on_task_counts,
-            "tasks_ran": self.task_metrics.on_tasks_ran,
-            "tasks_owned": self.task_metrics.on_tasks_owned,
-            "custom_metrics": self.task_metrics.on_custom_metrics,
-            "explained": lambda _client, *fields: head(("explained", *fields)),
-            "run_times": lambda _client, rows: head(("run_times", rows)),
-            "create_actor": self.actors.on_create,
-            "connect_actor": self.actors.on_connect,
-            "actor_arguments": lambda _client, *fields: head(("actor_arguments", *fields)),
-            "actor_log": lambda _client, owner, *fields: send(owner, ("actor_log", *fields)),
-            "cancel": lambda _client, oid, *how: send(owner_of(oid), ("cancel", oid, *how)),
-            "kill_actor": lambda _client, *fields: head(("kill_actor", *fields)),
-            "actor_unreferenced": lambda _client, actor: head(("actor_unreferenced", actor)),
-            "actor_ready": self.actors.on_ready,
-            "actor_failed": self.actors.on_failed,
-            "actor_ended": self.actors.on_ended,
-            "actor_unstarted": self.actors.on_unstarted,
-            "keep": self.named_objects.on_keep,
-            "replicate": self.named_objects.on_replicate,
-            "query": self.queries.on_query,
-            "ask_client": self.queries.on_ask_client,
-            "client_answer": self.queries.on_client_answer,
-        }
+    def _client_handlers(self, spawner: Spawner) -> Dispatcher[[ClientNumber]]:
+        handlers = Dispatcher[[ClientNumber]]()
+        on, send, pool = handlers.on, self.clients.send, self.pool
+        self.store.serve(handlers)
+        on(client_node.Hello, _refuse_hello)
+        on(client_node.Ask, self.queries.on_ask)
+        on(client_node.AskDriver, self.queries.on_ask_driver)
+        on(client_node.DriverAnswer, lambda message, _client: send(message.client, message.answer))
+        on(client_node.AddClass, self.classes.on_class)
+        on(client_node.ClassesUnused, self.classes.on_unused)
+        on(client_node.NeedLeases, self.classes.on_demand)
+        on(client_node.ReturnLease, self._on_return)
+        on(client_node.SlotLent, self.leases.on_slot_lent)
+        on(client_node.KillWorker, self._on_kill)
+        on(client_node.CancelObject, lambda message, _client: send(owner_of(message.object), message))
+        on(client_node.WorkerStarted, lambda _message, client: spawner.on_started(client))
+        on(client_node.SetupFailed, lambda message, client: pool.on_setup_failed(client, message.reason))
+        on(client_node.StillBusy, lambda _message, client: pool.on_still_busy(client))
+        on(client_node.Terminating, lambda _message, client: pool.on_terminating(client))
+        on(client_node.TaskCounts, self.task_metrics.on_task_counts)
+        on(client_node.TasksRan, self.task_metrics.on_tasks_ran)
+        on(client_node.TasksOwned, self.task_metrics.on_tasks_owned)
+        on(client_node.NewSeries, lambda message, _client: self.task_metrics.custom.add(message.rows))
+        on(client_node.TaskDescribed, self._to_head)
+        on(client_node.MeasuredRunTimes, self._to_head)
+        on(client_node.CreateActor, self.actors.on_create)
+        on(client_node.ConnectActor, self.actors.on_connect)
+        on(client_node.ActorArguments, self._to_head)
+        on(client_node.ActorLog, lambda message, _client: send(message.owner, message))
+        on(client_node.KillActor, self._to_head)
+        on(client_node.ActorUnreferenced, self._to_head)
+        on(client_node.ActorConstructed, self.actors.on_constructed)
+        on(client_node.ActorFailed, self.actors.on_failed)
+        on(client_node.ActorEnded, self.actors.on_ended)
+        on(client_node.ActorUnstarted, self.actors.on_unstarted)
+        on(client_node.KeepReplicas, self.named_objects.on_replicate)
+        return handlers
 
-    def _make_head_handlers(self) -> Handlers:
-        def to_client(name: str) -> Callable[..., None]:
-            return lambda client, *fields: self.clients.send(client, (name, *fields))
+    def _to_head(self, message: NodeToHead, _client: ClientNumber) -> None:
+        self.head(message)
 
-        return {
-            "job_started": self.jobs.on_started,
-            "job_refused": self._on_job_refused,
-            "job": self.jobs.on_job,
-            "job_ended": self.jobs.on_ended,
-            "class": self.classes.add,
-            "class_refused": lambda client, key, error: self.classes.refuse(client, unpack_error(error), key),
-            "unused": self.classes.on_unused_everywhere,
-            "grant": self.leases.on_grant,
-            "revoke": self._on_revoke,
-            "suspend": self.leases.on_suspend,
-            "resume": self.leases.on_resume,
-            "requeue": self.leases.on_requeue,
-            "evict": self.leases.on_evict,
-            "infeasible": lambda key, client, text: self.clients.send(client, ("infeasible", key, text)),
-            "node_up": self.on_node_up,
-            "node_down": lambda number, _cause: self.neighbours.remove(number),
-            "start_actor": self.actors.on_start,
-            "stop_actor": self.actors.on_stop,
-            "end_actor": self.actors.on_end,
-            "connect_caller": self.actors.on_connect_caller,
-            "actor_restarting": to_client("actor_restarting"),
-            "actor_dead": self.actors.on_dead,
-            "forget_actor": self.actors.on_over,
-            "unkeep": self.named_objects.on_unkeep,
-            "copy": self.named_objects.on_copy,
-            "durable_write": self.durable.on_write,
-            "durable_load": self.durable.on_load,
-            "located": self.named_objects.on_located,
-            "answer": to_client("answer"),
-            "explain": self.queries.on_explain,
-            "gather": self.queries.on_gather,
-        }
+    def _head_handlers(self) -> Dispatcher[[]]:
+        handlers = Dispatcher[[]]()
+        on, classes, leases = handlers.on, self.classes, self.leases
+        on(client_node.ToClient, self.clients.on_to_client)
+        on(node_head.NodeUp, self.on_node_up)
+        on(node_head.NodeDown, lambda message: self.neighbours.remove(message.number))
+        on(node_head.JobStarted, self.jobs.on_started)
+        on(node_head.JobRefused, self._on_job_refused)
+        on(node_head.JobInfo, self.jobs.on_job)
+        on(node_head.EndJob, lambda message: self.jobs.on_ended(message.job))
+        on(client_node.AddClass, classes.add)
+        on(
+            node_head.ClassRefused,
+            lambda message: classes.refuse(message.client, message.key, message.reason),
+        )
+        on(client_node.ClassesUnused, classes.on_unused_everywhere)
+        on(node_head.Grant, leases.on_grant)
+        on(client_node.Revoke, self._on_revoke)
+        on(node_head.Suspend, lambda message: leases.on_suspend(message.lease))
+        on(node_head.Resume, lambda message: leases.on_resume(message.lease))
+        on(node_head.Requeue, lambda message: leases.on_requeue(message.lease))
+        on(node_head.Evict, lambda message: leases.on_evict(message.lease))
+        on(node_head.StartActor, self.actors.on_start)
+        on(node_head.StopActor, self.actors.on_stop)
+        on(node_head.ConnectCaller, self.actors.on_connect_caller)
+        on(node_head.ForgetActor, lambda message: self.actors.on_over(message.actor))
+        on(node_head.Unkeep, self.named_objects.on_unkeep)
+        on(node_head.CopyObject, self.named_objects.on_copy)
+        on(node_head.Located, self.named_objects.on_located)
+        on(node_head.DurableWrite, self.durable.on_write)
+        on(node_head.DurableLoad, self.durable.on_load)
+        on(client_node.DescribeTask, self.queries.on_describe_task)
+        on(node_head.Gather, self.queries.on_gather)
+        return handlers
 
-    def _node_handlers(self) -> Handlers:
-        return {
-            **self.relays.handlers,
-            "to_client": self.clients.on_to_client,
-            "return_lease": _of_own_client(self.leases.on_return),
-            "client_gone": _of_own_client(self.leases.on_remote_client_gone),
-            "kill_worker": _of_own_client(self.pool.on_kill),
-            "objects": self.store.on_objects,
-            "ask_needed": self.named_objects.on_ask_needed,
-            "needed": self.named_objects.on_needed,
-        }
+    def _add_node_handlers(self) -> None:
+        on = self.neighbours.handlers.on
+        on(client_node.ToClient, lambda message, _node: self.clients.on_to_client(message))
+        on(client_node.ReturnLease, self._on_remote_client)
+        on(node_head.ClientGone, self._on_remote_client)
+        on(client_node.KillWorker, self._on_remote_client)
+        on(node_node.StoreMessages, self.store.on_store_messages)
+        on(node_node.AskNeeded, self.named_objects.on_ask_needed)
+        on(node_node.Needed, self.named_objects.on_needed)
+
+    def _on_remote_client(
+        self,
+        message: client_node.ReturnLease | node_head.ClientGone | client_node.KillWorker,
+        node: NodeNumber,
+    ) -> None:
+        client = message.client
+        if node_of(client) != node:
+            log.warning(
+                "ignored a message from node %d about client %x, which belongs to another node", node, client
+            )
+        elif isinstance(message, client_node.ReturnLease):
+            self.leases.on_return(client, message.lease)
+        elif isinstance(message, client_node.KillWorker):
+            self.pool.on_kill(client, message.worker, message.reason)
+        else:
+            self.leases.on_remote_client_gone(client)
 
     # -- messages from the head ------------------------------------------------------------------------
 
     def from_head(self, message: Message) -> None:
         """Handle a message from the head. A failure does not affect later messages."""
-        if message[0] in OPENS_FILES and (self._waiting or not can_open_files()):
+        if isinstance(message, OPENS_FILES) and (self._waiting or not can_open_files()):
             if not self._waiting:
                 self.on_delayed(TOO_MANY_FILES)
             self._waiting.append(message)
@@ -227,43 +242,44 @@ class NodeAgent:
         self._handle_from_head(message)
 
     def _handle_from_head(self, message: Message) -> None:
-        op, *fields = message
         try:
-            self._head_handlers[op](*fields)
+            self.head_handlers(message)
         except Exception as error:
-            refusal = self._boundary.refuse("the head", op, error)
-            if op == "grant":
-                self.leases.refuse_grant(str(refusal), *fields)
+            refusal = self._boundary.refuse("the head", message, error)
+            if isinstance(message, node_head.Grant):
+                self.leases.refuse_grant(message, str(refusal))
 
-    def _on_job_refused(self, number: int, error: bytes) -> None:
-        client = self.clients.connected.get(number)
+    def _on_job_refused(self, message: node_head.JobRefused) -> None:
+        client = self.clients.connected.get(message.client)
         if client is not None:
-            self.messages.disconnect(client, unpack_error(error))
+            self.messages.disconnect(client, unpack_error(message.error))
 
     # -- leases and workers of this node or of another node --------------------------------------------
 
-    def _on_revoke(self, lease: int, client: int) -> None:
-        if lease not in self.leases.here:
-            self.remote_leases.on_revoke(lease)
-        self.clients.send(client, ("revoke", lease))
+    def _on_revoke(self, message: client_node.Revoke) -> None:
+        if message.lease not in self.leases.here:
+            self.remote_leases.on_revoke(message.lease)
+        self.clients.send(message.client, message)
 
-    def _on_return(self, client: int, lease: int) -> None:
-        if lease in self.leases.here:
-            self.leases.on_return(client, lease)
+    def _on_return(self, message: client_node.ReturnLease, client: ClientNumber) -> None:
+        if message.lease in self.leases.here:
+            self.leases.on_return(client, message.lease)
         else:
-            self.remote_leases.on_return(client, lease)
+            self.remote_leases.on_return(client, message.lease)
 
-    def _on_kill(self, client: int, worker: int, reason: str) -> None:
-        if self.clients.is_ours(worker):
-            self.pool.on_kill(client, worker, reason)
+    def _on_kill(self, message: client_node.KillWorker, client: ClientNumber) -> None:
+        if self.clients.is_ours(message.worker):
+            self.pool.on_kill(client, message.worker, message.reason)
         else:
-            self.neighbours.send(node_of(worker), ("kill_worker", client, worker, reason))
+            self.neighbours.send(
+                node_of(message.worker), client_node.KillWorker(message.worker, message.reason, client)
+            )
 
-    def on_node_up(self, number: int, name: str, address: str) -> None:
-        self.remote_leases.on_node_up(number, name)
-        self.neighbours.add(number, address)
+    def on_node_up(self, message: node_head.NodeUp) -> None:
+        self.remote_leases.on_node_up(message.number, message.name)
+        self.neighbours.add(message.number, message.address)
 
-    def _on_node_down(self, node: int) -> None:
+    def _on_node_down(self, node: NodeNumber) -> None:
         self.leases.on_node_down(node)
         self.relays.on_node_down(node)
         self.remote_leases.on_node_down(node)
@@ -284,7 +300,7 @@ class NodeAgent:
             self.jobs.on_driver_gone(client.job)
         self._on_driver_gone()
 
-    def on_worker_exited(self, number: int, exit_code: int) -> None:
+    def on_worker_exited(self, number: ClientNumber, exit_code: int) -> None:
         worker = self.pool.on_exited(number)
         if worker is None:
             return
@@ -309,7 +325,7 @@ class NodeAgent:
             if lease in self.leases.here:
                 relay = worker.relays.get(lease)
                 self.leases.close(lease)
-                message = ("lease_lost", lease, kind, text)
+                message = client_node.LeaseLost(lease, kind, text)
                 if relay is not None:
                     self.relays.end(relay, message)
                 elif client:
@@ -319,7 +335,7 @@ class NodeAgent:
 
     def _forget(self, client: Client) -> None:
         self.clients.connected.pop(client.client, None)
-        self.head(("client_gone", client.client))
+        self.head(node_head.ClientGone(client.client))
         self.classes.on_client_gone(client.client)
         self.remote_leases.on_client_gone(client)
         self.leases.on_client_gone(client.leases)
@@ -350,35 +366,37 @@ class NodeAgent:
             self._next_ping = now + PING_S
             self.neighbours.ping()
             if unreachable := self.neighbours.unreachable():
-                self.head(("unreachable", unreachable))
+                self.head(node_head.Unreachable(unreachable))
 
     def on_delayed(self, reason: str) -> None:
         """Workers cannot start because of `reason`. An empty reason means that they can start again."""
-        self.head(("workers_delayed", reason))
+        self.head(node_head.WorkersDelayed(reason))
         if reason:
             self.pool.make_room()
 
-    def report(self) -> dict[str, Any]:
+    def report(self) -> node_head.NodeReport:
         """Return the state of this node, for a new head or after a lost connection."""
         self._waiting.clear()  # the report does not contain these leases, so the head grants new ones
         clients = self.clients.connected.values()
-        return {
-            "jobs": list(self.jobs.by_number),
-            "clients": [(client.client, client.job) for client in clients],
-            "classes": self.classes.report({lease.key for lease in self.leases.here.values()}),
-            "demands": [
-                (key, client.client, count) for client in clients for key, count in client.demands.items()
-            ],
-            "leases": [
-                (lease, key, client, worker.blocked, worker.suspended)
+        return node_head.NodeReport(
+            jobs=tuple(self.jobs.by_number),
+            clients=tuple(self.clients.connected),
+            classes=self.classes.report({lease.key for lease in self.leases.here.values()}),
+            demands=tuple(
+                client_node.NeedLeases(key, count, None, client.client)
+                for client in clients
+                for key, count in client.demands.items()
+            ),
+            leases=tuple(
+                node_head.HeldLease(lease, key, client, worker.blocked, worker.suspended)
                 for lease, (worker, client, key) in self.leases.here.items()
-            ],
-            "actors": [
-                (actor, worker.client, worker.incarnation)
+            ),
+            actors=tuple(
+                node_head.ActorProcess(actor, worker.client, worker.incarnation)
                 for actor, worker in self.actors.hosted.items()
                 if worker.termination is None
-            ],
-        }
+            ),
+        )
 
     def close(self) -> None:
         for worker in list(self.pool.workers.values()):
@@ -391,15 +409,5 @@ class NodeAgent:
         self.store.close()
 
 
-def _of_own_client(handle: Callable[..., None]) -> Callable[..., None]:
-    """Return a handler that ignores a message if its client does not belong to the sending node."""
-
-    def checked(node: int, client: int, *fields: Any) -> None:
-        if node_of(client) != node:
-            log.warning(
-                "ignored a message from node %d about client %x, which belongs to another node", node, client
-            )
-        else:
-            handle(client, *fields)
-
-    return checked
+def _refuse_hello(_message: client_node.Hello, _client: ClientNumber) -> None:
+    raise FieldError("only the first message may be 'hello'")

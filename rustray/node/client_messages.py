@@ -7,53 +7,55 @@ import logging
 import socket
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+
+from msgspec.structs import replace
 
 from rustray.errors import RustRayError, SessionError
 from rustray.errors.error_packing import pack_system_error
-from rustray.model.ids import is_node, node_of
+from rustray.model.ids import NO_CLIENT, NO_JOB, ClientNumber, is_node, node_of
 from rustray.node.clients import Client, Clients, Peer, WorkerProcess
+from rustray.node.named_objects import NamedObjects
 from rustray.node.object_store import StoreService
 from rustray.node.worker_pool import WorkerPool
 from rustray.store.records import InvalidRequest
 from rustray.system.sockets import peer_is_me
+from rustray.wire.boundary import ErrorBoundary
 from rustray.wire.builds import version_mismatch
-from rustray.wire.frames import Connection, Message
-from rustray.wire.messages.tables import CLIENT_TO_NODE, HELLOS, READ_NAMES
-from rustray.wire.schema import ERROR, ErrorBoundary, FieldError, check_message
+from rustray.wire.frames import Connection
+from rustray.wire.messages import Dispatcher, FieldError, Invalid, Message, client_node
+from rustray.wire.messages.directions import ClientToNode, NodeToHead
+from rustray.wire.messages.node_head import Gather, Gathered, JobInfo, StartJob
+from rustray.wire.messages.queries import FindLost, IsMissing, KeepObject, ListWorkers, LoseObject, StoreStats
+from rustray.wire.messages.specs import Row, SessionInfo
 
 log = logging.getLogger(__name__)
 
 
 @dataclass(eq=False)
 class ClientMessages:
-    """Accepts drivers and workers as clients, and handles their messages.
-
-    `details` is sent to each client: "node" is the name of the node, "folder" its session folder, and "store_bytes"
-    the size of its object store.
-    """
+    """Accepts drivers and workers as clients, and handles their messages. `name` and `folder` belong to the node."""
 
     _loop: asyncio.AbstractEventLoop
-    _details: dict[str, Any]
+    _name: str
+    _folder: str
     _clients: Clients
     _store: StoreService
     _outage: HeadOutage
-    _head: Callable[[Message], None]
+    _head: Callable[[NodeToHead], None]
     _boundary: ErrorBoundary = field(default_factory=lambda: ErrorBoundary("node", log), init=False)
 
     def serve(
         self,
-        handlers: dict[str, Callable[..., None]],
-        refusals: dict[str, Callable[..., None]],
+        handlers: Dispatcher[[ClientNumber]],
+        refusals: Dispatcher[[ClientNumber, RustRayError]],
         on_closed: Callable[[Client], None],
     ) -> None:
         """Set the handlers, before the first client connects.
 
-        A handler is called with (client, *fields). If it fails, its entry in `refusals` is called with (client, error,
-        *fields) and sends the error to the client, which waits for an answer. Without such an entry, the client is
-        disconnected.
+        If a message is invalid or its handler fails, its handler in `refusals` sends the error to the client, which
+        waits for an answer. Without such a handler, the client is disconnected.
         """
-        self._handlers = handlers
+        self.handlers = handlers
         self._refusals = refusals
         self._on_closed = on_closed
 
@@ -62,74 +64,72 @@ class ClientMessages:
             try:
                 self.handle(client.client, message)
             except Exception as error:
-                op = message[0] if type(message) is tuple and message else "?"
-                self.disconnect(client, self._boundary.refuse(f"client {client.client:x}", op, error))
+                self.disconnect(client, self._boundary.refuse(f"client {client.client:x}", message, error))
                 return
 
-    def handle(self, client: int, message: Message) -> None:
-        """Check and handle one message. If this fails and `refusals` has no entry for the message, raise the error."""
+    def handle(self, client: ClientNumber, message: Message) -> None:
+        """Handle one message. If this fails and `refusals` has no handler for the message, raise the error."""
         try:
-            check_message(CLIENT_TO_NODE, message)
-            self._handlers[message[0]](client, *message[1:])
+            self.handlers(message, client)
         except Exception as error:
-            op, *fields = message
-            refuse = self._refusals.get(op)
-            if refuse is None:
+            refused = message.unchecked if isinstance(message, Invalid) else message
+            if refused is None or type(refused) not in self._refusals.handlers:
                 raise
-            refuse(client, self._boundary.refuse(f"client {client:x}", op, error), *fields)
+            self._refusals(refused, client, self._boundary.refuse(f"client {client:x}", message, error))
 
     def disconnect(self, client: Client, error: RustRayError) -> None:
         """Close the connection of a client. Its session ends with `error`."""
         if client.peer is not None and not client.peer.closed:
-            client.peer.send(("ended", pack_system_error(error)))
+            client.peer.send(client_node.SessionEnded(pack_system_error(error)))
             client.peer.close()
             self._on_closed(client)
 
     # -- new clients -----------------------------------------------------------------------------------
 
     def on_accept(self, sock: socket.socket) -> None:
-        """A process has connected to the node's socket. It must belong to this user and begin with "hello"."""
+        """A process has connected to the node's socket. It must belong to this user and begin with `Hello`."""
         if not peer_is_me(sock):
             log.warning("refused a connection to the node socket by another user")
             sock.close()
             return
 
         def on_messages(messages: list[Message]) -> None:
-            hello = messages[0]
-            if type(hello) is not tuple or hello[:1] != ("hello",):
+            first = messages[0]
+            hello = first.unchecked if isinstance(first, Invalid) else first
+            if not isinstance(hello, client_node.Hello):
                 log.warning("refused a client whose first message is not 'hello'")
-                peer.close()
-                return
-            # Early versions of RustRay did not send their version.
-            versions, kind, info = hello[1:] if len(hello) == 4 else (None, "", {})
-            if reason := version_mismatch(versions, "program", pickles=kind != "asker"):
+            elif reason := version_mismatch(hello.versions, "program", pickles=hello.kind != "asker"):
                 log.warning("refused a client: %s", reason)
-                peer.send(("refused", reason))
-                peer.close()
+                connection.send_to_any_build(client_node.OtherBuild(reason))
+            elif isinstance(first, Invalid):
+                error = self._boundary.refuse("a new client", first, FieldError(first.problem))
+                peer.send(client_node.SessionEnded(pack_system_error(error)))
+            else:
+                self.on_hello(peer, hello)
                 return
-            try:
-                check_message(HELLOS, (kind, info))
-            except FieldError as error:
-                peer.send(("ended", pack_system_error(self._boundary.refuse("a new client", "hello", error))))
-                peer.close()
-                return
-            self.on_hello(peer, kind, info)
+            peer.close()
 
-        peer = Peer(self._loop, Connection(sock), on_messages, lambda: None)
+        connection = Connection(sock, ClientToNode)
+        peer = Peer(self._loop, connection, on_messages, lambda: None)
 
-    def on_hello(self, peer: Peer, kind: str, info: dict[str, Any]) -> None:
-        """Accept a "driver" or an "asker". A driver receives "welcome" when the head has created its job."""
-        client = Client(self._clients.new_number(), peer, info=info, is_asker=kind == "asker")
+    def on_hello(self, peer: Peer, hello: client_node.Hello) -> None:
+        """Accept a driver or an asker. A driver receives `Welcome` when the head has created its job."""
+        client = Client(self._clients.new_number(), peer, spec=hello.spec, is_asker=hello.kind == "asker")
         self._add(client, peer)
         if client.is_asker:
-            self.welcome(client.client, 0, {"session": {"namespace": ""}})
+            self.welcome(client.client, None)
         else:
-            self._head(("job_start", client.client, info))
+            self._head(StartJob(client.client, hello.spec))
 
-    def add_worker(self, worker: WorkerProcess, sock: socket.socket, place: dict[str, Any]) -> None:
-        peer = Peer(self._loop, Connection(sock), lambda _messages: None, lambda: None)
-        self._add(Client(worker.client, peer, worker.setting.job, worker), peer)
-        self.welcome(worker.client, worker.setting.job, place)
+    def add_worker(
+        self, worker: WorkerProcess, sock: socket.socket, job: JobInfo, gpus: list[int | str]
+    ) -> None:
+        peer = Peer(self._loop, Connection(sock, ClientToNode), lambda _messages: None, lambda: None)
+        self._add(Client(worker.client, peer, job.number, worker), peer)
+        info = self._info_of(job)
+        info["runtime_env"], info["env_key"] = job.environment["runtime_env"], worker.setting.env_key
+        info["gpus"] = gpus
+        self._clients.send(worker.client, client_node.Welcome(worker.client, info))
 
     def _add(self, client: Client, peer: Peer) -> None:
         peer.on_messages = lambda messages: self._on_messages(client, messages)
@@ -138,9 +138,18 @@ class ClientMessages:
         self._store.connect(client.client)
         self._outage.report_to(client.client)
 
-    def welcome(self, client: int, job: int, place: dict[str, Any]) -> None:
-        """Send a client its number, its job and its node. `place` belongs to the job: see `jobs.Job`."""
-        self._clients.send(client, ("welcome", client, {"job": job, **self._details, **place["session"]}))
+    def welcome(self, client: ClientNumber, job: JobInfo | None) -> None:
+        self._clients.send(client, client_node.Welcome(client, self._info_of(job)))
+
+    def _info_of(self, job: JobInfo | None) -> SessionInfo:
+        return {
+            "node": self._name,
+            "folder": self._folder,
+            "store_bytes": self._store.ledger.stats()["capacity"],
+            "job": job.number if job else NO_JOB,
+            "namespace": job.namespace if job else "",
+            "driver": job.driver if job else NO_CLIENT,
+        }
 
 
 @dataclass(eq=False)
@@ -171,12 +180,12 @@ class HeadOutage:
         if self._current is not None:
             self._current = None
             for client in self._clients.connected:
-                self._clients.send(client, ("head_found",))
+                self._clients.send(client, client_node.HeadFound())
 
-    def report_to(self, client: int) -> None:
+    def report_to(self, client: ClientNumber) -> None:
         if self._current is not None:
             start, reason, heads = self._current
-            self._clients.send(client, ("head_lost", self._loop.time() - start, reason, list(heads)))
+            self._clients.send(client, client_node.HeadLost(self._loop.time() - start, reason, list(heads)))
 
 
 class Queries:
@@ -190,59 +199,59 @@ class Queries:
         clients: Clients,
         pool: WorkerPool,
         store: StoreService,
+        named: NamedObjects,
         refresh: Callable[[Callable[[], None]], None],
-        head: Callable[[Message], None],
+        head: Callable[[NodeToHead], None],
     ) -> None:
         self._refresh = refresh
         self._clients = clients
         self._pool = pool
         self._store = store
         self._head = head
-        self._local: dict[str, Callable[..., Any]] = {
-            "store": store.ledger.stats,
-            "workers": self._workers,
-            "lose": self._lose,
-            "is_missing": store.ledger.is_missing,
-            "lost": store.ledger.lost,
-        }
+        self._named = named
 
-    def on_query(self, client: int, request: int, question: str, arguments: tuple[Any, ...]) -> None:
-        answer = self._local.get(question)
-        if question in READ_NAMES:
+    def on_ask(self, ask: client_node.Ask, client: ClientNumber) -> None:
+        def answer(value: object) -> None:
+            self._clients.send(client, client_node.Answer(ask.request, value))
 
-            def forward() -> None:
-                if client in self._clients.connected:  # otherwise the head has released its objects
-                    self._head(("query", client, request, question, arguments))
+        def forward() -> None:
+            if client in self._clients.connected:  # otherwise the head has released its objects
+                self._head(client_node.Ask(ask.request, ask.query, client))
 
-            self._refresh(forward)
-        elif answer is None:
-            self._head(("query", client, request, question, arguments))
+        match ask.query:
+            case StoreStats():
+                answer(self._store.ledger.stats())
+            case ListWorkers():
+                answer(self._workers())
+            case IsMissing(oid):
+                answer(self._store.ledger.is_missing(oid))
+            case FindLost(oids):
+                answer(self._store.ledger.lost(oids))
+            case LoseObject(oid):
+                answer(self._lose(oid))
+            case KeepObject(oid):
+                self._named.on_keep(client, oid, answer)
+            case query if query.reads_names:
+                self._refresh(forward)
+            case _:
+                forward()
+
+    def on_ask_driver(self, ask: client_node.AskDriver, client: ClientNumber) -> None:
+        if self._clients.is_gone(ask.driver):
+            self.refuse(ask, client, SessionError("The program that has submitted this task has ended."))
         else:
-            self._clients.send(client, ("answer", request, True, answer(*arguments)))
+            self._clients.send(ask.driver, replace(ask, client=client))
 
-    def on_ask_client(self, asker: int, request: int, client: int, *question: Any) -> None:
-        if self._clients.is_gone(client):
-            error = SessionError("The program that has submitted this task has ended.")
-            self.refuse(asker, error, request)
+    def refuse(self, message: client_node.Request, client: ClientNumber, error: RustRayError) -> None:
+        self._clients.send(client, client_node.Answer(message.request, error=pack_system_error(error)))
+
+    def on_describe_task(self, message: client_node.DescribeTask) -> None:
+        if message.client in self._clients.connected:
+            self._clients.send(message.client, message)
         else:
-            self._clients.send(client, ("question", asker, request, *question))
+            self._head(client_node.TaskDescribed(message.token, None))
 
-    def on_client_answer(self, _client: int, asker: int, request: int, ok: bool, value: Any) -> None:
-        if not ok:
-            ERROR.check(value)  # the client `asker` unpacks the error
-        self._clients.send(asker, ("answer", request, ok, value))
-
-    def refuse(self, client: int, error: RustRayError, request: int, *_question: Any) -> None:
-        self._clients.send(client, ("answer", request, False, pack_system_error(error)))
-
-    def on_explain(self, client: int, token: int, number: int) -> None:
-        if client in self._clients.connected:
-            self._clients.send(client, ("explain", token, number))
-        else:
-            self._head(("explained", token, None))
-
-    def on_gather(self, token: int, largest: int) -> None:
-        """The head asks all nodes for their objects. `largest` is the maximum number of objects to list."""
+    def on_gather(self, message: Gather) -> None:
         stats = self._store.ledger.stats()
         row = {
             "used": stats["used"],
@@ -251,12 +260,12 @@ class Queries:
             "count": stats["objects"],
             "objects": [
                 {**one, "holders": sorted(filter(None, map(self._holder_text, one["holders"])))}
-                for one in self._store.ledger.largest(largest)
+                for one in self._store.ledger.largest(message.largest)
             ],
         }
-        self._head(("gathered", token, row))
+        self._head(Gathered(message.token, row))
 
-    def _holder_text(self, number: int) -> str:
+    def _holder_text(self, number: ClientNumber) -> str:
         """Name a process or node that holds an object. Return "" for a part of this node."""
         if is_node(number):
             return f"node {node_of(number)}"
@@ -264,9 +273,9 @@ class Queries:
         if client is None:
             return ""
         worker = client.worker
-        return f"worker {worker.pid}" if worker is not None else f"program {client.info.get('pid', '')}"
+        return f"worker {worker.pid}" if worker is not None else f"program {client.spec.get('pid', '')}"
 
-    def _workers(self) -> list[dict[str, Any]]:
+    def _workers(self) -> list[Row]:
         return [
             {
                 "worker": worker.client,

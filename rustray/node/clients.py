@@ -6,13 +6,17 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from rustray.errors import SessionError, exit_advice, exit_text
 from rustray.errors.error_packing import pack_system_error
-from rustray.model.ids import NODE_SHIFT, node_of
+from rustray.model.ids import NO_JOB, NODE_SHIFT, ClientNumber, JobNumber, LeaseNumber, NodeNumber, node_of
 from rustray.node.neighbours import Neighbours
-from rustray.wire.frames import SHORTAGE_PAUSE_S, Connection, ConnectionClosed, InvalidFrame, Message
+from rustray.wire.frames import SHORTAGE_PAUSE_S, Connection, ConnectionClosed, InvalidFrame
+from rustray.wire.messages import Message
+from rustray.wire.messages.client_node import ActorDead, SessionEnded, ToClient
+from rustray.wire.messages.directions import NodeToClient
+from rustray.wire.messages.specs import JobSpec
 
 log = logging.getLogger(__name__)
 
@@ -28,7 +32,7 @@ class Setting(NamedTuple):
     gpus: the devices that the worker sees. CUDA reads them when it starts.
     """
 
-    job: int
+    job: JobNumber
     env_key: bytes
     threads: int
     gpus: tuple[int, ...]
@@ -36,11 +40,13 @@ class Setting(NamedTuple):
 
 @dataclass(eq=False, slots=True)
 class WorkerProcess:
-    client: int
+    client: ClientNumber
     setting: Setting
     log: str  # path
     pid: int = 0  # 0 while there is no process
-    leases: dict[int, int] = field(default_factory=dict)  # the leases that it serves, with their clients
+    leases: dict[LeaseNumber, ClientNumber] = field(
+        default_factory=dict
+    )  # the leases that it serves, with their clients
     # Relays to clients of other nodes, by lease or actor channel.
     relays: dict[int, int] = field(default_factory=dict)
     actor: bytes | None = None  # the actor that it hosts
@@ -66,16 +72,16 @@ class WorkerProcess:
 
 @dataclass(eq=False, slots=True)
 class Client:
-    client: int
+    client: ClientNumber
     peer: Peer | None
-    job: int = 0
+    job: JobNumber = NO_JOB
     worker: WorkerProcess | None = None  # its process, if it is a worker of this node
-    leases: set[int] = field(default_factory=set)
+    leases: set[LeaseNumber] = field(default_factory=set)
     demands: dict[bytes, int] = field(default_factory=dict)
-    nodes: set[int] = field(default_factory=set)  # other nodes that have workers for this client
+    nodes: set[NodeNumber] = field(default_factory=set)  # other nodes that have workers for this client
     # The actors that the client waits for. The value is the actor's previous worker, or 0 for the first connection.
-    awaited: dict[bytes, int] = field(default_factory=dict)
-    info: dict[str, Any] = field(default_factory=dict)  # the fields of its first message, if it is a driver
+    awaited: dict[bytes, ClientNumber] = field(default_factory=dict)
+    spec: JobSpec = field(default_factory=JobSpec)  # from its first message, if it is not a worker
     is_asker: bool = False  # it only sends queries and has no job
 
 
@@ -86,19 +92,19 @@ class Clients:
         self.node = neighbours.number
         self._neighbours = neighbours
         self._last = self.node << NODE_SHIFT
-        self.connected: dict[int, Client] = {}
-        self.internal: dict[int, Callable[[Message], None]] = {}
+        self.connected: dict[ClientNumber, Client] = {}
+        self.internal: dict[int, Callable[[NodeToClient], None]] = {}
         """Parts of this node that use the object store like a client, and receive its answers."""
 
-    def new_number(self) -> int:
+    def new_number(self) -> ClientNumber:
         self._last += 1
-        return self._last
+        return ClientNumber(self._last)
 
     def drivers(self) -> list[Client]:
         """Return all clients that are not workers."""
         return [client for client in self.connected.values() if client.worker is None]
 
-    def describe(self, client: int) -> str:
+    def describe(self, client: ClientNumber) -> str:
         """Name a client for an error."""
         local = self.connected.get(client)
         if local is None:
@@ -106,20 +112,20 @@ class Clients:
                 return "named values and detached actors"
             return "this node" if self.is_ours(client) else f"node {node_of(client)}"
         if local.worker is None:
-            return f"a program (pid {local.info.get('pid')})"
+            return f"a program (pid {local.spec.get('pid')})"
         return f"{'an actor' if local.worker.actor else 'a worker'} (pid {local.worker.pid})"
 
-    def is_ours(self, client: int) -> bool:
+    def is_ours(self, client: ClientNumber) -> bool:
         """Return whether the client belongs to this node. It may have disconnected."""
         return node_of(client) == self.node
 
-    def is_gone(self, client: int) -> bool:
+    def is_gone(self, client: ClientNumber) -> bool:
         """Return whether this node knows that the client has disconnected."""
         if self.is_ours(client):
             return client not in self.connected
         return self._neighbours.is_down(node_of(client))
 
-    def send(self, client: int, *messages: Message, fds: Sequence[int] = ()) -> None:
+    def send(self, client: ClientNumber, *messages: NodeToClient, fds: Sequence[int] = ()) -> None:
         """Send messages to a client. They are discarded if it has disconnected."""
         local = self.connected.get(client)
         if local is not None:
@@ -127,16 +133,19 @@ class Clients:
                 local.peer.send(*messages, fds=fds)
         elif client and not self.is_ours(client):
             assert not fds, "file descriptors cannot be sent to another machine"
-            self._neighbours.send(node_of(client), *[("to_client", client, message) for message in messages])
+            self._neighbours.send(node_of(client), *[ToClient(client, message) for message in messages])
         elif client in self.internal:
             for message in messages:
                 self.internal[client](message)
 
-    def on_to_client(self, _node: int, client: int, message: Message) -> None:
-        if self.is_ours(client):
-            self.send(client, message)
+    def on_to_client(self, message: ToClient) -> None:
+        local = self.connected.get(message.client)
+        if local is not None and isinstance(message.message, ActorDead):
+            local.awaited.pop(message.message.actor, None)
+        if self.is_ours(message.client):
+            self.send(message.client, message.message)
 
-    def receive_all(self, client: int) -> None:
+    def receive_all(self, client: ClientNumber) -> None:
         """Handle all messages that the client has sent so far."""
         local = self.connected.get(client)
         if local is not None and local.peer is not None:
@@ -187,7 +196,7 @@ class Peer:
             if isinstance(error, InvalidFrame):
                 log.warning("closed a connection: %s", error)
                 reason = f"The node closed this session: {error}. Call rustray.shutdown() and rustray.init()."
-                self.send(("ended", pack_system_error(SessionError(reason))))
+                self.send(SessionEnded(pack_system_error(SessionError(reason))))
             self.close()
             self.on_closed()
             return

@@ -30,7 +30,8 @@ from rustray.model.durable import FAILED, STALE, UNKNOWN, WRITTEN, Write
 from rustray.model.ids import make_object_id
 from rustray.node.named_objects import NamedObjects
 from rustray.node.object_store import FileRange, StoreService
-from rustray.wire.frames import Message
+from rustray.wire.messages import node_head
+from rustray.wire.messages.directions import NodeToHead
 
 if TYPE_CHECKING:
     from rustray.durable.store import DurableStore, StagedValue
@@ -61,7 +62,7 @@ class Reporter:
         """Whether the store does not exist, and the head knows that."""
         return not self._id and not self.problem and not os.path.lexists(self._folder)
 
-    def report(self) -> list[Message]:
+    def report(self) -> list[NodeToHead]:
         """Return the messages with the news of the store."""
         before = self._id, self.problem
         try:
@@ -74,7 +75,7 @@ class Reporter:
         if not records and before == (self._id, self.problem):
             return []
         return [
-            ("durable_records", self._id, records[first : first + RECORDS_PER_MESSAGE], self.problem)
+            node_head.DurableRecords(self._id, records[first : first + RECORDS_PER_MESSAGE], self.problem)
             for first in range(0, len(records) or 1, RECORDS_PER_MESSAGE)
         ]
 
@@ -92,22 +93,22 @@ class Reporter:
             return _reason(error)
         return values
 
-    def commit(self, write: Write, staged: list[StagedValue] | str) -> list[Message]:
+    def commit(self, write: Write, staged: list[StagedValue] | str) -> list[NodeToHead]:
         """Commit a write with the result of `stage`. Return the messages with its outcome."""
-        answer = "durable_written", write["number"]
+        answer = functools.partial(node_head.DurableWritten, write["number"])
         if isinstance(staged, str):
-            return [(*answer, FAILED, "", staged)]
+            return [answer(FAILED, "", staged)]
         try:
             if self.store.commit(write, staged):
-                return [(*answer, WRITTEN, self.store.id, "")]
-            return [*self.report(), (*answer, STALE, "", "")]
+                return [answer(WRITTEN, self.store.id, "")]
+            return [*self.report(), answer(STALE, "", "")]
         except OutcomeUnknownError as error:
             # If readers of the store see the commit, the cluster applies all of it, also what is not durable.
             reports = self.report()
             store = self._id if not self.problem and self.store.has(write["records"]) else ""
-            return [(*answer, UNKNOWN, store, f"{error} (on {socket.gethostname()})"), *reports]
+            return [answer(UNKNOWN, store, f"{error} (on {socket.gethostname()})"), *reports]
         except Exception as error:
-            return [(*answer, FAILED, "", _reason(error))]
+            return [answer(FAILED, "", _reason(error))]
         finally:
             if staged:
                 self.store.discard(staged)
@@ -125,7 +126,7 @@ class DurableValues:
         objects: StoreService,
         named: NamedObjects,
         is_gateway: bool,
-        head: Callable[[Message], None],
+        head: Callable[[NodeToHead], None],
     ) -> None:
         self._loop = loop
         self._objects = objects
@@ -159,7 +160,7 @@ class DurableValues:
             with contextlib.suppress(RuntimeError):  # the node shuts down
                 self._index_thread.submit(run)
 
-    def _send(self, messages: Sequence[Message]) -> None:
+    def _send(self, messages: Sequence[NodeToHead]) -> None:
         for message in messages:
             self._in_loop(self._head, message)
         if self._reporter.problem:
@@ -172,7 +173,8 @@ class DurableValues:
 
     # -- writes
 
-    def on_write(self, write: Write) -> None:
+    def on_write(self, message: node_head.DurableWrite) -> None:
+        write = message.write
         if write["number"] <= self._last_write:
             return  # a new leader has repeated it, and receives the answer to the first message
         self._last_write = write["number"]
@@ -182,7 +184,7 @@ class DurableValues:
 
     def _stage(self, write: Write, places: Sequence[FileRange | None]) -> None:
         for name, key in write["load"]:
-            self._load(write["namespace"], name, key)
+            self._load(node_head.DurableLoad(write["namespace"], name, key))
         staged = self._reporter.stage(write, places)
         self._index_thread.submit(lambda: self._send(self._reporter.commit(write, staged)))
         for (_key, oid), place in zip(write["objects"], places, strict=True):
@@ -191,30 +193,30 @@ class DurableValues:
 
     # -- loads
 
-    def on_load(self, namespace: str, name: str, key: bytes) -> None:
-        if key not in self._loading:
-            self._loading.add(key)
-            self._value_thread.submit(self._load, namespace, name, key)
+    def on_load(self, load: node_head.DurableLoad) -> None:
+        if load.key not in self._loading:
+            self._loading.add(load.key)
+            self._value_thread.submit(self._load, load)
 
-    def _load(self, namespace: str, name: str, key: bytes) -> None:
+    def _load(self, load: node_head.DurableLoad) -> None:
         result: bytes | int | RustRayError | None
         try:
-            result = self._reporter.store.read(namespace, name, key)
+            result = self._reporter.store.read(load.namespace, load.name, load.key)
         except Exception as error:  # the head passes it on to the program
-            result = DurableStoreError(f"Cannot read {name!r}. {_reason(error)}")
+            result = DurableStoreError(f"Cannot read {load.name!r}. {_reason(error)}")
         if result is None:
-            result = VersionGoneError(f"This version of {name!r} was removed before it was read.")
-        self._in_loop(self._add_object, namespace, name, key, result)
+            result = VersionGoneError(f"This version of {load.name!r} was removed before it was read.")
+        self._in_loop(self._add_object, load, result)
 
-    def _add_object(self, namespace: str, name: str, key: bytes, result: bytes | int | RustRayError) -> None:
+    def _add_object(self, load: node_head.DurableLoad, result: bytes | int | RustRayError) -> None:
         def report(oid: bytes, error: bytes) -> None:
-            self._loading.discard(key)
-            self._head(("durable_loaded", namespace, name, key, oid, error))
+            self._loading.discard(load.key)
+            self._head(node_head.DurableLoaded(load, oid, error))
 
         def added(problem: str) -> None:
             if problem:
-                self._named.on_unkeep([oid], True)
-                report(b"", pack_system_error(ObjectStoreFullError(f"Cannot read {name!r}. {problem}")))
+                self._named.on_unkeep(node_head.Unkeep([oid], True))
+                report(b"", pack_system_error(ObjectStoreFullError(f"Cannot read {load.name!r}. {problem}")))
             else:
                 report(oid, b"")
 

@@ -11,20 +11,23 @@ import logging
 import os
 import socket
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from rustray.clusters.daemon import Daemon, Ticks, can_start_threads, read_settings
 from rustray.clusters.processes import ServerSettings
 from rustray.errors import RustRayError
+from rustray.model.ids import NO_NODE, NodeNumber
 from rustray.node import zygote
+from rustray.wire.messages.directions import HeadToNode
+from rustray.wire.messages.specs import NodeSpec
 
 if TYPE_CHECKING:
     import asyncio
 
+    from rustray.grpc_api.service import GrpcServer
     from rustray.node.monitor import Monitor
-    from rustray.wire.frames import Message
 
-NODE_NUMBER = 1
+NODE_NUMBER = NodeNumber(1)
 SERVICES_DELAY_S = 1.0
 """The monitor and the gRPC service start after this time, so that they do not delay the first tasks."""
 SERVICE_THREADS = 16  # the maximum number of threads of these services
@@ -59,17 +62,22 @@ class Server(Daemon[ServerSettings]):
             lambda message: self.head.receive(name, message),
             self._on_driver_gone,
         )
-        self._grpc: Any = None
+        self._grpc: GrpcServer | None = None
         self._serving: asyncio.Task[None] | None = None
-        info = {
+        spec: NodeSpec = {
+            "name": name,
+            "number": NO_NODE,
+            "resources": self._host.resources(),
+            "labels": settings.labels,
+            "address": "",
             "hostname": socket.gethostname(),
             "pid": os.getpid(),
-            "alive": True,
+            "gateway": False,
             "socket": settings.socket,
         }
-        self.head.members.on_node_up(name, self._host.resources(), settings.labels, info, self._to_node)
+        self.head.members.on_node_up(spec, self._to_node)
 
-    def _to_node(self, message: Message) -> None:
+    def _to_node(self, message: HeadToNode) -> None:
         self._ticks.on_event()
         self.node.from_head(message)
 
@@ -129,7 +137,7 @@ class Server(Daemon[ServerSettings]):
     def has_own_driver(self) -> bool:
         """Whether a driver is connected. Clients that only send queries, and gRPC clients, do not count."""
         return not all(
-            driver.is_asker or driver.info.get("gateway") for driver in self.node.clients.drivers()
+            driver.is_asker or driver.spec.get("gateway") for driver in self.node.clients.drivers()
         )
 
     def _stop_without_driver(self) -> None:

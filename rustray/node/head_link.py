@@ -13,7 +13,9 @@ from typing import TYPE_CHECKING
 from rustray.errors import RustRayError
 from rustray.node import head_session as decided
 from rustray.wire.channels import BuildRefused, Channel, ChannelRefused, TokenRefused, dial
-from rustray.wire.frames import Message
+from rustray.wire.messages import Message
+from rustray.wire.messages.directions import HeadToNode, NodeToHead
+from rustray.wire.messages.node_head import Joined
 from rustray.wire.security import Security
 
 if TYPE_CHECKING:
@@ -45,7 +47,7 @@ class HeadLink:
     def start(self) -> None:
         self._set_timer()
 
-    def send(self, message: Message) -> None:
+    def send(self, message: NodeToHead) -> None:
         self._act(self.session.send(message))
 
     def on_epoch(self, epoch: int) -> None:
@@ -107,9 +109,9 @@ class HeadLink:
                     self._channel = None
             case decided.Deliver(message):
                 self._node.from_head(message)
-            case decided.Joined(number, epoch, nodes, heads):
+            case Joined(number, epoch):
                 log.info("joined the head at %s as node %s, epoch %s", self.session.head, number, epoch)
-                self._node.on_joined(number, epoch, nodes, heads)
+                self._node.on_joined(action)
             case decided.Lost(reason):
                 log.warning("lost the head: %s", reason)
                 self._node.on_head_lost(reason)
@@ -125,7 +127,7 @@ class HeadLink:
         try:
             # Open a separate TCP connection. After a network failure, an existing connection may pause for as long as
             # the failure lasted, and the head would remove the node meanwhile.
-            channel = await dial(address, None, self._security, DIAL_S, bulk=True)
+            channel = await dial(address, None, self._security, DIAL_S, bulk=True, accepts=HeadToNode)
         except ChannelRefused as error:
             differs = {TokenRefused: "token", BuildRefused: "version"}.get(type(error), "")
             self._act(self.session.on_refused(time.monotonic(), str(error), differs))

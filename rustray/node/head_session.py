@@ -19,8 +19,10 @@ from dataclasses import dataclass
 from enum import StrEnum
 from math import inf
 
-from rustray.wire.frames import Message
-from rustray.wire.messages.tables import REPORTED
+from rustray.model.ids import NO_NODE, NodeNumber
+from rustray.wire.messages import Message
+from rustray.wire.messages.directions import Acknowledged, NodeToHead
+from rustray.wire.messages.node_head import Ack, Epoch, Join, Joined, JoinRefused, Numbered, Ping, Pong
 
 BEAT_S = 1.25
 """The node sends a heartbeat after this time, unless it has answered a heartbeat of the head."""
@@ -53,22 +55,12 @@ class Dial:
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    messages: tuple[Message, ...]
+    messages: tuple[NodeToHead, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Close:
     """Close the open channel, or cancel the dial."""
-
-
-@dataclass(frozen=True, slots=True)
-class Joined:
-    """The node belongs to the cluster, as `number`. `nodes` has the number, name and address of each node."""
-
-    number: int
-    epoch: int
-    nodes: tuple[tuple[int, str, str], ...]
-    heads: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,12 +94,12 @@ Action = Dial | Send | Close | Joined | Deliver | Lost | Removed | Refused
 class HeadSession:
     """The node's connection to the leading head. Each method returns the actions for `HeadLink`.
 
-    `join` creates the ("join", ...) message from the node's number (0: no number yet) and the highest known epoch.
+    `join` creates the message `Join` from the node's number (0: no number yet).
     """
 
-    def __init__(self, addresses: Sequence[str], join: Callable[[int, int], Message]) -> None:
+    def __init__(self, addresses: Sequence[str], join: Callable[[NodeNumber], Join]) -> None:
         self.addresses = list(dict.fromkeys(addresses))
-        self.number = 0
+        self.number = NO_NODE
         self.epoch = 0
         self.state = State.SEARCHING
         self.head = ""
@@ -120,26 +112,22 @@ class HeadSession:
         self._next_try = 0.0
         self._last_received = self._last_beat = self._started = 0.0
         self._counter = 0
-        self._kept: dict[int, Message] = {}
-        self._held_back: list[Message] = []
+        self._kept: dict[int, Numbered] = {}
+        self._held_back: list[NodeToHead] = []
 
     # -- messages from the node --------------------------------------------------------------------------
 
-    def send(self, message: Message) -> list[Action]:
+    def send(self, message: NodeToHead) -> list[Action]:
         """Send a message now, or when the node has joined a head."""
-        reported = message[0] in REPORTED
-        if not reported:
+        if isinstance(message, Acknowledged):
             self._counter += 1
-            self._kept[self._counter] = message
-            message = ("keep", self._counter, message)
-        if self.state == State.JOINED:
-            return [Send((message,))]
-        if self.state == State.JOINING and reported:
+            message = self._kept[self._counter] = Numbered(self._counter, message)
+        elif self.state == State.JOINING:
             self._held_back.append(message)  # the report was made before this message
-        return []
+        return [Send((message,))] if self.state == State.JOINED else []
 
-    def unacknowledged_of(self, op: str) -> list[Message]:
-        return [message for message in self._kept.values() if message[0] == op]
+    def unacknowledged(self) -> list[Acknowledged]:
+        return [numbered.message for numbered in self._kept.values()]
 
     # -- events ------------------------------------------------------------------------------------------
 
@@ -176,14 +164,14 @@ class HeadSession:
                 return [Close(), *self._lose(now, reason)]
             if now - self._last_beat >= BEAT_S:
                 self._last_beat = now
-                return [Send((("heartbeat",),))]
+                return [Send((Ping(),))]
         return []
 
-    def on_open(self, now: float) -> Message:
+    def on_open(self, now: float) -> Join:
         self.state = State.JOINING
         self._started = now
         self._held_back.clear()
-        return self._join(self.number, self.epoch)
+        return self._join(self.number)
 
     def on_unavailable(self, now: float, reason: str) -> list[Action]:
         self._failed.add(self.head)
@@ -204,9 +192,9 @@ class HeadSession:
         for index, message in enumerate(messages):
             if self.state not in (State.JOINING, State.JOINED):
                 break
-            if message[0] == "epoch" and message[1] < self.epoch:
-                ignored = ", ".join(sorted({str(other[0]) for other in messages[index + 1 :]}))
-                epochs = f"has epoch {message[1]}, but epoch {self.epoch} exists"
+            if isinstance(message, Epoch) and message.epoch < self.epoch:
+                ignored = ", ".join(sorted({type(other).__name__ for other in messages[index + 1 :]}))
+                epochs = f"has epoch {message.epoch}, but epoch {self.epoch} exists"
                 reason = f"the head at {self.head} {epochs}: ignored {ignored}"
                 return [*actions, Close(), *self._lose(now, reason)]
             self._last_received = now
@@ -220,36 +208,31 @@ class HeadSession:
     # -- messages from the head --------------------------------------------------------------------------
 
     def _on_message(self, now: float, message: Message) -> list[Action]:
-        op, *fields = message
-        if op == "epoch":
-            (self.epoch,) = fields
-        elif op == "ack":
-            self._kept.pop(fields[0], None)
-        elif op == "joined":
-            return self._on_joined(now, *fields)
-        elif op == "refused":
-            return [Close(), *self._on_refusal(now, *fields)]
-        elif op == "heartbeat":
-            self._last_beat = now
-            return [Send((("heartbeat_echo", *fields),))]
-        elif self.state == State.JOINED:
-            return [Deliver(message)]
+        match message:
+            case Epoch():
+                self.epoch = message.epoch
+            case Ack():
+                self._kept.pop(message.number, None)
+            case Joined():
+                return self._on_joined(now, message)
+            case JoinRefused():
+                return [Close(), *self._on_refusal(now, message.code, message.text)]
+            case Ping():
+                self._last_beat = now
+                return [Send((Pong(message.time),))]
+            case _ if self.state == State.JOINED:
+                return [Deliver(message)]
         return []
 
-    def _on_joined(
-        self, now: float, number: int, epoch: int, nodes: Sequence[tuple[int, str, str]], heads: Sequence[str]
-    ) -> list[Action]:
+    def _on_joined(self, now: float, joined: Joined) -> list[Action]:
         self.state = State.JOINED
-        self.number, self.epoch = number, max(epoch, self.epoch)
-        self.addresses = list(dict.fromkeys((*heads, *self.addresses)))
+        self.number, self.epoch = joined.number, max(joined.epoch, self.epoch)
+        self.addresses = list(dict.fromkeys((*joined.heads, *self.addresses)))
         self.trouble = ""
         self._pause, self._tries = MIN_PAUSE_S, []
         self._last_beat = now
-        messages = (*(("keep", n, message) for n, message in self._kept.items()), *self._held_back)
+        messages = (*self._kept.values(), *self._held_back)
         self._held_back.clear()
-        joined = Joined(
-            number, self.epoch, tuple((n, name, address) for n, name, address in nodes), tuple(heads)
-        )
         return [joined, Send(messages)] if messages else [joined]
 
     def _on_refusal(self, now: float, code: str, text: str) -> list[Action]:
@@ -267,7 +250,7 @@ class HeadSession:
         if code == "removed":
             if not self.number:
                 return self._lose(now, text)  # the head is still removing this node's previous registration
-            self.number = 0
+            self.number = NO_NODE
             self._kept.clear()
             self._tries, self._next_try = [self.head], now
             self.state = State.SEARCHING

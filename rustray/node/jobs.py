@@ -3,26 +3,15 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
 
-from rustray.errors import RustRayError
+from rustray.model.ids import ClientNumber, JobNumber
 from rustray.node.clients import Clients, Setting, WorkerProcess
 from rustray.node.worker_pool import WorkerPool
-from rustray.wire.frames import Message
-
-
-@dataclass(slots=True)
-class Job:
-    """A job with workers on this node. The node keeps an ended job while its detached actors are alive."""
-
-    number: int
-    driver: int
-    # Environment of the workers: "env", "cwd", "sys_path" and "runtime_env" of the driver, "driver" (its client
-    # number), and "session", which all clients of the job receive.
-    place: dict[str, Any]
-    ended: bool = False
+from rustray.wire.messages.client_node import AddClass, ClassesUnused, ClassInfeasible, NeedLeases
+from rustray.wire.messages.directions import NodeToHead
+from rustray.wire.messages.node_head import EndJob, JobInfo, JobStarted, KnownClass
 
 
 @dataclass(eq=False)
@@ -32,44 +21,42 @@ class Jobs:
     Parameters
     ----------
     prestart: number of workers that start with a new job, before its first task.
-    welcome: welcome(client, job, place) sends a driver the number of its job.
+    welcome: sends a driver its job.
     """
 
     _clients: Clients
     _classes: TaskClasses
     _pool: WorkerPool
     _prestart: int
-    _welcome: Callable[[int, int, dict[str, Any]], None]
-    _head: Callable[[Message], None]
-    by_number: dict[int, Job] = field(default_factory=dict, init=False)
-    _detached: dict[bytes, int] = field(default_factory=dict, init=False)
+    _welcome: Callable[[ClientNumber, JobInfo], None]
+    _head: Callable[[NodeToHead], None]
+    by_number: dict[JobNumber, JobInfo] = field(default_factory=dict, init=False)
+    _detached: dict[bytes, JobNumber] = field(default_factory=dict, init=False)
     """Detached actors and their jobs."""
 
-    def on_started(self, client: int, number: int, session: dict[str, Any]) -> None:
-        driver = self._clients.connected.get(client)
+    def on_started(self, message: JobStarted) -> None:
+        job = message.job
+        driver = self._clients.connected.get(job.driver)
         if driver is None:
-            self._head(("job_end", number))
+            self._head(EndJob(job.number))
             return
-        if driver.job == number:
+        if driver.job == job.number:
             return  # the head has sent the message again
-        driver.job = number
-        place = {key: driver.info.get(key) for key in ("env", "cwd", "sys_path", "runtime_env", "warnings")}
-        place |= {"session": session, "driver": client}
-        self.by_number[number] = Job(number, client, place)
-        self._welcome(client, number, place)
-        if driver.info.get("prestart", True):
+        driver.job = job.number
+        self.by_number[job.number] = job
+        self._welcome(job.driver, job)
+        if driver.spec.get("prestart", True):
             for _worker in range(self._prestart):
-                setting = Setting(number, b"", 1, ())
-                self._pool.put_idle(self._pool.start(setting, place))
+                self._pool.put_idle(self._pool.start(Setting(job.number, b"", 1, ()), job))
 
-    def on_job(self, number: int, driver: int, place: dict[str, Any], ended: bool) -> None:
-        self.by_number.setdefault(number, Job(number, driver, {**place, "driver": driver}, ended))
+    def on_job(self, job: JobInfo) -> None:
+        self.by_number.setdefault(job.number, job)
 
-    def on_driver_gone(self, number: int) -> None:
-        self._head(("job_end", number))
+    def on_driver_gone(self, number: JobNumber) -> None:
+        self._head(EndJob(number))
         self.on_ended(number)
 
-    def on_ended(self, number: int) -> None:
+    def on_ended(self, number: JobNumber) -> None:
         """The job has ended. Its workers end too, except the workers that its detached actors need."""
         job = self.by_number.get(number)
         if job is None or job.ended:
@@ -80,7 +67,7 @@ class Jobs:
                 self._end_worker(worker)
         self.forget_if_over(number)
 
-    def _is_over(self, number: int) -> bool:
+    def _is_over(self, number: JobNumber) -> bool:
         return self.by_number[number].ended and number not in self._detached.values()
 
     def reuse(self, worker: WorkerProcess) -> None:
@@ -92,7 +79,7 @@ class Jobs:
     def _end_worker(self, worker: WorkerProcess) -> None:
         self._pool.terminate(worker, "job", "was stopped because its job has ended")
 
-    def forget_if_over(self, number: int) -> None:
+    def forget_if_over(self, number: JobNumber) -> None:
         if number in self.by_number and self._is_over(number):
             if not any(worker.setting.job == number for worker in self._pool.workers.values()):
                 del self.by_number[number]
@@ -106,7 +93,7 @@ class Jobs:
         """Whether a detached actor of a client of this node is alive."""
         return bool(self._detached)
 
-    def keep_for(self, actor: bytes, number: int) -> None:
+    def keep_for(self, actor: bytes, number: JobNumber) -> None:
         """Keep the job for a detached actor. A restart of the actor needs the job's environment."""
         self._detached[actor] = number
 
@@ -128,13 +115,6 @@ class Jobs:
         return False
 
 
-class TaskClass(NamedTuple):
-    """A scheduling class. `spec` is declared in `wire.schema.CLASS`."""
-
-    job: int
-    spec: dict[str, Any]
-
-
 @dataclass(eq=False)
 class TaskClasses:
     """The scheduling classes of this node's clients and of its leases.
@@ -144,35 +124,36 @@ class TaskClasses:
     """
 
     _clients: Clients
-    _head: Callable[[Message], None]
-    by_key: dict[bytes, TaskClass] = field(default_factory=dict, init=False)
+    _head: Callable[[NodeToHead], None]
+    by_key: dict[bytes, AddClass] = field(default_factory=dict, init=False)
     _used: dict[int, set[bytes]] = field(default_factory=dict, init=False)
     """The classes that each client of this node uses."""
     _users: Counter[bytes] = field(default_factory=Counter, init=False)
     _refused: dict[bytes, str] = field(default_factory=dict, init=False)
     """Why a class was refused. Demand for such a class is infeasible."""
 
-    def on_class(self, client: int, key: bytes, spec: dict[str, Any]) -> None:
+    def on_class(self, message: AddClass, client: ClientNumber) -> None:
+        key = message.key
         self._refused.pop(key, None)
         job = self._clients.connected[client].job
         used = self._used.setdefault(client, set())
         if key not in used:
             used.add(key)
             self._users[key] += 1
-        self.add(key, job, spec)
-        self._head(("class", key, job, spec, client))
+        self.by_key[key] = AddClass(key, message.spec, job, client)
+        self._head(self.by_key[key])
 
-    def add(self, key: bytes, job: int, spec: dict[str, Any]) -> None:
+    def add(self, message: AddClass) -> None:
         """Keep a class. The head sends it before the first lease."""
-        self.by_key[key] = TaskClass(job, spec)
+        self.by_key[message.key] = message
 
-    def on_unused(self, client: int, keys: Iterable[bytes]) -> None:
+    def on_unused(self, message: ClassesUnused, client: ClientNumber) -> None:
         """A client no longer uses these classes. If it needs a class later, it sends the class again."""
         used = self._used.get(client, set())
-        self._release([key for key in keys if key in used])
-        used.difference_update(keys)
+        self._release([key for key in message.keys if key in used])
+        used.difference_update(message.keys)
 
-    def on_client_gone(self, client: int) -> None:
+    def on_client_gone(self, client: ClientNumber) -> None:
         self._release(self._used.pop(client, ()))
 
     def _release(self, keys: Iterable[bytes]) -> None:
@@ -183,45 +164,48 @@ class TaskClasses:
                 del self._users[key]
                 unused.append(key)
         if unused:
-            self._head(("unused", unused))
+            self._head(ClassesUnused(unused))
 
-    def refuse(self, client: int, error: RustRayError, key: bytes, *_spec: Any) -> None:
-        """The node or the head refused a class. Its tasks fail with `error`."""
-        self._refused[key] = str(error)
+    def refuse(self, client: ClientNumber, key: bytes, reason: str) -> None:
+        """The node or the head refused a class. Its tasks fail with this reason."""
+        self._refused[key] = reason
         local = self._clients.connected.get(client)
         if local is not None and local.demands.pop(key, 0):
-            self._clients.send(client, ("infeasible", key, str(error)))
+            self._clients.send(client, ClassInfeasible(key, reason))
 
-    def on_unused_everywhere(self, keys: Sequence[bytes]) -> None:
+    def on_unused_everywhere(self, message: ClassesUnused) -> None:
         """No client of the cluster used these classes when the head sent this message."""
-        unused = [key for key in keys if key not in self._users]
+        unused = [key for key in message.keys if key not in self._users]
         jobs = {self.by_key.pop(key).job for key in unused if key in self.by_key}
         for key in unused:
             self._refused.pop(key, None)
         for client in self._clients.connected.values():
             if client.worker is not None and client.worker.actor is None and client.job in jobs:
-                self._clients.send(client.client, ("forget", unused))
+                self._clients.send(client.client, ClassesUnused(unused))
 
-    def report(self, leased: set[bytes]) -> list[tuple[bytes, int, dict[str, Any], bool]]:
-        """Return (key, job, spec, whether a client of this node uses it) for each class, for a new head.
+    def report(self, leased: set[bytes]) -> tuple[KnownClass, ...]:
+        """Return the classes for a new head.
 
         Classes without a client or a lease here are forgotten, because the new head may not know about them.
         """
         self.by_key = {key: cls for key, cls in self.by_key.items() if key in leased or key in self._users}
-        return [(key, cls.job, cls.spec, key in self._users) for key, cls in self.by_key.items()]
+        return tuple(
+            KnownClass(key, cls.job, cls.spec, key in self._users) for key, cls in self.by_key.items()
+        )
 
-    def on_demand(self, client: int, key: bytes, count: int, near: dict[int, int] | None = None) -> None:
+    def on_demand(self, message: NeedLeases, client: ClientNumber) -> None:
+        key, count = message.key, message.count
         if key not in self._refused:
             demands = self._clients.connected[client].demands
             if count:
                 demands[key] = count
             else:
                 demands.pop(key, None)
-            self._head(("demand", key, client, count, near))
+            self._head(NeedLeases(key, count, message.near, client))
         elif count:
-            self._clients.send(client, ("infeasible", key, self._refused[key]))
+            self._clients.send(client, ClassInfeasible(key, self._refused[key]))
 
-    def forget_job(self, job: int) -> None:
+    def forget_job(self, job: JobNumber) -> None:
         for key in [key for key, cls in self.by_key.items() if cls.job == job]:
             del self.by_key[key]
             self._refused.pop(key, None)

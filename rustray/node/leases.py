@@ -10,16 +10,20 @@ import socket
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from rustray.model.ids import node_of
+from msgspec.structs import replace
+
+from rustray.model.ids import NO_NODE, ClientNumber, JobNumber, LeaseNumber, NodeNumber, node_of
 from rustray.node.clients import Client, Clients, Setting, WorkerProcess
 from rustray.node.jobs import Jobs, TaskClasses
 from rustray.node.neighbours import Neighbours
 from rustray.node.relays import Relays
 from rustray.node.worker_pool import WorkerPool
 from rustray.system.processes import has_file_lock
-from rustray.wire.frames import Message
+from rustray.wire.messages import client_node, node_head
+from rustray.wire.messages.directions import NodeToClient, NodeToHead
+from rustray.wire.messages.specs import ClassSpec
 from rustray.wire.page import new_page
 
 log = logging.getLogger(__name__)
@@ -35,7 +39,7 @@ class Lease(NamedTuple):
     """A client may run tasks of the class `key` on a worker. An actor's own lease has client 0 and the actor as key."""
 
     worker: WorkerProcess
-    client: int
+    client: ClientNumber
     key: bytes
 
 
@@ -52,48 +56,52 @@ class Leases:
     _pool: WorkerPool
     _relays: Relays
     _gpus: GpuSlots
-    _head: Callable[[Message], None]
-    _has_declared: Callable[[int], bool]
-    here: dict[int, Lease] = field(default_factory=dict, init=False)
-    of_remote_clients: dict[int, set[int]] = field(default_factory=dict, init=False)
+    _head: Callable[[NodeToHead], None]
+    _has_declared: Callable[[ClientNumber], bool]
+    here: dict[LeaseNumber, Lease] = field(default_factory=dict, init=False)
+    of_remote_clients: dict[ClientNumber, set[LeaseNumber]] = field(default_factory=dict, init=False)
     """The leases of each client of another node."""
     _retries: dict[int, asyncio.TimerHandle] = field(default_factory=dict, init=False)
     """Leases whose workers are to be suspended when they have unlocked their files."""
 
-    def on_grant(self, number: int, key: bytes, client: int) -> None:
+    def on_grant(self, grant: node_head.Grant) -> None:
+        number, key, client = grant.lease, grant.key, grant.client
         cls = self._classes.by_key.get(key)
         if self._clients.is_gone(client) or cls is None or cls.job not in self._jobs.by_number:
-            self._head(("returned", number))
+            self._head(node_head.LeaseReturned(number))
             return
         worker = self.open(number, client, key, cls.job, cls.spec)
         if self._clients.is_ours(client):
             self._clients.connected[client].leases.add(number)
         else:
             self.of_remote_clients.setdefault(client, set()).add(number)
-        message = ("lease", key, number, worker.client)
-        self.open_lease_channel(worker, client, number, message, cls.spec["resources"], cls.spec.get("group"))
+        serve = client_node.Serve(number, client, cls.spec["resources"], cls.spec.get("group"))
+        self.open_lease_channel(worker, serve, client_node.NewLease(key, number, worker.client))
 
-    def refuse_grant(self, text: str, number: int, key: bytes, client: int) -> None:
+    def refuse_grant(self, grant: node_head.Grant, text: str) -> None:
         """A grant failed, and the next grant would fail too. Return the lease and notify the client."""
+        number, key, client = grant.lease, grant.key, grant.client
         local = self._clients.connected.get(client)
         if local is not None:
             local.demands.pop(key, None)
-        self._head(("demand", key, client, 0, None))
-        self._clients.send(client, ("infeasible", key, text))
+        self._head(client_node.NeedLeases(key, 0, None, client))
+        self._clients.send(client, client_node.ClassInfeasible(key, text))
         if number in self.here:
             self.close(number)
         else:
-            self._head(("returned", number))
+            self._head(node_head.LeaseReturned(number))
 
-    def open(self, number: int, client: int, key: bytes, job: int, spec: dict[str, Any]) -> WorkerProcess:
+    def open(
+        self, number: LeaseNumber, client: ClientNumber, key: bytes, job: JobNumber, spec: ClassSpec
+    ) -> WorkerProcess:
         gpus = self._gpus.take(number, spec["resources"].get("GPU", 0.0))
         setting = Setting(job, spec["env_key"], max(1, int(spec["resources"].get("CPU", 1))), gpus)
         worker = self._pool.take_idle(setting, lambda worker: bool(client) or self._may_host(worker))
         if worker is None:
-            place = self._jobs.by_number[job].place
+            info = self._jobs.by_number[job]
             if spec.get("runtime_env") is not None:
-                place = {**place, "runtime_env": spec["runtime_env"]}
-            worker = self._pool.start(setting, place)
+                info = replace(info, environment={**info.environment, "runtime_env": spec["runtime_env"]})
+            worker = self._pool.start(setting, info)
         worker.leases[number] = client
         worker.used = True
         self.here[number] = Lease(worker, client, key)
@@ -109,28 +117,18 @@ class Leases:
         return not self._has_declared(worker.client)
 
     def open_lease_channel(
-        self,
-        worker: WorkerProcess,
-        client: int,
-        number: int,
-        message: Message,
-        resources: dict[str, float],
-        group: tuple[bytes, bool] | None = None,
+        self, worker: WorkerProcess, serve: client_node.Serve, message: NodeToClient
     ) -> None:
         """Connect a worker and a client. A relay connects them if the client belongs to another node.
 
-        Parameters
-        ----------
-        number: of the lease, or of the connection to an actor.
-        message: sent to the client with its end of the connection.
-        resources, group: of each task on this connection. An actor receives them when it starts.
+        The worker receives `serve` with its end of the connection, and the client receives `message` with the other.
         """
-        serve = ("serve", number, client, resources, group)
+        client = serve.client
         if not self._clients.is_ours(client):
             relay, sock, page = self._relays.lend(node_of(client), client, message, worker.client)
             # An actor's caller disconnects without a message. Only the end of its relay shows this.
             worker.relays = {n: other for n, other in worker.relays.items() if self._relays.is_open(other)}
-            worker.relays[number] = relay
+            worker.relays[serve.lease] = relay
             self._clients.send(worker.client, serve, fds=[sock, page])
             os.close(sock)
             os.close(page)
@@ -143,7 +141,7 @@ class Leases:
         ours.close()
         theirs.close()
 
-    def on_return(self, client: int, number: int) -> None:
+    def on_return(self, client: ClientNumber, number: LeaseNumber) -> None:
         lease = self.here.get(number)
         if lease is None:
             return  # the worker has ended
@@ -154,7 +152,7 @@ class Leases:
             return
         self.close(number)
 
-    def close(self, number: int) -> None:
+    def close(self, number: LeaseNumber) -> None:
         worker, client, _key = self.here.pop(number)
         worker.leases.pop(number, None)
         worker.relays.pop(number, None)
@@ -170,30 +168,32 @@ class Leases:
         self._gpus.give_back(number)
         if not worker.leases and not worker.exited and worker.termination is None:
             self._jobs.reuse(worker)  # first, because the head may grant another lease at once
-        self._head(("returned", number))
+        self._head(node_head.LeaseReturned(number))
 
-    def on_client_gone(self, numbers: set[int]) -> None:
+    def on_client_gone(self, numbers: set[LeaseNumber]) -> None:
         """The client of these leases has disconnected. Its workers may still run tasks whose results are not needed."""
         for number in list(numbers):
             self._pool.terminate(self.here[number].worker, "owner", OWNER_ENDED)
 
-    def on_remote_client_gone(self, client: int) -> None:
+    def on_remote_client_gone(self, client: ClientNumber) -> None:
         self.on_client_gone(self.of_remote_clients.get(client, set()))
 
-    def on_node_down(self, node: int) -> None:
+    def on_node_down(self, node: NodeNumber) -> None:
         for client in [client for client in self.of_remote_clients if node_of(client) == node]:
             self.on_remote_client_gone(client)
 
     # -- blocked and suspended workers -----------------------------------------------------------------
 
-    def on_blocked(self, client: int, blocked: bool) -> None:
+    def on_slot_lent(self, message: client_node.SlotLent, client: ClientNumber) -> None:
         worker = self._clients.connected[client].worker
         if worker is not None:
-            worker.blocked = blocked
+            worker.blocked = message.lent
             for number in worker.leases:
-                self._head(("worker_blocked" if blocked else "worker_unblocked", number))
+                self._head(
+                    node_head.LeaseBlocked(number) if message.lent else node_head.LeaseUnblocked(number)
+                )
 
-    def on_suspend(self, number: int, until: float = math.inf) -> None:
+    def on_suspend(self, number: LeaseNumber, until: float = math.inf) -> None:
         """Suspend a worker. If it has locked a file, try again for `LOCK_S`, because other tasks may need the file."""
         lease = self.here.get(number)
         self._retries.pop(number, None)
@@ -206,27 +206,27 @@ class Leases:
                 retry = asyncio.get_running_loop().call_later(RETRY_S, self.on_suspend, number, until)
                 self._retries[number] = retry
                 return
-            self._head(("suspended", number, memory))
-            self._clients.send(lease.client, ("suspended", number, True))
+            self._head(node_head.WorkerSuspended(number, memory))
+            self._clients.send(lease.client, client_node.LeasePaused(number, True))
 
-    def on_resume(self, number: int) -> None:
+    def on_resume(self, number: LeaseNumber) -> None:
         lease = self.here.get(number)
         if number in self._retries:
             self._retries.pop(number).cancel()
         if lease is not None:
             self._pool.resume(lease.worker)
-            self._head(("resumed", number))
-            self._clients.send(lease.client, ("suspended", number, False))
+            self._head(node_head.LeaseResumed(number))
+            self._clients.send(lease.client, client_node.LeasePaused(number, False))
 
-    def on_requeue(self, number: int) -> None:
+    def on_requeue(self, number: LeaseNumber) -> None:
         lease = self.here.get(number)
         if lease is not None:
             self._pool.kill(lease.worker, "requeue", REQUEUED)
 
-    def on_evict(self, number: int, reason: str) -> None:
+    def on_evict(self, number: LeaseNumber) -> None:
         lease = self.here.get(number)
         if lease is not None:
-            self._pool.kill(lease.worker, "evicted", f"was stopped because {reason}")
+            self._pool.kill(lease.worker, "evicted", "was stopped because its placement group was removed")
 
 
 _WHOLE = 1.0 - 1e-9
@@ -239,7 +239,7 @@ class GpuSlots:
         self._free = [1.0] * count
         self._taken: dict[int, list[tuple[int, float]]] = {}
 
-    def take(self, lease: int, amount: float) -> tuple[int, ...]:
+    def take(self, lease: LeaseNumber, amount: float) -> tuple[int, ...]:
         """Return the device numbers for a lease. The scheduler has checked that enough GPUs are free."""
         if amount <= 0:
             return ()
@@ -257,7 +257,7 @@ class GpuSlots:
         self._taken[lease] = [(index, share) for index in chosen]
         return tuple(chosen)
 
-    def give_back(self, lease: int) -> None:
+    def give_back(self, lease: LeaseNumber) -> None:
         for index, share in self._taken.pop(lease, ()):
             self._free[index] = min(1.0, self._free[index] + share)
 
@@ -270,64 +270,65 @@ EARLY_REVOKES = 1_000
 class RemoteLeases:
     _clients: Clients
     _neighbours: Neighbours
-    leases: dict[int, tuple[int, int]] = field(default_factory=dict, init=False)
+    leases: dict[LeaseNumber, tuple[NodeNumber, ClientNumber]] = field(default_factory=dict, init=False)
     """(node, client) of each lease."""
     _names: dict[int, str] = field(default_factory=dict, init=False)
     _revoked_early: dict[int, None] = field(default_factory=dict, init=False)
     """Unknown leases that the head has revoked. They have not arrived yet, or were already returned."""
 
-    def deliver(self, node: int, client: int, message: Message, fds: Sequence[int]) -> bool:
+    def deliver(
+        self, node: NodeNumber, client: ClientNumber, message: NodeToClient, fds: Sequence[int]
+    ) -> bool:
         """Pass a message about a worker of `node` to a client. Return False if the client has disconnected."""
-        op, *fields = message
         local = self._clients.connected.get(client)
         if local is None:
-            if op == "lease":
+            if isinstance(message, client_node.NewLease):
                 # The client disconnected before `node` was in its `nodes`, so `node` was not notified.
-                self._neighbours.send(node, ("client_gone", client))
+                self._neighbours.send(node, node_head.ClientGone(client))
             return False
         local.nodes.add(node)
-        if op == "lease":
-            _key, lease, _worker = fields
-            self.leases[lease] = node, client
-        elif op == "lease_lost":
-            self.leases.pop(fields[0], None)
-        elif op == "actor_channel":
-            local.awaited.pop(fields[0], None)
+        match message:
+            case client_node.NewLease():
+                self.leases[message.lease] = node, client
+            case client_node.LeaseLost():
+                self.leases.pop(message.lease, None)
+            case client_node.ActorConnected():
+                local.awaited.pop(message.actor, None)
         self._clients.send(client, message, fds=fds)
-        if op == "lease" and lease in self._revoked_early:
-            del self._revoked_early[lease]
-            self._clients.send(client, ("revoke", lease))
+        if isinstance(message, client_node.NewLease) and message.lease in self._revoked_early:
+            del self._revoked_early[message.lease]
+            self._clients.send(client, client_node.Revoke(message.lease, client))
         return True
 
-    def on_revoke(self, lease: int) -> None:
+    def on_revoke(self, lease: LeaseNumber) -> None:
         """The head revokes a lease of another node's worker. This message may arrive before the lease itself."""
         if lease not in self.leases:
             self._revoked_early[lease] = None
             while len(self._revoked_early) > EARLY_REVOKES:
                 del self._revoked_early[next(iter(self._revoked_early))]
 
-    def on_return(self, client: int, lease: int) -> None:
-        node, owner = self.leases.get(lease, (0, client))
+    def on_return(self, client: ClientNumber, lease: LeaseNumber) -> None:
+        node, owner = self.leases.get(lease, (NO_NODE, client))
         if owner != client:
             log.warning("client %x returned lease %x, which belongs to client %x", client, lease, owner)
         elif node:
             del self.leases[lease]
-            self._neighbours.send(node, ("return_lease", client, lease))
+            self._neighbours.send(node, client_node.ReturnLease(lease, client))
 
     def on_client_gone(self, client: Client) -> None:
         self.leases = {lease: entry for lease, entry in self.leases.items() if entry[1] != client.client}
         for node in client.nodes:
-            self._neighbours.send(node, ("client_gone", client.client))
+            self._neighbours.send(node, node_head.ClientGone(client.client))
 
-    def on_node_up(self, node: int, name: str) -> None:
+    def on_node_up(self, node: NodeNumber, name: str) -> None:
         self._names[node] = name
 
-    def on_node_down(self, node: int) -> None:
+    def on_node_down(self, node: NodeNumber) -> None:
         name = self._names.pop(node, "")
         text = f"was lost with its node{f' {name}' if name else ''}"
         for lease, (other, client) in list(self.leases.items()):
             if other == node:
                 del self.leases[lease]
-                self._clients.send(client, ("lease_lost", lease, "node", text))
+                self._clients.send(client, client_node.LeaseLost(lease, "node", text))
         for local in self._clients.connected.values():
             local.nodes.discard(node)

@@ -8,12 +8,14 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import psutil
 
 from rustray.system.limits import memory, usable_cpus
 from rustray.system.processes import private_memory, this_place
+from rustray.wire.messages.client_node import NewSeries
+from rustray.wire.messages.node_head import GpuRow, LinkUsage, UsageSample, WorkerMemory
 
 if TYPE_CHECKING:
     from rustray.node.agent import NodeAgent
@@ -105,9 +107,8 @@ class Monitor:
             self._cpus = usable_cpus()
             self._machine.take(now, machine_counters())
         self._samples += 1
-        sample: dict[str, Any] = {
+        values = {
             "time": time.time(),
-            "machine": self._id,
             "cpu": psutil.cpu_percent(),
             "cpus": self._cpus,
             "memory": used,
@@ -123,23 +124,21 @@ class Monitor:
             "store_capacity": store["capacity"],
             "spilled": store["spilled_bytes"],
             "objects": store["objects"],
-            "gpus": self._gpus.rows,
-            "links": self._link_rows(now),
         }
-        node.head(("sample", sample))
+        node.head(UsageSample(self._id, values, self._gpus.rows, self._link_rows(now)))
         if not node.outage.lasts and (message := metrics.take()) is not None:
             node.head(message)
         if not node.outage.lasts and (rows := metrics.custom.take()):
-            node.head(("custom_metrics", rows))
+            node.head(NewSeries(rows))
         self._report_worker_memory()
 
-    def _link_rows(self, now: float) -> list[tuple[int, float, float]]:
+    def _link_rows(self, now: float) -> list[LinkUsage]:
         node = self._node
         links = node.neighbours.links()
         rates = self._links.take(
             now, {str(number): sent + node.store.sent_to(number) for number, _rtt, sent in links}
         )
-        return [(number, rtt, rates[f"{number}_per_s"]) for number, rtt, _sent in links]
+        return [LinkUsage(number, rtt, rates[f"{number}_per_s"]) for number, rtt, _sent in links]
 
     def _report_worker_memory(self) -> None:
         """Send the largest memory of the workers of each class, if it has changed notably."""
@@ -152,17 +151,15 @@ class Monitor:
                     key = node.leases.here[lease].key
                     largest[key] = max(size, largest.get(key, 0))
         reported = self._reported_memory
-        changed = [
-            (key, size)
+        changed = {
+            key: size
             for key, size in largest.items()
             if abs(size - reported.get(key, 0)) > NOTABLE_MEMORY * reported.get(key, 0)
-        ]
+        }
         if changed:
-            node.head(("worker_memory", changed))
+            node.head(WorkerMemory(changed))
             classes = node.classes.by_key
-            self._reported_memory = {key: size for key, size in reported.items() if key in classes} | dict(
-                changed
-            )
+            self._reported_memory = {key: size for key, size in reported.items() if key in classes} | changed
 
     def _check_memory(self) -> None:
         in_use, total = memory()
@@ -194,7 +191,7 @@ class Monitor:
 def machine_counters() -> dict[str, float]:
     """Return the bytes that disks and networks have moved since the start of the machine. Unknown counters are 0."""
     try:
-        disk: Any = psutil.disk_io_counters()
+        disk = psutil.disk_io_counters()
     except (OSError, RuntimeError):
         disk = None  # a container may not see any disk
     try:
@@ -222,8 +219,6 @@ COMMAND = (
     "--format=csv,noheader,nounits",
 )
 
-GpuRow = dict[str, Any]
-"""One GPU: "index", "utilisation" in percent, "memory" and "memory_total" in bytes."""
 Measure = Callable[[], list[GpuRow]]
 
 

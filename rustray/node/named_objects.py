@@ -1,7 +1,7 @@
 """Keeps the objects of named values in the object store of this node.
 
 The client first asks its node to keep an object, and then asks the head to name it. The head also asks nodes to copy
-objects of other nodes (`copy`). The node reports the result to the head.
+objects of other nodes (`CopyObject`). The node reports the result to the head.
 
 The object store regards this part of the node as a client. So this part can hold and read objects.
 """
@@ -13,13 +13,15 @@ import itertools
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
-from rustray.client.records import BLOCK, ERROR
-from rustray.errors.error_packing import pack_owner_died
-from rustray.model.ids import owner_node_of, owner_of
+from rustray.client.records import ERROR
+from rustray.errors.error_packing import pack_owner_died, unpack_error
+from rustray.model.ids import NO_CLIENT, ClientNumber, NodeNumber, owner_node_of, owner_of
 from rustray.node.clients import Clients
 from rustray.node.neighbours import Neighbours
 from rustray.node.object_store import FileRange, StoreService
-from rustray.wire.frames import Message
+from rustray.wire.messages import client_node, node_head
+from rustray.wire.messages.directions import NodeToClient, NodeToHead
+from rustray.wire.messages.node_node import AskNeeded, Needed
 
 UNKEEP_AFTER_S = 2.0
 """Seconds for which an object stays after its version was removed. A program may have found the version just before,
@@ -49,7 +51,7 @@ class NamedObjects:
         store: StoreService,
         is_gateway: bool,
         neighbours: Neighbours,
-        head: Callable[[Message], None],
+        head: Callable[[NodeToHead], None],
     ) -> None:
         self._loop = loop
         self._clients = clients
@@ -67,7 +69,7 @@ class NamedObjects:
         self._writing: dict[int, tuple[bytes, bytes, Callable[[str], None]]] = {}
         """The arguments of `write`, by the number of the request for a block."""
         self._requests = itertools.count(1)
-        self._replicas: dict[bytes, tuple[int, list[int]]] = {}
+        self._replicas: dict[bytes, tuple[int, list[NodeNumber]]] = {}
         """For each unnamed object that needs several copies: their number, and the first nodes that had one at the last
         check."""
         self._backups: set[bytes] = set()
@@ -76,38 +78,32 @@ class NamedObjects:
         """The backups whose owner node is lost, and the number of checks since a node needed them."""
         self._needed: set[bytes] = set()
         """The orphans that other nodes need, according to their answers since the last check."""
-        self._asked: set[int] = set()
+        self._asked: set[NodeNumber] = set()
         """The nodes that have not answered yet which orphans they need."""
-        self._locating: dict[bytes, list[int]] = {}
+        self._locating: dict[bytes, list[ClientNumber]] = {}
         """The clients that wait for an object whose owner node is lost."""
 
     # -- objects ---------------------------------------------------------------------------------------
 
-    def on_keep(self, client: int, request: int, oid: bytes) -> None:
-        """A client is about to name an object."""
+    def on_keep(self, client: ClientNumber, oid: bytes, answer: Callable[[list[NodeNumber]], None]) -> None:
+        """A client is about to name an object. Answer with the nodes that keep it."""
         self.keep(oid, client)
-        nodes = [] if self._is_gateway else [self._clients.node]
-
-        def answer() -> None:
-            self._clients.send(client, ("answer", request, True, nodes))
-
-        if nodes:
-            self._copy_contents(oid, answer)
+        if self._is_gateway:
+            answer([])
         else:
-            answer()
+            self._copy_contents(oid, lambda: answer([self._clients.node]))
 
-    def keep(self, oid: bytes, client: int = 0) -> None:
-        """Keep an object until the head sends `unkeep`."""
+    def keep(self, oid: bytes, client: ClientNumber = NO_CLIENT) -> None:
+        """Keep an object until the head sends `Unkeep`."""
         if (timer := self._unkeeping.pop(oid, None)) is not None:
             timer.cancel()
         self._kept[oid] = client or self._kept.get(oid, 0)
         self._store.keep(oid)
 
-    def on_unkeep(self, oids: Sequence[bytes], removed: bool) -> None:
-        """Forget these objects. If `removed`, no named value needs them. Otherwise other nodes keep them."""
-        for oid in oids:
+    def on_unkeep(self, message: node_head.Unkeep) -> None:
+        for oid in message.objects:
             if oid in self._kept and oid not in self._unkeeping:
-                if removed and oid in self._backups and self._neighbours.is_down(owner_node_of(oid)):
+                if message.removed and oid in self._backups and self._neighbours.is_down(owner_node_of(oid)):
                     self._adopt(oid)  # refs to the removed version remain valid
                 self._unkeeping[oid] = self._loop.call_later(UNKEEP_AFTER_S, self._unkeep, oid)
 
@@ -120,25 +116,26 @@ class NamedObjects:
         """The objects that this node keeps. Before it leaves, the head lets other nodes copy them."""
         return set(self._kept)
 
-    def on_client_gone(self, client: int) -> None:
+    def on_client_gone(self, client: ClientNumber) -> None:
         """A client has ended. The head may not know some of its objects."""
         own = [oid for oid, owner in self._kept.items() if owner == client]
         self._kept.update(dict.fromkeys(own, 0))
         self._ask(own)
 
     def on_joined(self) -> None:
-        """The node has joined a head. The previous head may have failed before it sent `unkeep`."""
+        """The node has joined a head. The previous head may have failed before it sent `Unkeep`."""
         self._ask([oid for oid, owner in self._kept.items() if not owner])
         if self._backups:
-            self._head(("backups", list(self._backups), True))
+            self._head(node_head.Backups(list(self._backups), True))
 
     def _ask(self, oids: list[bytes]) -> None:
-        """Ask the head which objects are still needed. It answers with `unkeep`."""
+        """Ask the head which objects are still needed. It answers with `Unkeep`."""
         if oids := [oid for oid in oids if oid in self._kept]:
-            self._head(("kept", oids))
+            self._head(node_head.CheckKept(oids))
 
-    def on_copy(self, oid: bytes, keep: bool) -> None:
+    def on_copy(self, message: node_head.CopyObject) -> None:
         """Copy an object of another node. Without `keep`, the copy is removed after the last reference."""
+        oid, keep = message.object, message.keep
         if keep:
             self.keep(oid)
             self._loop.call_later(CHECK_COPY_S, self._ask, [oid])
@@ -146,7 +143,7 @@ class NamedObjects:
         def copied(ok: bool) -> None:
             if ok:
                 self._add_backups(oid, with_contents=not keep)  # a named value keeps its contents itself
-            self._head(("copied", oid, ok))
+            self._head(node_head.Copied(oid, ok))
 
         self._copy_here(oid, copied)
 
@@ -176,11 +173,11 @@ class NamedObjects:
         for inner in list(missing):
             self._copy_here(inner, lambda _ok, inner=inner: copied(inner))  # type: ignore[misc]
 
-    def on_replicate(self, _client: int, oid: bytes, replicas: int) -> None:
+    def on_replicate(self, message: client_node.KeepReplicas, _client: ClientNumber) -> None:
         """Several nodes must have a copy of an object without a name, as long as there are references to it."""
         if not self._replicas:
             self._loop.call_soon(self._check_replicas)
-        self._replicas[oid] = replicas, []
+        self._replicas[message.object] = message.replicas, []
 
     def _check_replicas(self) -> None:
         for oid, (replicas, before) in list(self._replicas.items()):
@@ -189,7 +186,7 @@ class NamedObjects:
                 del self._replicas[oid]
             elif nodes and (len(nodes) < replicas or nodes[:replicas] != before):
                 self._replicas[oid] = replicas, nodes[:replicas]
-                self._head(("replicate", oid, nodes, replicas))
+                self._head(node_head.Replicate(oid, nodes, replicas))
         if self._replicas:
             self._loop.call_later(CHECK_REPLICAS_S, self._check_replicas)
 
@@ -223,17 +220,24 @@ class NamedObjects:
         self._writing[request] = oid, data, then
         self._store.do(self._store.ledger.reserve(self._number, request, len(data)))
 
-    def _receive(self, message: Message) -> None:
+    def _receive(self, message: NodeToClient) -> None:
         """Handle an answer of the object store."""
-        op, *fields = message
-        if op in ("object", "no_room"):
-            then, *others = self._reading.pop(fields[0])
-            for other in others:
-                self._read(fields[0], other)  # each of them ends its own reading
-            then(self._store.place_of(*fields[2]) if op == "object" and fields[1] == BLOCK else None)
-        elif op in ("block", "full"):
-            oid, data, written = self._writing.pop(fields[0])
-            written(self._store.add_bytes(oid, data, *fields[1:3]) if op == "block" else fields[1])
+        match message:
+            case client_node.ObjectInBlock() | client_node.ObjectValue() | client_node.NoRoom():
+                then, *others = self._reading.pop(message.object)
+                for other in others:
+                    self._read(message.object, other)  # each of them ends its own reading
+                then(
+                    self._store.place_of(message.location)
+                    if isinstance(message, client_node.ObjectInBlock)
+                    else None
+                )
+            case client_node.Allocated():
+                oid, data, written = self._writing.pop(message.request)
+                written(self._store.add_bytes(oid, data, message.segment, message.offset))
+            case client_node.Answer(error=bytes(error)):
+                _oid, _data, written = self._writing.pop(message.request)
+                written(str(unpack_error(error)))
 
     # -- objects whose owner node is lost --------------------------------------------------------------
 
@@ -251,9 +255,9 @@ class NamedObjects:
                 if self._neighbours.is_down(owner_node_of(inner)):
                     self._adopt(inner)
         if new:
-            self._head(("backups", new, True))
+            self._head(node_head.Backups(new, True))
 
-    def on_node_down(self, node: int) -> None:
+    def on_node_down(self, node: NodeNumber) -> None:
         """Keep the backups of the objects of a lost node. Call this before the object store drops them."""
         for oid in list(self._backups):
             if owner_node_of(oid) == node:
@@ -278,26 +282,25 @@ class NamedObjects:
             if self._orphans:
                 self._asked = set(self._neighbours.numbers)
                 for node in self._asked:
-                    self._neighbours.send(node, ("ask_needed", list(self._orphans)))
+                    self._neighbours.send(node, AskNeeded(list(self._orphans)))
         is_missing = self._store.ledger.is_missing
         if dropped := [oid for oid in self._backups if oid not in self._orphans and is_missing(oid)]:
             self._backups.difference_update(dropped)
-            self._head(("backups", dropped, False))
+            self._head(node_head.Backups(dropped, False))
         if self._backups:
             self._loop.call_later(CHECK_BACKUPS_S, self._check_backups)
 
     def _find_needed(self, oids: Iterable[bytes]) -> list[bytes]:
         return self._store.ledger.federation.find_needed(oids, self._number)
 
-    def on_ask_needed(self, node: int, oids: Sequence[bytes]) -> None:
-        """Another node keeps these objects, and asks which of them this node needs."""
-        self._neighbours.send(node, ("needed", self._find_needed(oids)))
+    def on_ask_needed(self, message: AskNeeded, node: NodeNumber) -> None:
+        self._neighbours.send(node, Needed(self._find_needed(message.objects)))
 
-    def on_needed(self, node: int, oids: Sequence[bytes]) -> None:
+    def on_needed(self, message: Needed, node: NodeNumber) -> None:
         self._asked.discard(node)
-        self._needed.update(oids)
+        self._needed.update(message.objects)
 
-    def locate(self, client: int, oid: bytes) -> bool:
+    def locate(self, client: ClientNumber, oid: bytes) -> bool:
         """A client needs an object whose owner has ended. Return whether another node may have it."""
         owner = owner_of(oid)
         if self._clients.is_ours(owner) or not self._clients.is_gone(owner):
@@ -305,13 +308,13 @@ class NamedObjects:
         waiting = self._locating.setdefault(oid, [])
         waiting.append(client)
         if len(waiting) == 1:
-            self._head(("locate", oid))
+            self._head(node_head.Locate(oid))
         return True
 
-    def on_located(self, oid: bytes, nodes: Sequence[int]) -> None:
-        """The head reports which nodes have the object."""
+    def on_located(self, message: node_head.Located) -> None:
+        oid, nodes = message.object, message.nodes
         for client in self._locating.pop(oid, ()):
             if nodes:
                 self._store.do(self._store.ledger.federation.want_from(client, oid, nodes))
             else:
-                self._clients.send(client, ("object", oid, ERROR, pack_owner_died(oid)))
+                self._clients.send(client, client_node.ObjectValue(oid, ERROR, pack_owner_died(oid)))

@@ -21,9 +21,11 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol
 
 from rustray.errors import RustRayError
-from rustray.wire.frames import Message
-from rustray.wire.messages.tables import NODE_TO_NODE
-from rustray.wire.schema import check_message
+from rustray.model.ids import NodeNumber
+from rustray.wire.messages import Dispatcher, Message
+from rustray.wire.messages.directions import NodeToNode
+from rustray.wire.messages.node_head import Ack, Epoch, Ping, Pong
+from rustray.wire.messages.node_node import Accepted, NeighbourHello, PullHello
 
 if TYPE_CHECKING:
     from rustray.wire.channels import Channel
@@ -40,19 +42,19 @@ ACK_EVERY = 32
 class Dial(Protocol):
     """Opens a channel to an address. Raises RustRayError if no node answers there."""
 
-    async def __call__(self, address: str, hello: Message, *, bulk: bool = False) -> Channel: ...
+    async def __call__(self, address: str, hello: NodeToNode, *, bulk: bool = False) -> Channel: ...
 
 
 @dataclass(eq=False, slots=True)
 class _Neighbour:
-    number: int
+    number: NodeNumber
     address: str = ""
     # The channel on which this node sends.
     channel: Channel | None = None
     connected: bool = False  # the other node has accepted the channel
     dialing: asyncio.Task[None] | None = None
     tries: int = 0  # number of dials since the last accepted channel
-    outbox: deque[Message] = field(default_factory=deque)  # messages without an acknowledgement
+    outbox: deque[NodeToNode] = field(default_factory=deque)  # messages without an acknowledgement
     outbox_start: int = 0  # the number of messages that the other node has acknowledged
     last_answer: float = 0.0  # time of the last answer, or of the first message that waits for an answer
     rtt: float | None = None
@@ -80,8 +82,8 @@ class Neighbours:
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        number: int,
-        older: Collection[int] = (),
+        number: NodeNumber,
+        older: Collection[NodeNumber] = (),
         dial: Dial | None = None,
         on_epoch: Callable[[int], None] = lambda _epoch: None,
     ) -> None:
@@ -91,18 +93,14 @@ class Neighbours:
         self._open = dial
         self._on_epoch = on_epoch
         self.epoch = 0
-        self._handlers: dict[str, Callable[..., None]] = {}
-        self._on_down: Callable[[int], None] = lambda _node: None
-        self._nodes: dict[int, _Neighbour] = {}
-        self._down: set[int] = set()
+        self.handlers = Dispatcher[[NodeNumber]]()
+        self._on_down: Callable[[NodeNumber], None] = lambda _node: None
+        self._nodes: dict[NodeNumber, _Neighbour] = {}
+        self._down: set[NodeNumber] = set()
         self._closed = False
 
-    def serve(self, handlers: dict[str, Callable[..., None]], on_down: Callable[[int], None]) -> None:
-        """Start handling messages from other nodes.
-
-        A handler is called with (node, *fields), and `on_down` with the number of a node that has left the cluster.
-        """
-        self._handlers = handlers
+    def serve(self, on_down: Callable[[NodeNumber], None]) -> None:
+        """Call `on_down` for each node that leaves the cluster. `handlers` receives the messages of other nodes."""
         self._on_down = on_down
 
     @property
@@ -112,14 +110,14 @@ class Neighbours:
 
     # -- the nodes of the cluster ----------------------------------------------------------------------
 
-    def add(self, number: int, address: str) -> None:
+    def add(self, number: NodeNumber, address: str) -> None:
         if number != self.number and number not in self._down:
             node = self._node(number)
             node.address = address
             if node.outbox:
                 self._dial(node)
 
-    def remove(self, number: int) -> None:
+    def remove(self, number: NodeNumber) -> None:
         if number in self._down:
             return
         self._down.add(number)
@@ -128,20 +126,20 @@ class Neighbours:
             self._disconnect(node)
         self._on_down(number)
 
-    def keep_only(self, numbers: Iterable[int]) -> None:
+    def keep_only(self, numbers: Iterable[NodeNumber]) -> None:
         """Remove all other nodes. They left the cluster while this node had no head."""
         for number in self._nodes.keys() - set(numbers):
             self.remove(number)
 
     @property
-    def numbers(self) -> list[int]:
+    def numbers(self) -> list[NodeNumber]:
         """The running nodes except this one."""
         return list(self._nodes)
 
-    def is_down(self, number: int) -> bool:
+    def is_down(self, number: NodeNumber) -> bool:
         return number in self._down or (number < self.number and number not in self.older)
 
-    def _node(self, number: int) -> _Neighbour:
+    def _node(self, number: NodeNumber) -> _Neighbour:
         """Return the node. Its messages may arrive before the head reports the node."""
         node = self._nodes.get(number)
         if node is None:
@@ -154,7 +152,7 @@ class Neighbours:
         for node in self._nodes.values():
             for channel in (node.channel if node.connected else None, node.incoming):
                 if channel is not None:
-                    channel.send(("epoch", epoch))
+                    channel.send(Epoch(epoch))
 
     def _check_epoch(self, epoch: int) -> None:
         if epoch > self.epoch:
@@ -162,7 +160,7 @@ class Neighbours:
 
     # -- sending ---------------------------------------------------------------------------------------
 
-    def send(self, number: int, *messages: Message) -> None:
+    def send(self, number: NodeNumber, *messages: NodeToNode) -> None:
         """Send messages in order. They are discarded if the node is down."""
         if self._closed or self.is_down(number):
             return
@@ -175,7 +173,7 @@ class Neighbours:
         elif node.address:
             self._dial(node)
 
-    async def open_bulk(self, number: int, hello: Message) -> Channel:
+    async def open_bulk(self, number: NodeNumber, hello: PullHello) -> Channel:
         assert self._open is not None
         node = self._nodes.get(number)
         return await self._open(node.address if node is not None else "", hello, bulk=True)
@@ -193,7 +191,7 @@ class Neighbours:
                 node.tries += 1
                 try:
                     channel = await self._open(
-                        node.address, ("neighbour", self.number, self.epoch, node.number)
+                        node.address, NeighbourHello(self.number, self.epoch, node.number)
                     )
                 except RustRayError as error:
                     log.info("cannot reach node %d at %s: %s", node.number, node.address, error)
@@ -210,19 +208,20 @@ class Neighbours:
 
     def _on_answers(self, node: _Neighbour, channel: Channel, messages: list[Message]) -> None:
         node.last_answer = self._loop.time()
-        for op, value in messages:
-            if op == "ack":
-                node.on_acknowledged(value)
-            elif op == "accepted":
-                node.connected = True
-                node.tries = 0
-                node.on_acknowledged(value)
-                if node.outbox:
-                    channel.send(*node.outbox)
-            elif op == "epoch":
-                self._check_epoch(value)
-            elif op == "pong":
-                node.rtt = node.last_answer - value
+        for message in messages:
+            match message:
+                case Ack():
+                    node.on_acknowledged(message.number)
+                case Accepted():
+                    node.connected = True
+                    node.tries = 0
+                    node.on_acknowledged(message.received)
+                    if node.outbox:
+                        channel.send(*node.outbox)
+                case Epoch():
+                    self._check_epoch(message.epoch)
+                case Pong():
+                    node.rtt = node.last_answer - message.time
 
     def _on_closed(self, node: _Neighbour, channel: Channel, reason: str) -> None:
         if node.channel is not channel:
@@ -235,9 +234,8 @@ class Neighbours:
 
     # -- receiving -------------------------------------------------------------------------------------
 
-    def on_channel(self, channel: Channel, hello: Message) -> None:
-        """Another node has opened a channel with ("neighbour", its number, its epoch, the expected number)."""
-        number, epoch, expected = (int(field) for field in hello[1:])
+    def on_channel(self, channel: Channel, hello: NeighbourHello) -> None:
+        number, epoch, expected = hello.number, hello.epoch, hello.expected
         if expected != self.number:
             channel.close(f"this is node {self.number}, not node {expected}")
             return
@@ -251,7 +249,7 @@ class Neighbours:
         channel.on_messages = lambda messages: self._on_messages(node, channel, messages)
         channel.on_closed = lambda _reason: self._on_incoming_closed(node, channel)
         node.acknowledged = node.received
-        channel.send(("accepted", node.received), ("epoch", self.epoch))
+        channel.send(Accepted(node.received), Epoch(self.epoch))
         self._check_epoch(epoch)
 
     def _on_incoming_closed(self, node: _Neighbour, channel: Channel) -> None:
@@ -262,28 +260,27 @@ class Neighbours:
         for message in messages:
             if node.incoming is not channel or node.number in self._down:
                 return
-            if message[0] == "epoch":
-                self._check_epoch(message[1])
-            elif message[0] == "ping":
-                channel.send(("pong", message[1]))
+            if isinstance(message, Epoch):
+                self._check_epoch(message.epoch)
+            elif isinstance(message, Ping):
+                channel.send(Pong(message.time))
             else:
                 node.received += 1
                 self._handle(node.number, message)
         if node.received - node.acknowledged >= ACK_EVERY:
             self._acknowledge(node)
 
-    def _handle(self, number: int, message: Message) -> None:
+    def _handle(self, number: NodeNumber, message: Message) -> None:
         try:
-            check_message(NODE_TO_NODE, message)
-            self._handlers[message[0]](number, *message[1:])
+            self.handlers(message, number)
         except Exception:
             # A defect in RustRay. Later messages belong to other tasks and objects, so they are handled as usual.
-            log.exception("handling the message %r of node %d failed", message[0], number)
+            log.exception("handling the message %s of node %d failed", type(message).__name__, number)
 
     def _acknowledge(self, node: _Neighbour) -> None:
         if node.incoming is not None and node.received > node.acknowledged:
             node.acknowledged = node.received
-            node.incoming.send(("ack", node.received))
+            node.incoming.send(Ack(node.received))
 
     def tick(self) -> None:
         for node in self._nodes.values():
@@ -293,9 +290,9 @@ class Neighbours:
         now = self._loop.time()
         for node in self._nodes.values():
             if node.connected and node.channel is not None:
-                node.channel.send(("ping", now))
+                node.channel.send(Ping(now))
 
-    def links(self) -> list[tuple[int, float, int]]:
+    def links(self) -> list[tuple[NodeNumber, float, int]]:
         """Return (node, round trip in seconds, bytes sent) for each connected node."""
         return [
             (node.number, node.rtt, node.channel.sent)
@@ -303,7 +300,7 @@ class Neighbours:
             if node.channel is not None and node.rtt is not None
         ]
 
-    def unreachable(self) -> list[int]:
+    def unreachable(self) -> list[NodeNumber]:
         limit = self._loop.time() - UNREACHABLE_S
         return [n for n, node in self._nodes.items() if node.outbox and node.last_answer < limit]
 

@@ -11,15 +11,14 @@ import os
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from rustray.client.records import BLOCK, ERROR
+from rustray.client.records import ERROR
 from rustray.errors import ObjectStoreFullError, error_packing
-from rustray.model.ids import NODE_SHIFT
+from rustray.model.ids import NODE_SHIFT, ClientNumber, NodeNumber
 from rustray.node.transfer import Place, Puller, Source
 from rustray.store.ledger import Ledger
 from rustray.store.records import (
-    IN_BLOCK,
     OWNER_DIED,
     STORE_FULL,
     VALUE_LOST,
@@ -41,7 +40,10 @@ from rustray.store.shared_memory import SegmentFile, StoreError, copy_range, cre
 from rustray.system.files import is_in_memory
 from rustray.system.limits import memory
 from rustray.system.memory import keep_big_buffers, memory_folder
-from rustray.wire.frames import Message
+from rustray.wire.messages import Dispatcher, client_node
+from rustray.wire.messages.directions import NodeToClient, StoreToStore
+from rustray.wire.messages.node_node import PullHello, StoreMessages
+from rustray.wire.messages.specs import Location
 
 if TYPE_CHECKING:
     from rustray.node.neighbours import Neighbours
@@ -49,7 +51,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-Handler = Callable[..., None]
 FileRange = tuple[int, int, int]
 """A file descriptor, and an offset and a size in bytes."""
 
@@ -97,7 +98,7 @@ class StoreService:
         spill_folder: str,
         send: Callable[..., None],
         neighbours: Neighbours,
-        locate: Callable[[int, bytes], bool] = lambda _client, _oid: False,
+        locate: Callable[[ClientNumber, bytes], bool] = lambda _client, _oid: False,
     ) -> None:
         self._loop = loop
         self._locate = locate
@@ -125,7 +126,7 @@ class StoreService:
         self._mapped: dict[int, set[int]] = {}  # the clients that have mapped each segment
         self._clients: set[int] = set()
         # The last two client numbers of a node are never assigned. The ledger uses the last one for prefetching.
-        self.keeper = (neighbours.number + 1 << NODE_SHIFT) - 2
+        self.keeper = ClientNumber((neighbours.number + 1 << NODE_SHIFT) - 2)
         self.ledger.connect(self.keeper)
         self._kept: set[bytes] = set()
         self._owner_timer: asyncio.TimerHandle | None = None
@@ -134,39 +135,53 @@ class StoreService:
         """The channels on which each node copies objects from here."""
         # Creating a file, copying an object to disk and freeing memory take long.
         self._io = ThreadPoolExecutor(IO_THREADS, "rustray-store")
-        self.handlers = self._handlers()
 
-    def _handlers(self) -> dict[str, Handler]:
-        ledger = self.ledger
+    def serve(self, handlers: Dispatcher[[ClientNumber]]) -> None:
+        """Add the handlers for the messages of clients."""
+        on, do, ledger = handlers.on, self.do, self.ledger
+        on(
+            client_node.Allocate,
+            lambda message, client: do(ledger.reserve(client, message.request, message.size, message.count)),
+        )
+        on(client_node.Seal, self._on_seal)
+        on(
+            client_node.Abandon,
+            lambda message, client: do(ledger.abandon(client, message.segment, message.offset)),
+        )
+        on(client_node.Declare, lambda message, client: do(ledger.declare(client, message.object)))
+        on(client_node.Publish, self._on_publish)
+        on(client_node.Retract, lambda message, client: do(ledger.retract(client, message.objects)))
+        on(client_node.Want, lambda message, client: do(ledger.want(client, message.object)))
+        on(client_node.Unread, lambda message, client: do(ledger.unread(client, message.object)))
+        on(client_node.RetireBlock, lambda message, client: do(ledger.retire(client, message.object)))
+        on(client_node.Hold, lambda message, client: do(ledger.hold(client, message.objects)))
+        on(client_node.Release, lambda message, client: do(ledger.release(client, message.objects)))
+        on(
+            client_node.HoldFor,
+            lambda message, client: do(ledger.hold_for(client, message.client, message.objects)),
+        )
+        on(
+            client_node.PrefetchOn,
+            lambda message, client: do(ledger.prefetch(client, message.node, message.objects)),
+        )
+        on(client_node.MapSegment, self._on_map)
 
-        def carry_out(decide: Callable[..., Iterable[Action]]) -> Handler:
-            return lambda *fields: self.do(decide(*fields))
+    def _on_seal(self, seal: client_node.Seal, client: ClientNumber) -> None:
+        self.do(
+            self.ledger.seal(
+                client, seal.object, *seal.location, seal.contains, seal.holder, origin=seal.origin
+            )
+        )
 
-        return {
-            "alloc": carry_out(ledger.reserve),
-            "seal": lambda client, oid, segment, offset, size, contains, holder, origin: self.do(
-                ledger.seal(client, oid, segment, offset, size, contains, holder, origin=origin)
-            ),
-            "abandon": carry_out(ledger.abandon),
-            "declare": carry_out(ledger.declare),
-            "publish": carry_out(ledger.publish),
-            "retract": carry_out(ledger.retract),
-            "want": carry_out(ledger.want),
-            "unread": carry_out(ledger.unread),
-            "retire": carry_out(ledger.retire),
-            "hold": carry_out(ledger.hold),
-            "release": carry_out(ledger.release),
-            "hold_for": carry_out(ledger.hold_for),
-            "prefetch": carry_out(ledger.prefetch),
-            "map": self._on_map,
-        }
+    def _on_publish(self, value: client_node.Publish, client: ClientNumber) -> None:
+        self.do(self.ledger.publish(client, value.object, value.status, value.payload, value.contains))
 
     # -- other nodes -----------------------------------------------------------------------------------
 
-    def on_objects(self, node: int, messages: list[Message]) -> None:
-        self.do(self.ledger.federation.receive(node, messages))
+    def on_store_messages(self, batch: StoreMessages, node: NodeNumber) -> None:
+        self.do(self.ledger.federation.receive(node, batch.messages))
 
-    def on_node_down(self, node: int) -> None:
+    def on_node_down(self, node: NodeNumber) -> None:
         self.do(self.ledger.federation.node_down(node))
         puller = self._pullers.pop(node, None)
         if puller is not None:
@@ -175,9 +190,8 @@ class StoreService:
             source.close()
         self._loop.call_later(FORGET_AFTER_S, lambda: self.do(self.ledger.federation.forget_node(node)))
 
-    def on_channel(self, channel: Channel, hello: Message) -> None:
-        """Another node has opened a channel with ("pull", its number), to copy objects from here."""
-        node = int(hello[1])
+    def on_channel(self, channel: Channel, node: NodeNumber) -> None:
+        """Another node has opened a channel, to copy objects from here."""
         if self._neighbours.is_down(node):
             channel.close(f"node {node} no longer belongs to the cluster")
             return
@@ -185,10 +199,10 @@ class StoreService:
         sources[:] = [source for source in sources if not source.channel.closed]
         sources.append(Source(channel, partial(self._place_for, node)))
 
-    def sent_to(self, node: int) -> int:
+    def sent_to(self, node: NodeNumber) -> int:
         return sum(source.channel.sent for source in self._sources.get(node, ()))
 
-    def _place_for(self, node: int, oid: bytes) -> Place | None:
+    def _place_for(self, node: NodeNumber, oid: bytes) -> Place | None:
         place = self.ledger.federation.block_for(node, oid)
         if place is None:
             return None
@@ -198,7 +212,7 @@ class StoreService:
     def _pull(self, action: Pull) -> None:
         puller = self._pullers.get(action.node)
         if puller is None:
-            hello = ("pull", self._neighbours.number)
+            hello = PullHello(self._neighbours.number)
             dial = partial(self._neighbours.open_bulk, action.node, hello)
             puller = self._pullers[action.node] = Puller(self._loop, dial, self._on_pulled)
         puller.pull(action.oid, (self._segments[action.segment], action.offset, action.size))
@@ -214,11 +228,11 @@ class StoreService:
 
     # -- objects that outlive their programs ----------------------------------------------------------
 
-    def borrow(self, client: int, actor: bytes, oids: Iterable[bytes]) -> None:
+    def borrow(self, client: ClientNumber, actor: bytes, oids: Iterable[bytes]) -> None:
         self.do(self.ledger.borrow(client, actor, list(oids)))
 
-    def place_of(self, segment: int, offset: int, size: int) -> FileRange:
-        return self._segments[segment].fd, offset, size
+    def place_of(self, location: Location) -> FileRange:
+        return self._segments[location.segment].fd, location.offset, location.size
 
     def add_file(self, oid: bytes, file: int, size: int) -> None:
         """Make the content of a file the value of an object. Clients map the file, and nobody writes to it."""
@@ -247,13 +261,13 @@ class StoreService:
             self._kept.discard(oid)
             self.do(self.ledger.release(self.keeper, [oid]))
 
-    def connect(self, client: int) -> None:
+    def connect(self, client: ClientNumber) -> None:
         if self._owner_timer is None:
             self._owner_timer = self._loop.call_later(ASK_OWNERS_S, self._ask_owners)
         self._clients.add(client)
         self.do(self.ledger.connect(client))
 
-    def disconnect(self, client: int) -> None:
+    def disconnect(self, client: ClientNumber) -> None:
         self._clients.discard(client)
         self.do(self.ledger.disconnect(client))
         for clients in self._mapped.values():
@@ -263,77 +277,84 @@ class StoreService:
         self.do(self.ledger.ask_owners())
         self._owner_timer = self._loop.call_later(ASK_OWNERS_S, self._ask_owners) if self._clients else None
 
-    def _on_map(self, client: int, request: int, segment: int) -> None:
+    def _on_map(self, message: client_node.MapSegment, client: ClientNumber) -> None:
+        segment = message.segment
         if segment not in self._segments:
             raise InvalidRequest(f"client {client:x} wants to map segment {segment}, which does not exist")
         file = self._segments[segment]
         self._mapped.setdefault(segment, set()).add(client)
-        self._send(client, ("segment", request, file.size), fds=[file.fd])
+        self._send(client, client_node.SegmentOpened(message.request, file.size), fds=[file.fd])
 
     # -- actions of the ledger -------------------------------------------------------------------------
 
     def do(self, actions: Iterable[Action]) -> None:
-        to_nodes: dict[int, list[Message]] = {}
+        to_nodes: dict[NodeNumber, list[StoreToStore]] = {}
         for action in actions:
             if type(action) is Deliver:
                 self._deliver(action)
             elif type(action) is Freed:
-                self._send(action.owner, ("freed", action.oids))
+                self._send(action.owner, client_node.ObjectsFreed(action.oids))
             elif type(action) is Granted:
-                block = ("block", action.request, action.segment, action.offset, action.size, action.count)
+                block = client_node.Allocated(
+                    action.request, action.segment, action.offset, action.size, action.count
+                )
                 self._send(action.client, block)
             elif type(action) is SendToNode:
                 to_nodes.setdefault(action.node, []).append(action.message)
             else:
                 self._do_rare(action)
         for node, messages in to_nodes.items():
-            self._neighbours.send(node, ("objects", messages))
+            self._neighbours.send(node, StoreMessages(messages))
 
     def _deliver(self, action: Deliver) -> None:
-        status, payload = action.status, action.payload
-        if status == STORE_FULL:
-            error = error_packing.pack_system_error(ObjectStoreFullError(str(payload)))
-            self._send(action.client, ("no_room", action.oid, error))
-            return
-        if status == IN_BLOCK:
-            status = BLOCK
-            if self._segments[payload[0]].is_on_disk:
-                self.restored += action.payload[2]
+        oid, status, payload = action.oid, action.status, action.payload
+        message: NodeToClient
+        if isinstance(payload, Location):
+            if self._segments[payload.segment].is_on_disk:
+                self.restored += payload.size
+            message = client_node.ObjectInBlock(oid, payload)
+        elif status == STORE_FULL:
+            message = client_node.NoRoom(
+                oid, error_packing.pack_system_error(ObjectStoreFullError(str(payload)))
+            )
         elif status == OWNER_DIED:
-            if self._locate(action.client, action.oid):
+            if self._locate(action.client, oid):
                 return
-            status, payload = ERROR, error_packing.pack_owner_died(action.oid)
-        elif status == VALUE_LOST:
-            status, payload = ERROR, error_packing.pack_object_lost(action.oid)
-        self._send(action.client, ("object", action.oid, status, payload))
+            message = client_node.ObjectValue(oid, ERROR, error_packing.pack_owner_died(oid))
+        elif status == VALUE_LOST or isinstance(payload, str):
+            message = client_node.ObjectValue(oid, ERROR, error_packing.pack_object_lost(oid))
+        else:
+            message = client_node.ObjectValue(oid, status, payload)
+        self._send(action.client, message)
 
     def _do_rare(self, action: Action) -> None:
         if isinstance(action, Refused):
-            self._send(action.client, ("full", action.request, action.text))
+            error = error_packing.pack_system_error(ObjectStoreFullError(action.text))
+            self._send(action.client, client_node.Answer(action.request, error=error))
         elif isinstance(action, Delayed):
             request = action.request
             self._loop.call_later(ROOM_S, lambda: self.do(self.ledger.refuse(request)))
         elif isinstance(action, Recover):
-            self._send(action.owner, ("recover", action.oid))
+            self._send(action.owner, client_node.RecoverObject(action.oid))
         elif isinstance(action, CreateSegment):
             if action.is_on_disk:
-                self._do_in_thread(self._create, action)
+                self._do_in_thread(partial(self._create, action))
             else:
                 self._loop.call_soon(lambda: self.do(self._create(action)()))
         elif isinstance(action, DropSegment):
             self._io.submit(self._close_segment, action.segment)  # freeing 1 GB takes about 0.1 s
             for client in self._mapped.pop(action.segment, ()):
-                self._send(client, ("unmap", action.segment))
+                self._send(client, client_node.Unmap(action.segment))
         elif isinstance(action, Spill):
-            self._do_in_thread(self._spill, action)
+            self._do_in_thread(partial(self._spill, action))
         elif isinstance(action, Pull):
             self._pull(action)
 
-    def _do_in_thread(self, work: Callable[[Any], Callable[[], Sequence[Action]]], action: Any) -> None:
-        """Run `work(action)` in an I/O thread. It returns a function that reports the result to the ledger."""
+    def _do_in_thread(self, work: Callable[[], Callable[[], Sequence[Action]]]) -> None:
+        """Run `work` in an I/O thread. It returns a function that reports the result to the ledger."""
 
         def run() -> None:
-            report = work(action)
+            report = work()
             try:
                 self._loop.call_soon_threadsafe(lambda: self.do(report()))
             except RuntimeError:

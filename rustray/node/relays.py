@@ -20,8 +20,10 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
+from rustray.model.ids import NO_CLIENT, ClientNumber, NodeNumber
 from rustray.node.neighbours import Neighbours
-from rustray.wire.frames import Message
+from rustray.wire.messages.directions import NodeToClient
+from rustray.wire.messages.node_node import EndRelay, OpenRelay, RelayCredit, RelayData, RelayStarted
 from rustray.wire.page import LeasePage, new_page
 
 WINDOW = 4 << 20
@@ -31,17 +33,17 @@ READ_BYTES = 256 << 10
 @dataclass(eq=False, slots=True)
 class _Relay:
     number: int
-    node: int
+    node: NodeNumber
     sock: socket.socket  # a local process has the other end
     page: LeasePage
-    client: int  # the local client, or 0 if the local process is the worker
-    worker: int = 0  # the local worker, or 0
+    client: ClientNumber  # the local client, or 0 if the local process is the worker
+    worker: ClientNumber = NO_CLIENT  # the local worker, or 0
     in_flight: int = 0  # bytes sent that the process on the other node has not read
     to_write: deque[memoryview] = field(default_factory=deque)  # received, but the local socket is full
-    written: int = 0  # bytes that the local process has accepted since the last "credit"
+    written: int = 0  # bytes that the local process has accepted since the last `RelayCredit`
     reported: int = 0  # number of the last started task that the other node knows
     ended: bool = False  # the relay ends after `to_write`, or the worker has closed its socket
-    last_message: Message | None = None  # sent to the client at the end
+    last_message: NodeToClient | None = None  # sent to the client at the end
 
 
 class Relays:
@@ -59,8 +61,8 @@ class Relays:
         self,
         loop: asyncio.AbstractEventLoop,
         neighbours: Neighbours,
-        deliver: Callable[[int, int, Message, Sequence[int]], bool],
-        receive_first: Callable[[int], None] = lambda _worker: None,
+        deliver: Callable[[NodeNumber, ClientNumber, NodeToClient, Sequence[int]], bool],
+        receive_first: Callable[[ClientNumber], None] = lambda _worker: None,
     ) -> None:
         self._loop = loop
         self._neighbours = neighbours
@@ -68,17 +70,17 @@ class Relays:
         self._receive_first = receive_first
         self._relays: dict[int, _Relay] = {}
         self._last = neighbours.number << 28
-        self.handlers: dict[str, Callable[..., None]] = {
-            "relay": self._on_relay,
-            "data": self._on_data,
-            "credit": self._on_credit,
-            "started": self._on_started,
-            "relay_end": self._on_end,
-        }
+        neighbours.handlers.on(OpenRelay, self._on_open)
+        neighbours.handlers.on(RelayData, self._on_data)
+        neighbours.handlers.on(RelayCredit, self._on_credit)
+        neighbours.handlers.on(RelayStarted, self._on_started)
+        neighbours.handlers.on(EndRelay, self._on_end)
 
     # -- on the worker's node --------------------------------------------------------------------------
 
-    def lend(self, node: int, client: int, message: Message, worker: int = 0) -> tuple[int, int, int]:
+    def lend(
+        self, node: NodeNumber, client: ClientNumber, message: NodeToClient, worker: ClientNumber = NO_CLIENT
+    ) -> tuple[int, int, int]:
         """Open a relay between a worker and a client of another node.
 
         The client receives `message` and its end of the relay. Return (relay, socket, page). The caller closes the two
@@ -87,19 +89,19 @@ class Relays:
         ours, theirs = socket.socketpair()
         page = new_page()
         self._last += 1
-        relay = _Relay(self._last, node, ours, LeasePage(page, writable=True), 0, worker)
+        relay = _Relay(self._last, node, ours, LeasePage(page, writable=True), NO_CLIENT, worker)
         self._add(relay)
-        self._neighbours.send(node, ("relay", relay.number, client, message))
+        self._neighbours.send(node, OpenRelay(relay.number, client, message))
         return relay.number, theirs.detach(), page
 
-    def end(self, number: int, last_message: Message | None) -> None:
+    def end(self, number: int, last_message: NodeToClient | None) -> None:
         """The worker has ended. Send the data that it wrote, and then `last_message` to the client."""
         relay = self._relays.get(number)
         if relay is None:
             return
         while not relay.ended and self._read(relay):
             pass
-        self._neighbours.send(relay.node, ("relay_end", number, relay.page.started, last_message))
+        self._neighbours.send(relay.node, EndRelay(number, relay.page.started, last_message))
         self._close(relay)
 
     @property
@@ -110,30 +112,31 @@ class Relays:
         for relay in self._relays.values():
             if not relay.client and (started := relay.page.started) != relay.reported:
                 relay.reported = started
-                self._neighbours.send(relay.node, ("started", relay.number, started, relay.page.pid))
+                self._neighbours.send(relay.node, RelayStarted(relay.number, started, relay.page.pid))
 
     # -- on the client's node --------------------------------------------------------------------------
 
-    def _on_relay(self, node: int, number: int, client: int, message: Message) -> None:
+    def _on_open(self, message: OpenRelay, node: NodeNumber) -> None:
+        number, client = message.relay, message.client
         ours, theirs = socket.socketpair()
         page = new_page()
-        if self._deliver(node, client, message, [theirs.fileno(), page]):
+        if self._deliver(node, client, message.message, [theirs.fileno(), page]):
             self._add(_Relay(number, node, ours, LeasePage(page, writable=True), client))
         else:
             ours.close()
-            self._neighbours.send(node, ("relay_end", number, 0, None))
+            self._neighbours.send(node, EndRelay(number))
         theirs.close()
         os.close(page)
 
-    def _on_started(self, _node: int, number: int, started: int, pid: int) -> None:
-        relay = self._relays.get(number)
+    def _on_started(self, message: RelayStarted, _node: NodeNumber) -> None:
+        relay = self._relays.get(message.relay)
         if relay is not None:
-            relay.page.begin(started)
-            relay.page.pid = pid
+            relay.page.begin(message.started)
+            relay.page.pid = message.pid
 
     # -- on both nodes ---------------------------------------------------------------------------------
 
-    def on_node_down(self, node: int) -> None:
+    def on_node_down(self, node: NodeNumber) -> None:
         for relay in [relay for relay in self._relays.values() if relay.node == node]:
             relay.page.mark_outdated()
             self._close(relay)
@@ -164,22 +167,22 @@ class Relays:
         if relay.worker:
             self._receive_first(relay.worker)
         relay.in_flight += len(data)
-        self._neighbours.send(relay.node, ("data", relay.number, data))
+        self._neighbours.send(relay.node, RelayData(relay.number, data))
         return True
 
     def _on_local_end(self, relay: _Relay) -> None:
         if relay.client:
-            self._neighbours.send(relay.node, ("relay_end", relay.number, 0, None))
+            self._neighbours.send(relay.node, EndRelay(relay.number))
             self._close(relay)
         else:
             # The worker has ended. The node learns the reason from the zygote, and then calls `end`.
             relay.ended = True
             self._loop.remove_reader(relay.sock.fileno())
 
-    def _on_data(self, _node: int, number: int, data: bytes) -> None:
-        relay = self._relays.get(number)
+    def _on_data(self, message: RelayData, _node: NodeNumber) -> None:
+        relay = self._relays.get(message.relay)
         if relay is not None:
-            relay.to_write.append(memoryview(data))
+            relay.to_write.append(memoryview(message.data))
             if len(relay.to_write) == 1 and not self._write(relay):
                 self._loop.add_writer(relay.sock.fileno(), self._on_writable, relay)
 
@@ -202,7 +205,7 @@ class Relays:
                 return True
             relay.written += written
             if relay.written >= WINDOW // 4:
-                self._neighbours.send(relay.node, ("credit", relay.number, relay.written))
+                self._neighbours.send(relay.node, RelayCredit(relay.number, relay.written))
                 relay.written = 0
             if written < len(data):
                 relay.to_write[0] = data[written:]
@@ -210,25 +213,25 @@ class Relays:
             relay.to_write.popleft()
         return True
 
-    def _on_credit(self, _node: int, number: int, count: int) -> None:
-        relay = self._relays.get(number)
+    def _on_credit(self, message: RelayCredit, _node: NodeNumber) -> None:
+        relay = self._relays.get(message.relay)
         if relay is None:
             return
         was_full = relay.in_flight >= WINDOW
-        relay.in_flight -= count
+        relay.in_flight -= message.count
         if was_full and relay.in_flight < WINDOW and not relay.ended:
             self._loop.add_reader(relay.sock.fileno(), self._on_readable, relay)
 
-    def _on_end(self, _node: int, number: int, started: int, last_message: Message | None) -> None:
-        relay = self._relays.get(number)
+    def _on_end(self, message: EndRelay, _node: NodeNumber) -> None:
+        relay = self._relays.get(message.relay)
         if relay is None:
             return
         if not relay.client:
             self._close(relay)
             return
-        relay.page.begin(started)
+        relay.page.begin(message.started)
         relay.ended = True
-        relay.last_message = last_message
+        relay.last_message = message.message
         if not relay.to_write:
             self._end_for_client(relay)
 

@@ -16,18 +16,23 @@ import signal
 import socket
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from rustray.clusters.daemon import Daemon, Ticks, read_settings
 from rustray.clusters.processes import NodeSettings, ServerSettings
 from rustray.errors import AuthenticationError, ClusterStartError, RustRayError, VersionMismatchError
+from rustray.model.ids import ClientNumber, NodeNumber
 from rustray.node import zygote
 from rustray.node.agent import NodeAgent
 from rustray.node.neighbours import Neighbours
 from rustray.node.object_store import store_capacity
 from rustray.node.spawner import Spawner
 from rustray.wire.builds import VERSIONS, with_remedy
-from rustray.wire.frames import Message
+from rustray.wire.messages import Message
+from rustray.wire.messages.directions import NodeToHead
+from rustray.wire.messages.node_head import ActorExited, Draining, Join, Joined, Leaving, NodeReport
+from rustray.wire.messages.node_node import NeighbourHello, PullHello
+from rustray.wire.messages.specs import NodeSpec
 
 if TYPE_CHECKING:
     from rustray.grpc_api.service import GrpcServer
@@ -116,57 +121,50 @@ class NodeProcess(Daemon[NodeSettings]):
     def _accepts_no_tasks(self) -> bool:
         return self._gateway or self._draining
 
-    def join_message(self, number: int, epoch: int) -> Message:
-        """Return the ("join", ...) message with the present state of the node."""
-        info = {
+    def join_message(self, number: NodeNumber) -> Join:
+        """Return the first message for a head, with the present state of the node."""
+        spec: NodeSpec = {
             "name": self._name,
             "number": number,
-            "epoch": epoch,
             "resources": self._host.resources(),
             "labels": self.settings.labels,
             "address": self._address,
             "hostname": socket.gethostname(),
             "pid": os.getpid(),
-            "alive": True,
             "gateway": self._gateway,
         }
-        report: dict[str, Any] = {}
+        report = NodeReport()
         if self._host.agent is not None and self._link is not None:
-            exits = self._link.session.unacknowledged_of("actor_exited")
-            report = {
-                **self._host.agent.report(),
-                "draining": self._accepts_no_tasks,
-                "exits": [(actor, incarnation) for _op, actor, _worker, _kind, _text, incarnation in exits],
-            }
-        return ("join", VERSIONS, info, report)
+            report = self._host.agent.report()
+            report.draining = self._accepts_no_tasks
+            unacknowledged = self._link.session.unacknowledged()
+            report.exits = tuple(each.process for each in unacknowledged if isinstance(each, ActorExited))
+        return Join(VERSIONS, spec, report)
 
-    def on_joined(
-        self, number: int, epoch: int, nodes: Sequence[tuple[int, str, str]], heads: Sequence[str]
-    ) -> None:
+    def on_joined(self, joined: Joined) -> None:
         """The node belongs to the cluster: for the first time, again, or with a new number."""
         assert self._link is not None
-        agent = self._host.agent
+        agent, numbers = self._host.agent, [node.number for node in joined.nodes]
         if agent is None:
-            agent = self._make_agent(number, self._link, [other for other, _name, _address in nodes])
+            agent = self._make_agent(joined.number, self._link, numbers)
             agent.durable.refresh()
-        neighbours = agent.neighbours
-        neighbours.follow(epoch)
-        neighbours.keep_only(other for other, _name, _address in nodes)
-        for other, name, address in nodes:
-            agent.on_node_up(other, name, address)
+        agent.neighbours.follow(joined.epoch)
+        agent.neighbours.keep_only(numbers)
+        for node in joined.nodes:
+            agent.on_node_up(node)
         if self._accepts_no_tasks:
-            self._link.send(("draining",))
+            self._link.send(Draining())
         agent.outage.on_found()
         agent.actors.request_again()
         agent.named_objects.on_joined()
         self.update_registry(
-            address=self._address, name=self._name, number=number, heads=list(heads), joined=True
+            address=self._address, name=self._name, number=joined.number, heads=joined.heads, joined=True
         )
         self._reported_lost = False
         if not self._first_join.done():
             self._first_join.set_result(None)
 
-    def _make_agent(self, number: int, link: HeadLink, nodes: Sequence[int]) -> NodeAgent:
+    def _make_agent(self, number: NodeNumber, link: HeadLink, nodes: Sequence[NodeNumber]) -> NodeAgent:
         from rustray.node.monitor import Monitor
         from rustray.wire.channels import dial
 
@@ -214,12 +212,12 @@ class NodeProcess(Daemon[NodeSettings]):
         agent = self._host.agent
         if agent is None:
             channel.close("this node has not joined its cluster yet")
-        elif hello[0] == "neighbour":
+        elif isinstance(hello, NeighbourHello):
             agent.neighbours.on_channel(channel, hello)
-        elif hello[0] == "pull":
-            agent.store.on_channel(channel, hello)
+        elif isinstance(hello, PullHello):
+            agent.store.on_channel(channel, hello.number)
         else:
-            channel.close(f"a node does not accept channels that begin with {hello[0]!r}")
+            channel.close(f"a node does not accept channels that begin with {type(hello).__name__}")
 
     def _is_idle(self) -> bool:
         agent = self._host.agent
@@ -253,7 +251,7 @@ class NodeProcess(Daemon[NodeSettings]):
     def _drain(self, timeout: float) -> None:
         if not self._draining and self._link is not None:
             self._draining = True
-            self._link.send(("draining",))
+            self._link.send(Draining())
             self._drained = self.loop.create_task(self._stop_when_drained(timeout))
 
     async def _stop_when_drained(self, timeout: float) -> None:
@@ -284,7 +282,7 @@ class NodeProcess(Daemon[NodeSettings]):
             if self._host.agent is not None:
                 if (metrics := self._host.agent.task_metrics.take()) is not None:
                     self._link.send(metrics)
-            self._link.send(("leaving",))
+            self._link.send(Leaving())
             await self._link.close()
         await self._host.end_workers()
         try:
@@ -337,7 +335,7 @@ class NodeHost:
         self,
         name: str,
         neighbours: Neighbours,
-        head: Callable[[Message], None],
+        head: Callable[[NodeToHead], None],
         on_driver_gone: Callable[[], None] = lambda: None,
     ) -> NodeAgent:
         self.agent = NodeAgent(
@@ -383,22 +381,22 @@ class NodeHost:
 
     # -- worker processes: see `spawner.WorkerEvents` --------------------------------------------------
 
-    def needs(self, worker: int) -> bool:
+    def needs(self, worker: ClientNumber) -> bool:
         return self.agent is not None and self.agent.pool.needs(worker)
 
-    def receive_all(self, worker: int) -> None:
+    def receive_all(self, worker: ClientNumber) -> None:
         if self.agent is not None:
             self.agent.clients.receive_all(worker)
 
-    def on_forked(self, worker: int, pid: int) -> None:
+    def on_forked(self, worker: ClientNumber, pid: int) -> None:
         if self.agent is not None:
             self.agent.pool.on_forked(worker, pid)
 
-    def on_exited(self, worker: int, exit_code: int) -> None:
+    def on_exited(self, worker: ClientNumber, exit_code: int) -> None:
         if self.agent is not None:
             self.agent.on_worker_exited(worker, exit_code)
 
-    def on_lost(self, worker: int) -> None:
+    def on_lost(self, worker: ClientNumber) -> None:
         if self.agent is not None and (process := self.agent.pool.workers.get(worker)) is not None:
             self.agent.pool.kill(process, "signal", ZYGOTE_DIED)
 

@@ -18,14 +18,16 @@ import os
 import signal
 import socket
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Protocol
 
 from rustray.errors import exit_text
+from rustray.model.ids import ClientNumber
 from rustray.node import zygote
 from rustray.node.clients import Peer
 from rustray.system.children import end_children, signal_group
 from rustray.wire.builds import changed_files
-from rustray.wire.frames import Connection, Message
+from rustray.wire.frames import Connection
+from rustray.wire.messages import Message, node_zygote
 from rustray.worker.process import NO_THREAD
 
 log = logging.getLogger(__name__)
@@ -38,19 +40,19 @@ _CAUSES = {errno.EAGAIN: _LIMIT, errno.ENOMEM: "there is not enough memory"}
 class WorkerEvents(Protocol):
     """What the spawner reports to the node."""
 
-    def needs(self, worker: int) -> bool:
+    def needs(self, worker: ClientNumber) -> bool:
         """Return whether a worker without a process still has tasks."""
 
-    def receive_all(self, worker: int) -> None:
+    def receive_all(self, worker: ClientNumber) -> None:
         """Handle all messages that the worker has sent so far."""
 
-    def on_forked(self, worker: int, pid: int) -> None:
+    def on_forked(self, worker: ClientNumber, pid: int) -> None:
         """The worker has a process. If `pid` is 0, the process has failed, and the worker waits for another."""
 
-    def on_exited(self, worker: int, exit_code: int) -> None:
+    def on_exited(self, worker: ClientNumber, exit_code: int) -> None:
         """The process of the worker has ended, or a worker without a process is no longer needed."""
 
-    def on_lost(self, worker: int) -> None:
+    def on_lost(self, worker: ClientNumber) -> None:
         """The worker was killed because the zygote has ended. `on_exited` follows."""
 
     def on_delayed(self, reason: str) -> None:
@@ -64,7 +66,7 @@ class WorkerEvents(Protocol):
 class _Request:
     """A worker that has not started."""
 
-    place: dict[str, Any]
+    fork: node_zygote.Fork
     sock: int
     sent: bool = False  # the zygote has the request, or the process is starting
 
@@ -77,8 +79,8 @@ class Spawner:
     ) -> None:
         self._loop = loop
         self._events = events
-        self._requests: dict[int, _Request] = {}
-        self._pids: dict[int, int] = {}  # the process of each worker, until its end was reported
+        self._requests: dict[ClientNumber, _Request] = {}
+        self._pids: dict[ClientNumber, int] = {}  # the process of each worker, until its end was reported
         self._reason = ""  # why workers cannot start now
         self._pause = MIN_PAUSE_S
         self._timer: asyncio.TimerHandle | None = None
@@ -88,18 +90,18 @@ class Spawner:
     def _connect(self, pid: int, sock: socket.socket) -> None:
         self._zygote_pid = pid
         self._zygote: Peer | None = Peer(
-            self._loop, Connection(sock), self._on_messages, self._on_zygote_ended
+            self._loop, Connection(sock, node_zygote.ZygoteToNode), self._on_messages, self._on_zygote_ended
         )
 
     # -- requests from the node ------------------------------------------------------------------------
 
-    def fork(self, worker: int, place: dict[str, Any], fd: int) -> None:
-        """Start a process for `worker`. `fd` is its end of the socket to the node. The caller closes `fd`."""
-        request = self._requests[worker] = _Request(place, os.dup(fd))
+    def fork(self, fork: node_zygote.Fork, fd: int) -> None:
+        """Start a process for a worker. `fd` is its end of the socket to the node. The caller closes `fd`."""
+        request = self._requests[fork.worker] = _Request(fork, os.dup(fd))
         if self._timer is None:
-            self._send(worker, request)
+            self._send(request)
 
-    def on_started(self, worker: int) -> None:
+    def on_started(self, worker: ClientNumber) -> None:
         """The worker reads its socket from now on."""
         self._drop(worker)
         self._pause = MIN_PAUSE_S
@@ -109,7 +111,7 @@ class Spawner:
     def end_job(self, job: str) -> None:
         """Kill the processes that tasks of this job have left behind: see `zygote.JOB_VARIABLE`."""
         if self._zygote is not None:
-            self._zygote.send(("job_ended", job))
+            self._zygote.send(node_zygote.KillLeftovers(job))
 
     def close(self) -> None:
         self._closed = True
@@ -124,18 +126,19 @@ class Spawner:
     # -- messages from the zygote ----------------------------------------------------------------------
 
     def _on_messages(self, messages: list[Message]) -> None:
-        for op, worker, *fields in messages:
-            if op == "forked":
-                self._pids[worker] = fields[0]
-                self._events.on_forked(worker, fields[0])
-                if self._reason and self._timer is None:
-                    self._try_next()
-            elif op == "not_forked":
-                self._wait(worker, f"{os.strerror(fields[0])} ({_CAUSES.get(fields[0], 'fork failed')})")
-            else:
-                self._on_exited(worker, *fields)
+        for message in messages:
+            match message:
+                case node_zygote.Forked(worker, pid):
+                    self._pids[worker] = pid
+                    self._events.on_forked(worker, pid)
+                    if self._reason and self._timer is None:
+                        self._try_next()
+                case node_zygote.NotForked(worker, number):
+                    self._wait(worker, f"{os.strerror(number)} ({_CAUSES.get(number, 'fork failed')})")
+                case node_zygote.WorkerExited(worker, pid, exit_code):
+                    self._on_exited(worker, pid, exit_code)
 
-    def _on_exited(self, worker: int, pid: int, exit_code: int) -> None:
+    def _on_exited(self, worker: ClientNumber, pid: int, exit_code: int) -> None:
         self._pids.pop(worker, None)
         try:
             if exit_code == NO_THREAD and worker in self._requests:
@@ -146,23 +149,23 @@ class Spawner:
             self._events.on_exited(worker, exit_code)
         finally:
             if self._zygote is not None:
-                self._zygote.send(("reap", pid))  # the node no longer uses this pid
+                self._zygote.send(node_zygote.Reap(pid))  # the node no longer uses this pid
         if self._reason:
             self._try_again()  # the system can start one more process now
 
-    def _drop(self, worker: int) -> None:
+    def _drop(self, worker: ClientNumber) -> None:
         request = self._requests.pop(worker, None)
         if request is not None:
             os.close(request.sock)
 
-    def _send(self, worker: int, request: _Request) -> None:
+    def _send(self, request: _Request) -> None:
         if self._zygote is not None:
             request.sent = True
-            self._zygote.send(("fork", worker, request.place), fds=[request.sock])
+            self._zygote.send(request.fork, fds=[request.sock])
 
     # -- failed attempts -------------------------------------------------------------------------------
 
-    def _wait(self, worker: int, reason: str) -> None:
+    def _wait(self, worker: ClientNumber, reason: str) -> None:
         request = self._requests.get(worker)
         if request is not None:
             request.sent = False
@@ -200,9 +203,9 @@ class Spawner:
             if not request.sent and not self._events.needs(worker):
                 self._drop(worker)
                 self._events.on_exited(worker, 0)
-        for worker, request in self._requests.items():
+        for request in self._requests.values():
             if not request.sent:
-                self._send(worker, request)
+                self._send(request)
                 return
         if not self._requests:
             self._recover()
@@ -222,7 +225,7 @@ class Spawner:
         )
         pids, self._pids = self._pids, {}
         for worker, pid in pids.items():
-            self._events.receive_all(worker)  # the worker may have sent "started"
+            self._events.receive_all(worker)  # the worker may have sent `WorkerStarted`
             if worker not in self._requests:
                 self._events.on_lost(worker)
             signal_group(pid)

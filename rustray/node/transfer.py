@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING
 
 from rustray.errors import RustRayError
 from rustray.store.shared_memory import SegmentFile
-from rustray.wire.frames import Message
+from rustray.wire.messages import Message
+from rustray.wire.messages.node_node import Chunk, ChunksFailed, GetChunks
 
 if TYPE_CHECKING:
     from rustray.wire.channels import Channel
@@ -38,29 +39,29 @@ class Source:
     def __init__(self, channel: Channel, find: Callable[[bytes], Place | None]) -> None:
         self.channel = channel
         self._find = find
-        self._turns: deque[tuple[int, bytes, int]] = deque()  # (number of the pull, object, next offset)
+        self._turns: deque[GetChunks] = deque()
         channel.on_messages = self._on_messages
         channel.on_drained = self._send
         channel.on_closed = lambda _reason: self._turns.clear()
 
     def _on_messages(self, messages: list[Message]) -> None:
-        self._turns += [tuple(fields) for _get, *fields in messages]
+        self._turns += [message for message in messages if isinstance(message, GetChunks)]
         self._send()
 
     def _send(self) -> None:
         channel, turns = self.channel, self._turns
         while turns and channel.backlog < AHEAD_BYTES and not channel.closed:
-            number, oid, start = turns.popleft()
-            place = self._find(oid)
+            turn = turns.popleft()
+            place = self._find(turn.object)
             if place is None:
-                channel.send(("failed", number, "the node does not have this object"))
+                channel.send(ChunksFailed(turn.number, "the node does not have this object"))
                 continue
             segment, offset, size = place
-            data = segment.read_chunk(offset + start, min(CHUNK_BYTES, size - start))
-            channel.send_data(("chunk", number), data)
-            start += len(data)
-            if start < size:
-                turns.append((number, oid, start))
+            data = segment.read_chunk(offset + turn.start, min(CHUNK_BYTES, size - turn.start))
+            channel.send_chunk(turn.number, data)
+            turn.start += len(data)
+            if turn.start < size:
+                turns.append(turn)
 
     def close(self) -> None:
         self._turns.clear()
@@ -100,7 +101,7 @@ class Puller:
         self._numbers += 1
         self._pulls[self._numbers] = _Pull(oid, place)
         if self._channel is not None:
-            self._channel.send(("get", self._numbers, oid, 0))
+            self._channel.send(GetChunks(self._numbers, oid, 0))
         elif self._dialing is None:
             self._start_dialing()
 
@@ -128,7 +129,7 @@ class Puller:
         channel.on_messages = self._on_messages
         channel.on_closed = lambda reason: self._on_closed(channel, reason)
         for number, pull in self._pulls.items():
-            channel.send(("get", number, pull.oid, pull.done))
+            channel.send(GetChunks(number, pull.oid, pull.done))
 
     def _on_closed(self, channel: Channel, reason: str) -> None:
         if self._channel is channel:
@@ -145,18 +146,16 @@ class Puller:
 
     def _on_messages(self, messages: list[Message]) -> None:
         self._failures = 0
-        for op, number, content in messages:
-            pull = self._pulls.get(number)
-            if pull is None:
-                continue
-            if op == "failed":
-                self._end(number, content)
-                continue
-            segment, offset, size = pull.place
-            segment.write_chunk(offset + pull.done, content)
-            pull.done += len(content)
-            if pull.done == size:
-                self._end(number, None)
+        for message in messages:
+            match message:
+                case ChunksFailed(number, reason) if number in self._pulls:
+                    self._end(number, reason)
+                case Chunk(number, data) if pull := self._pulls.get(number):
+                    segment, offset, size = pull.place
+                    segment.write_chunk(offset + pull.done, data)
+                    pull.done += len(data)
+                    if pull.done == size:
+                        self._end(number, None)
 
     def _end(self, number: int, error: str | None) -> None:
         self._finished(self._pulls.pop(number).oid, error)

@@ -1,7 +1,7 @@
 """Starts, suspends and ends the workers of a node. Most workers end gracefully, so that they write their files and last
 metrics.
 
-- A worker that receives "terminate" interrupts its task and reports "terminating" when its exit begins. It is killed if
+- A worker that receives `Terminate` interrupts its task and reports `Terminating` when its exit begins. It is killed if
   this report does not arrive within `INTERRUPT_S`. A long call into compiled code cannot be interrupted.
 - A worker that has reported its exit is killed after `EXIT_S`, even if it exits without a request.
 - A worker that has never had a task or an actor has nothing to write, so it is killed immediately.
@@ -17,14 +17,18 @@ import signal
 import socket
 import time
 from collections.abc import Callable, Collection, Mapping
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
+from rustray.model.ids import ClientNumber, JobNumber
 from rustray.node.clients import Clients, Setting, WorkerProcess
 from rustray.node.spawner import Spawner
 from rustray.node.zygote import JOB_VARIABLE
 from rustray.system.children import signal_group
 from rustray.system.files import write_private
 from rustray.system.processes import private_memory
+from rustray.wire.messages.client_node import RetireWorker, Terminate
+from rustray.wire.messages.node_head import JobInfo
+from rustray.wire.messages.node_zygote import Fork
 
 log = logging.getLogger(__name__)
 
@@ -67,7 +71,7 @@ def worker_variables(node: Mapping[str, str], driver: Mapping[str, str]) -> dict
 class WorkerPool:
     """The workers of a node. Idle workers retire after a while, except the `keep` most recently used ones.
 
-    `connect` is called with (worker, socket, place) before a worker starts. The worker has the other end of the
+    `connect` is called with (worker, socket, job, GPUs) before a worker starts. The worker has the other end of the
     socket.
     """
 
@@ -75,7 +79,7 @@ class WorkerPool:
         self,
         spawner: Spawner,
         clients: Clients,
-        connect: Callable[[WorkerProcess, socket.socket, dict[str, Any]], None],
+        connect: Callable[[WorkerProcess, socket.socket, JobInfo, list[int | str]], None],
         logs: WorkerLogs,
         keep: int,
     ) -> None:
@@ -85,32 +89,32 @@ class WorkerPool:
         self.logs = logs
         self._idle: dict[Setting, list[WorkerProcess]] = {}
         self._keep = keep
-        self.workers: dict[int, WorkerProcess] = {}
-        self._deadlines: dict[int, float] = {}  # when each worker is killed, on the monotonic clock
+        self.workers: dict[ClientNumber, WorkerProcess] = {}
+        self._deadlines: dict[ClientNumber, float] = {}  # when each worker is killed, on the monotonic clock
         self._exiting: set[int] = set()  # workers that have reported their exit
         self._one_ended = asyncio.Event()
 
-    def start(self, setting: Setting, place: dict[str, Any]) -> WorkerProcess:
+    def start(self, setting: Setting, job: JobInfo) -> WorkerProcess:
         """Start a worker. It can receive tasks immediately: its sockets keep them until the process reads them."""
         client = self._clients.new_number()
         worker = WorkerProcess(client, setting, self.logs.path(client))
         ours, theirs = socket.socketpair()
-        env = worker_variables(os.environ, place["env"])
+        env = worker_variables(os.environ, job.environment["env"])
         threads = str(setting.threads)
         for name in THREAD_VARIABLES:
             env.setdefault(name, threads)
-        gpus = [DEVICES[gpu] if gpu < len(DEVICES) else gpu for gpu in setting.gpus]
+        gpus: list[int | str] = [DEVICES[gpu] if gpu < len(DEVICES) else gpu for gpu in setting.gpus]
         devices = ",".join(map(str, gpus)) or VISIBLE_DEVICES
         if devices is None:
             env.pop("CUDA_VISIBLE_DEVICES", None)
         else:
             env["CUDA_VISIBLE_DEVICES"] = devices
-        own = {"runtime_env": place["runtime_env"], "env_key": setting.env_key, "gpus": gpus}
-        place = {**place, "session": {**place["session"], **own}}
         env[JOB_VARIABLE] = self._name_of(setting.job)
         self.workers[client] = worker
-        self._connect(worker, ours, place)
-        self._spawner.fork(client, {**place, "env": env, "log": worker.log}, theirs.fileno())
+        self._connect(worker, ours, job, gpus)
+        self._spawner.fork(
+            Fork(client, job.driver, {**job.environment, "env": env}, worker.log), theirs.fileno()
+        )
         theirs.close()
         return worker
 
@@ -149,9 +153,9 @@ class WorkerPool:
 
     def _retire(self, worker: WorkerProcess) -> None:
         self._idle[worker.setting].remove(worker)
-        self._clients.send(worker.client, ("retire",))
+        self._clients.send(worker.client, RetireWorker())
 
-    def on_still_busy(self, client: int) -> None:
+    def on_still_busy(self, client: ClientNumber) -> None:
         worker = self._clients.connected[client].worker
         if worker is not None and not worker.leases and worker.termination is None:
             self.put_idle(worker)
@@ -194,7 +198,7 @@ class WorkerPool:
         if worker.suspended:
             self.resume(worker)
         self._deadlines[worker.client] = time.monotonic() + INTERRUPT_S
-        self._clients.send(worker.client, ("terminate",))
+        self._clients.send(worker.client, Terminate())
 
     async def terminate_all(self, kind: str, text: str) -> None:
         for worker in list(self.workers.values()):
@@ -207,7 +211,7 @@ class WorkerPool:
             except TimeoutError:
                 self.tick(time.monotonic())
 
-    def on_kill(self, client: int, number: int, reason: str) -> None:
+    def on_kill(self, client: ClientNumber, number: ClientNumber, reason: str) -> None:
         """A client wants to kill a worker. The worker must serve this client or belong to its job."""
         worker = self.workers.get(number)
         if worker is None:
@@ -216,16 +220,16 @@ class WorkerPool:
         if client in worker.leases.values() or (local is not None and worker.setting.job == local.job):
             self.kill(worker, "cancelled", reason)
 
-    def on_setup_failed(self, client: int, reason: str) -> None:
+    def on_setup_failed(self, client: ClientNumber, reason: str) -> None:
         worker = self._clients.connected[client].worker
         if worker is not None:
             self.kill(worker, "setup", f"could not be set up: {reason}")
 
-    def on_terminating(self, client: int) -> None:
+    def on_terminating(self, client: ClientNumber) -> None:
         self._deadlines[client] = time.monotonic() + EXIT_S
         self._exiting.add(client)
 
-    def is_exiting(self, client: int) -> bool:
+    def is_exiting(self, client: ClientNumber) -> bool:
         """Return whether a worker has reported its exit. Its connection may close before its process ends."""
         return client in self._exiting
 
@@ -233,7 +237,7 @@ class WorkerPool:
         """Retire idle workers, and kill the workers that did not exit in time."""
         self._retire_idle(now)
         for client in [client for client, deadline in self._deadlines.items() if now >= deadline]:
-            self._clients.receive_all(client)  # this process may have been too busy to read "terminating"
+            self._clients.receive_all(client)  # this process may have been too busy to read `Terminating`
             if self._deadlines.get(client, now) > now:
                 continue
             self._deadlines.pop(client, None)
@@ -250,20 +254,20 @@ class WorkerPool:
                 )
             self.end(worker)
 
-    def end_job(self, job: int) -> None:
+    def end_job(self, job: JobNumber) -> None:
         """Kill the processes that tasks of a finished job have left behind, and remove its logs."""
         self.logs.on_job_over(job)
         self._spawner.end_job(self._name_of(job))
 
-    def _name_of(self, job: int) -> str:
+    def _name_of(self, job: JobNumber) -> str:
         """Return a name that is unique on this machine. Another cluster may use the same job numbers."""
         return f"{self.logs.folder}:{job}"
 
-    def needs(self, client: int) -> bool:
+    def needs(self, client: ClientNumber) -> bool:
         worker = self.workers.get(client)
         return worker is not None and bool(worker.leases) and worker.termination is None
 
-    def on_forked(self, client: int, pid: int) -> None:
+    def on_forked(self, client: ClientNumber, pid: int) -> None:
         worker = self.workers.get(client)
         if worker is not None:
             worker.pid = pid
@@ -272,7 +276,7 @@ class WorkerPool:
             elif worker.suspended:
                 self.suspend(worker)
 
-    def on_exited(self, client: int) -> WorkerProcess | None:
+    def on_exited(self, client: ClientNumber) -> WorkerProcess | None:
         self._exiting.discard(client)
         if self._deadlines.pop(client, None) is not None:
             self._one_ended.set()
@@ -320,7 +324,7 @@ SCARCE_LOG_BYTES = 256 << 10
 
 class _Ended(NamedTuple):
     path: str
-    job: int
+    job: JobNumber
     crashed: bool
 
 
@@ -329,10 +333,10 @@ class WorkerLogs:
         self.folder = folder
         self._ended: list[_Ended] = []  # the oldest comes first
 
-    def path(self, worker: int) -> str:
+    def path(self, worker: ClientNumber) -> str:
         return os.path.join(self.folder, f"worker-{worker}.log")
 
-    def on_exited(self, path: str, job: int, crashed: bool) -> None:
+    def on_exited(self, path: str, job: JobNumber, crashed: bool) -> None:
         if not crashed and _size(path) == 0:
             _remove(path)
             return
@@ -345,7 +349,7 @@ class WorkerLogs:
         while len(self._ended) > 1 and sum(_size(log.path) for log in self._ended) > TOTAL_BYTES // 2:
             self._forget(self._ended[0])
 
-    def on_job_over(self, job: int) -> None:
+    def on_job_over(self, job: JobNumber) -> None:
         """The job has ended, and it has no processes."""
         for log in [log for log in self._ended if log.job == job and not log.crashed]:
             self._forget(log)

@@ -5,15 +5,6 @@ milliseconds, and shares the memory of the imported modules. Workers are childre
 their end to the zygote. The zygote also adopts and kills processes that tasks have left behind.
 
 On macOS a fork is not safe, so each worker replaces itself with a new interpreter.
-
-Messages between the node and the zygote:
-
-    ("fork", worker, place) + 1 file descriptor   -> ("forked", worker, pid) | ("not_forked", worker, errno)
-    ("job_ended", job)                            kill the processes that tasks of this job have left behind
-    ("exited", worker, pid, exit code) from the zygote -> ("reap", pid)
-
-The pid of a worker that has ended is reserved until the node sends "reap" (see `children.exit_code`). So the node
-can still send a signal to it. The exit code is negative if a signal has ended the worker.
 """
 
 from __future__ import annotations
@@ -28,9 +19,10 @@ import signal
 import socket
 import sys
 import tempfile
-from typing import Any, NoReturn
+from typing import NoReturn
 
 from rustray.errors import RustRayError
+from rustray.model.ids import ClientNumber
 from rustray.system.children import (
     adopt_orphans,
     children,
@@ -46,7 +38,11 @@ from rustray.system.children import (
 )
 from rustray.system.processes import set_process_title
 from rustray.wire.builds import BUILD
+from rustray.wire.codec import decoder_of
 from rustray.wire.frames import SHORTAGE_PAUSE_S, Connection, ConnectionClosed
+from rustray.wire.messages import node_zygote
+from rustray.wire.messages.client_node import ActorLog, SetupFailed
+from rustray.wire.messages.directions import NodeToClient
 
 JOB_VARIABLE = "RUSTRAY_JOB"
 """An environment variable with the session folder and the job of a process. Child processes inherit it."""
@@ -95,12 +91,14 @@ def _preload() -> None:
     serialization.preload()
     import rustray.worker.process  # noqa: F401  imported once, shared by all workers
 
+    decoder_of(NodeToClient)
+
 
 class Zygote:
     def __init__(self, sock: socket.socket) -> None:
-        self._connection = Connection(sock, takes_fds=True)
+        self._connection = Connection(sock, node_zygote.NodeToZygote, takes_fds=True)
         self._wake_reader, self._wake_writer = os.pipe()
-        self._workers: dict[int, int] = {}  # the worker of each pid
+        self._workers: dict[int, ClientNumber] = {}  # the worker of each pid
         self._reported: set[int] = set()
         """Pids of ended workers that were reported to the node and are not reaped yet."""
         self._ended_jobs: set[str] = set()  # jobs that may have left processes behind
@@ -126,13 +124,14 @@ class Zygote:
                     signal_group(pid)
                 end_children()
                 os._exit(0)
-            for op, *fields in messages:
-                if op == "fork":
-                    self._fork(*fields)
-                elif op == "reap":
-                    self._reap(*fields)
-                else:
-                    self._ended_jobs.add(*fields)
+            for message in messages:
+                match message:
+                    case node_zygote.Fork():
+                        self._fork(message)
+                    case node_zygote.Reap():
+                        self._reap(message.pid)
+                    case node_zygote.KillLeftovers():
+                        self._ended_jobs.add(message.job)
             self._check_children()
 
     def _wait(self) -> None:
@@ -147,24 +146,24 @@ class Zygote:
         else:
             select.select(read, [], [])
 
-    def _fork(self, worker: int, place: dict[str, Any]) -> None:
+    def _fork(self, fork: node_zygote.Fork) -> None:
         fd = self._connection.fds.popleft()
         zygote = os.getpid()
         try:
             pid = os.fork()
         except OSError as error:
             os.close(fd)
-            self._connection.send([("not_forked", worker, error.errno or errno.EAGAIN)])
+            self._connection.send([node_zygote.NotForked(fork.worker, error.errno or errno.EAGAIN)])
             return
         if pid == 0:
             signal.set_wakeup_fd(-1)
             os.close(self._wake_reader)
             os.close(self._wake_writer)
             os.close(self._connection.sock.detach())
-            _become_worker(fd, place, zygote)
+            _become_worker(fd, fork, zygote)
         os.close(fd)
-        self._workers[pid] = worker
-        self._connection.send([("forked", worker, pid)])
+        self._workers[pid] = fork.worker
+        self._connection.send([node_zygote.Forked(fork.worker, pid)])
 
     def _reap(self, pid: int) -> None:
         reap(pid)
@@ -179,7 +178,7 @@ class Zygote:
         for pid in self._workers.keys() - self._reported:
             if (code := exit_code(pid)) is not None:
                 self._reported.add(pid)
-                self._connection.send([("exited", self._workers[pid], pid, code)])
+                self._connection.send([node_zygote.WorkerExited(self._workers[pid], pid, code)])
         reap_orphans(self._workers)
         if self._ended_jobs:
             self._end_left_behind()
@@ -198,16 +197,9 @@ class Zygote:
                 self._ended_jobs.remove(job)
 
 
-def _become_worker(fd: int, place: dict[str, Any], zygote: int) -> NoReturn:
-    """Run a worker in this fork.
-
-    Parameters
-    ----------
-    fd: the socket to the node.
-    place: "env" (all environment variables), "cwd", "sys_path", "log" (path of the log), "runtime_env" (prepared),
-        "driver" (client of the job's driver) and "warnings" (see `runtime_env.warning_filters`).
-    zygote: the pid of the parent process.
-    """
+def _become_worker(fd: int, fork: node_zygote.Fork, zygote: int) -> NoReturn:
+    """Run a worker in this fork. `fd` is the socket to the node, and `zygote` is the pid of the parent process."""
+    place = fork.environment
     try:
         die_with_parent()
         if os.getppid() != zygote:
@@ -220,7 +212,7 @@ def _become_worker(fd: int, place: dict[str, Any], zygote: int) -> NoReturn:
         os.dup2(null, 0)
         os.close(null)
         try:
-            log = os.open(place["log"], os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
+            log = os.open(fork.log, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
         except OSError:  # the disk is full: the worker runs without a log
             log = os.open(os.devnull, os.O_WRONLY)
         os.dup2(log, 1)
@@ -232,22 +224,22 @@ def _become_worker(fd: int, place: dict[str, Any], zygote: int) -> NoReturn:
         sys.path[:] = place["sys_path"]
         with contextlib.suppress(OSError):  # the driver's folder was deleted
             os.chdir(place["cwd"])
-        filters, variables = place.get("warnings"), {}
+        filters, variables = place["warnings"], {}
         if place["runtime_env"]:
             from rustray import runtime_env
 
             variables = place["runtime_env"]["env_vars"]
 
-            node = Connection(socket.socket(fileno=os.dup(fd)))
-            folder = os.path.join(os.path.dirname(place["log"]), os.pardir, "packages")
+            node = Connection(socket.socket(fileno=os.dup(fd)), NodeToClient)
+            folder = os.path.join(os.path.dirname(fork.log), os.pardir, "packages")
 
             def report(line: str) -> None:
-                node.send([("actor_log", place["driver"], "stderr", line, os.getpid(), "runtime_env")])
+                node.send([ActorLog(fork.driver, "stderr", line, os.getpid(), "runtime_env")])
 
             try:
                 runtime_env.apply(place["runtime_env"], os.path.normpath(folder), report)
             except RustRayError as error:
-                node.send([("setup_failed", str(error))])
+                node.send([SetupFailed(str(error))])
                 raise
             node.sock.close()
         if "PYTHONWARNINGS" in variables:
@@ -256,7 +248,7 @@ def _become_worker(fd: int, place: dict[str, Any], zygote: int) -> NoReturn:
             name.startswith(_READ_AT_START) for name in variables.keys() - {"PYTHONPATH"}
         ):
             os.environ["PYTHONHASHSEED"] = variables.get("PYTHONHASHSEED", hash_seed) or "random"
-            _start_interpreter({"build": BUILD, "fd": fd, "sys_path": sys.path, "filters": filters})
+            _start_interpreter(fd, {"build": BUILD, "fd": fd, "sys_path": sys.path, "filters": filters})
         from rustray.worker import process
 
         process.main(fd, sys.path, filters)
@@ -274,7 +266,7 @@ _READ_AT_START = ("PYTHON", "LD_", "DYLD_", "MALLOC_", "GLIBC_TUNABLES")
 """Prefixes of variables that Python or the C library reads only when a program starts."""
 
 
-def _start_interpreter(settings: dict[str, Any]) -> NoReturn:
+def _start_interpreter(fd: int, settings: dict[str, object]) -> NoReturn:
     """Replace this process by a new interpreter that runs the worker. This takes much longer than a fork."""
     from rustray.clusters import processes
 
@@ -282,7 +274,7 @@ def _start_interpreter(settings: dict[str, Any]) -> NoReturn:
         file.write(json.dumps(settings).encode() + b"\n")
         file.seek(0)
         os.dup2(file.fileno(), 0)
-    os.set_inheritable(settings["fd"], True)
+    os.set_inheritable(fd, True)
     os.execv(sys.executable, processes.command("rustray.worker"))
 
 

@@ -31,6 +31,7 @@ from rustray.notebook.cell_card import LEFT, LOST, STOPPED, CellCard, CellState
 from rustray.notebook.cell_server import CellOutcome, CellServer, Rows
 from rustray.notebook.cell_task import CellRequest
 from rustray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
+from rustray.wire.messages.queries import ListActorNames
 
 if TYPE_CHECKING:
     from rustray.api.signatures import ActorKeywords
@@ -223,7 +224,7 @@ def earlier_clients(session: Session) -> list[CellClient]:
     clients = []
     namespace = connect.notebook_path() or session.info["namespace"]
     try:
-        names = session.requests.query("actor_names", namespace)
+        names = session.requests.query(ListActorNames(namespace))
     except UnsupportedError:  # on Ray and Dask, cells stop with their kernel
         return []
     for _namespace, name in names:

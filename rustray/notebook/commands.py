@@ -35,6 +35,7 @@ from rustray.notebook.connect import connected_cluster, has_own_cluster, noteboo
 from rustray.text import counted
 from rustray.text.table import Table
 from rustray.util import state
+from rustray.wire.messages.queries import ListActorNames
 
 LOG_LINES = 50
 
@@ -266,7 +267,7 @@ def _actors() -> list[str]:
     if (session := _session()) is None:
         return []
     try:
-        names = session.requests.query_within(QUERY_TIMEOUT_S, "actor_names", session.info["namespace"])
+        names = session.requests.query_within(QUERY_TIMEOUT_S, ListActorNames(session.info["namespace"]))
     except UnsupportedError:
         return []
     return sorted(name for _namespace, name in names if not is_internal_name(name))

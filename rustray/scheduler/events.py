@@ -1,12 +1,28 @@
-"""The events that the scheduler receives from the head, and the actions that it returns."""
+"""The events that the scheduler receives from the head, and the actions that it returns.
+
+Some of them are messages, which the head passes on between the scheduler and a node.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
 
+from rustray.model.ids import ClientNumber, JobNumber, LeaseNumber
 from rustray.model.resources import Match, Resources
+from rustray.wire.codec import from_plain
+from rustray.wire.messages.client_node import Revoke as Revoke
+from rustray.wire.messages.node_head import ClientGone as ClientGone
+from rustray.wire.messages.node_head import Evict as Evict
+from rustray.wire.messages.node_head import Grant as Grant
+from rustray.wire.messages.node_head import LeaseBlocked as LeaseBlocked
+from rustray.wire.messages.node_head import LeaseResumed as LeaseResumed
+from rustray.wire.messages.node_head import LeaseReturned as LeaseReturned
+from rustray.wire.messages.node_head import LeaseUnblocked as LeaseUnblocked
+from rustray.wire.messages.node_head import Requeue as Requeue
+from rustray.wire.messages.node_head import Resume as Resume
+from rustray.wire.messages.node_head import Suspend as Suspend
+from rustray.wire.messages.specs import ConstraintSpec
 
 ANY_BUNDLE = -1
 
@@ -42,23 +58,11 @@ class Constraint:
         return self.soft or bool(self.fallbacks)
 
     @classmethod
-    def of(cls, plain: Mapping[str, Any] | None) -> Constraint:
-        """Return the constraint from the plain values that clients send. Clients leave out default values."""
-        if not plain:
-            return ANYWHERE
-        matches: dict[str, Any] = {
-            name: _matches(plain[name]) for name in ("hard", "preferred") if name in plain
-        }
-        if "fallbacks" in plain:
-            matches["fallbacks"] = tuple(map(_matches, plain["fallbacks"]))
-        return cls(**{**plain, **matches})
+    def of(cls, spec: ConstraintSpec | None) -> Constraint:
+        return from_plain(spec, cls) if spec else ANYWHERE
 
 
 ANYWHERE = Constraint()
-
-
-def _matches(plain: Sequence[Sequence[Any]]) -> tuple[Match, ...]:
-    return tuple((key, operator, tuple(values)) for key, operator, values in plain)
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,9 +77,9 @@ class LeaseAdopted:
     suspended: whether the worker is stopped.
     """
 
-    lease: int
+    lease: LeaseNumber
     key: bytes
-    client: int
+    client: ClientNumber
     node: str
     blocked: bool = False
     suspended: bool = False
@@ -128,7 +132,7 @@ class JobAdded:
     priority: added to the priority of each class that is added later.
     """
 
-    job: int
+    job: JobNumber
     weight: float = 1.0
     min_cpus: float = 0.0
     max_cpus: float | None = None
@@ -159,7 +163,7 @@ class ClassAdded:
     """
 
     key: bytes
-    job: int
+    job: JobNumber
     name: str
     request: Resources
     pinned: bool = False
@@ -197,64 +201,36 @@ class DemandChanged:
     """
 
     key: bytes
-    client: int
+    client: ClientNumber
     count: int
     near: Mapping[str, int] | None = None
 
 
 @dataclass(frozen=True)
-class LeaseEvent:
-    """Something happened to a lease or its worker."""
-
-    lease: int
+class _OfLease:
+    lease: LeaseNumber
 
 
-class LeaseReturned(LeaseEvent):
-    """A client returned a lease, or the worker of the lease died."""
-
-
-class LeaseBlocked(LeaseEvent):
-    """The worker of a lease waits in `get`. Other workers can use its CPU, but not its GPUs and memory."""
-
-
-class LeaseUnblocked(LeaseEvent):
-    """The worker of a lease continues after a `get`. It uses its CPU again immediately, even if no CPU is free."""
-
-
-class LeaseSuspended(LeaseEvent):
+class LeaseSuspended(_OfLease):
     """The worker of a lease was stopped. Other workers can use its CPU, but not its GPUs and memory."""
 
 
-class LeaseResumed(LeaseEvent):
-    """The worker of a suspended lease continues."""
-
-
 @dataclass(frozen=True)
-class LeaseMemory(LeaseEvent):
+class LeaseMemory(_OfLease):
     """The memory that the worker of a lease uses now, in bytes."""
 
     bytes: int
 
 
-class OrdersLost(LeaseEvent):
+class OrdersLost(_OfLease):
     """The connection to the node or client of a lease was interrupted. Unanswered requests are sent again."""
-
-
-@dataclass(frozen=True, slots=True)
-class ClientGone:
-    """A client disconnected. Its demands and leases end.
-
-    If the client is the worker of a lease, `LeaseReturned` follows for that lease.
-    """
-
-    client: int
 
 
 @dataclass(frozen=True, slots=True)
 class JobEnded:
     """A job ended. Its classes, demands, leases and placement groups end too."""
 
-    job: int
+    job: JobNumber
 
 
 @dataclass(frozen=True, slots=True)
@@ -270,7 +246,7 @@ class PlacementGroupAdded:
     """
 
     group: bytes
-    job: int
+    job: JobNumber
     bundles: tuple[Resources, ...]
     strategy: str = "PACK"
     selectors: tuple[tuple[Match, ...], ...] = ()
@@ -326,50 +302,6 @@ Event = (
 
 
 @dataclass(slots=True)
-class Grant:
-    """Give the client a lease of the class on a worker of the node."""
-
-    lease: int
-    key: bytes
-    client: int
-    node: str
-
-
-@dataclass(slots=True)
-class Revoke:
-    """Ask the client, only once, to return a lease when its running task ends. `LeaseReturned` follows."""
-
-    lease: int
-    client: int
-
-
-@dataclass
-class WorkerOrder:
-    """An order for the worker of a lease on this node."""
-
-    lease: int
-    node: str
-
-
-class Suspend(WorkerOrder):
-    """Stop the worker of the lease with SIGSTOP. `LeaseSuspended` follows, or `LeaseReturned` if its task has ended.
-
-    The client has already been asked to return the lease.
-    """
-
-
-class Resume(WorkerOrder):
-    """Continue the suspended worker of the lease with SIGCONT. `LeaseResumed` follows."""
-
-
-class Requeue(WorkerOrder):
-    """Kill the worker of the lease because suspended workers need too much memory. `LeaseReturned` follows.
-
-    The owner runs the task again. This does not count as a retry.
-    """
-
-
-@dataclass(slots=True)
 class Infeasible:
     """Report that no node could ever run the class, even if the node were empty.
 
@@ -385,17 +317,10 @@ class Infeasible:
     """
 
     key: bytes
-    client: int
+    client: ClientNumber
     missing: dict[str, float]
     have: dict[str, float]
     reason: str = ""
-
-
-class Evict(WorkerOrder):
-    """Kill the worker of the lease because its placement group was removed. `LeaseReturned` follows.
-
-    The task fails, or its owner retries it.
-    """
 
 
 @dataclass(slots=True)

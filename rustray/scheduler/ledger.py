@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from itertools import count
 
+from rustray.model.ids import ClientNumber, LeaseNumber
 from rustray.model.resources import CPU, GPU, UNIT, Resources
 from rustray.scheduler import fairness
 from rustray.scheduler.events import Action, ClassAdded, Grant, JobAdded, Requeue, Resume, Revoke, Suspend
@@ -222,7 +223,7 @@ class Ledger:
 
     # -- demands
 
-    def demand(self, cls: SchedulingClass, client: int) -> Demand:
+    def demand(self, cls: SchedulingClass, client: ClientNumber) -> Demand:
         """Return the demand of a client for a class. A new demand wants no leases yet."""
         demand = cls.demands.get(client)
         if demand is None:
@@ -377,14 +378,16 @@ class Ledger:
     def grant(self, demand: Demand, node: Node, is_charged: bool = False) -> Lease:
         """Create a lease. `is_charged`: the job was charged for it already, by a reservation."""
         takes = demand.cls.shape.request
-        lease = Lease(next(self._lease_numbers), demand, node, self.now, takes)
+        lease = Lease(LeaseNumber(next(self._lease_numbers)), demand, node, self.now, takes)
         demand.cls.job.turn = demand.turn = next(self._turns)
         self._add_lease(lease, is_charged)
         if not demand.cls.is_bundle:
             self.actions.append(Grant(lease.number, demand.cls.key, demand.client, node.name))
         return lease
 
-    def adopt(self, number: int, cls: SchedulingClass, client: int, node: Node, blocked: bool) -> Lease:
+    def adopt(
+        self, number: LeaseNumber, cls: SchedulingClass, client: ClientNumber, node: Node, blocked: bool
+    ) -> Lease:
         """Add a lease that an earlier leader granted. Its worker uses its resources already, even if none are free."""
         takes = cls.shape.kept if blocked else cls.shape.request
         lease = Lease(number, self.demand(cls, client), node, self.now, takes, blocked)

@@ -21,6 +21,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from math import inf
 
+from rustray.model.ids import NO_CLIENT, JobNumber
 from rustray.model.resources import Match, Resources, match_text, meets
 from rustray.scheduler.events import ClassAdded, Constraint, Evict, GroupPlaced, PlacementGroupAdded
 from rustray.scheduler.ledger import Ledger
@@ -67,7 +68,7 @@ class Bundle:
 @dataclass(eq=False, slots=True)
 class Group:
     id: bytes
-    job: int
+    job: JobNumber
     strategy: str
     bundles: list[Bundle] = field(default_factory=list)
 
@@ -137,7 +138,7 @@ class Groups:
                 if shape.constraint.group == identity:
                     nodes.count_hosts(shape)
 
-    def remove_job(self, job: int) -> None:
+    def remove_job(self, job: JobNumber) -> None:
         for identity in [group.id for group in self._groups.values() if group.job == job]:
             self.remove(identity)
 
@@ -213,7 +214,7 @@ class Groups:
         constraint = Constraint(node=host.name)
         event = ClassAdded(key, group.job, name, bundle.request, pinned=True, constraint=constraint)
         bundle.host = host
-        bundle.demand = ledger.demand(ledger.add_class(event, is_bundle=True), 0)
+        bundle.demand = ledger.demand(ledger.add_class(event, is_bundle=True), NO_CLIENT)
         ledger.set_demand(bundle.demand, 1)
 
     def _take(self, bundle: Bundle, host: Node) -> None:

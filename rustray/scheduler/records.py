@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from math import inf
 
+from rustray.model.ids import ClientNumber, LeaseNumber
 from rustray.model.resources import CPU, MEMORY, UNIT, Match, Resources
 from rustray.scheduler.events import Constraint, Requeue, Suspend
 from rustray.scheduler.ranked import ChangeLog, Rank, RankedQueue
@@ -353,7 +354,7 @@ class Demand:
     """The leases of one class that one client wants and has."""
 
     cls: SchedulingClass
-    client: int
+    client: ClientNumber
     turn: int
     wanted: int = 0
     """Number of leases that the client could use now."""
@@ -408,7 +409,7 @@ HELD, REVOKED, SUSPENDED = LeaseState
 
 @dataclass(eq=False, repr=False, slots=True)
 class Lease:
-    number: int
+    number: LeaseNumber
     demand: Demand
     node: Node
     running_since: float

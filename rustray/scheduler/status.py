@@ -6,14 +6,15 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from math import inf
-from typing import Any
 
+from rustray.model.ids import ClientNumber, LeaseNumber
 from rustray.model.resources import UNIT, Resources
 from rustray.scheduler.fairness import LOWEST, SLICES
 from rustray.scheduler.ledger import Ledger
 from rustray.scheduler.placement_groups import Groups
 from rustray.scheduler.preemption import GRACE_S, can_suspend
 from rustray.scheduler.records import NOTHING, Demand, Lease, Node, visible
+from rustray.wire.messages.specs import Row
 
 AHEAD_SHOWN = 10
 
@@ -25,7 +26,7 @@ class Status:
         self._ledger = ledger
         self.groups = groups
 
-    def nodes(self) -> dict[str, dict[str, Any]]:
+    def nodes(self) -> dict[str, Row]:
         """Return "total", "available" (never below 0), "labels", the number of "leases", and "draining" of each node.
 
         Resources of idle leases count as available, because another client can have them immediately.
@@ -51,7 +52,7 @@ class Status:
             for node in self._ledger.nodes.by_name.values()
         }
 
-    def totals(self) -> dict[str, Any]:
+    def totals(self) -> Row:
         """Return the numbers of missing, suspended, granted and unused leases, and of missing leases by level."""
         levels = [row["waiting"] for row in self.queues()]
         return {
@@ -95,7 +96,7 @@ class Status:
                 free[name] += amount
         return free
 
-    def holders(self, key: bytes, resources: Iterable[str]) -> list[dict[str, Any]]:
+    def holders(self, key: bytes, resources: Iterable[str]) -> list[Row]:
         """Return the demands that use these resources on nodes that could run the class, the largest first.
 
         Each row has "class", "job", "client", "pinned" (True for an actor) and the number of "leases".
@@ -114,7 +115,7 @@ class Status:
             for demand, count in held.most_common()
         ]
 
-    def waiting(self) -> list[dict[str, Any]]:
+    def waiting(self) -> list[Row]:
         """Return the demands that need more leases. The oldest demand comes first."""
         waiting = [
             demand
@@ -160,7 +161,7 @@ class Status:
                     return True
         return False
 
-    def leases_on(self, node: str) -> list[int]:
+    def leases_on(self, node: str) -> list[LeaseNumber]:
         """Return the numbers of all leases that a node knows.
 
         This includes leases that are being returned and leases in bundles, but not the reservations of the bundles.
@@ -170,10 +171,10 @@ class Status:
             return []
         bundles = (bundle for bundle in self._ledger.nodes.bundles if bundle.host is host)
         return [
-            number
+            lease.number
             for place in (host, *bundles)
             for leases in (place.leases, place.revoked, place.suspended)
-            for number, lease in leases.items()
+            for lease in leases.values()
             if not lease.demand.cls.is_bundle
         ]
 
@@ -184,13 +185,17 @@ class Status:
             (lease.node.host or lease.node).name for demand in demands for lease in demand.leases.values()
         }
 
-    def demanded_by(self, client: int) -> list[bytes]:
+    def demanded_by(self, client: ClientNumber) -> list[bytes]:
         return [demand.cls.key for demand in self._ledger.demands_of.get(client, ()) if demand.wanted]
 
-    def revoked_from(self, client: int) -> list[int]:
-        return [number for demand in self._ledger.demands_of.get(client, ()) for number in demand.revoked]
+    def revoked_from(self, client: ClientNumber) -> list[LeaseNumber]:
+        return [
+            LeaseNumber(number)
+            for demand in self._ledger.demands_of.get(client, ())
+            for number in demand.revoked
+        ]
 
-    def explain(self, key: bytes, client: int) -> dict[str, Any]:
+    def explain(self, key: bytes, client: ClientNumber) -> Row:
         """Return why a client's demand for leases of a class waits.
 
         The ``state`` is "unknown" (no such demand), "served", "promised" (leases that are being returned are reserved
@@ -201,7 +206,7 @@ class Status:
         demand = cls.demands.get(client) if cls is not None else None
         if demand is None:
             return {"state": "unknown"}
-        answer: dict[str, Any] = {
+        answer: Row = {
             "state": self._state(demand),
             "class": demand.cls.name,
             "wanted": demand.wanted,
@@ -260,7 +265,7 @@ class Status:
         return ahead + sorted((other for other in ranked if ranked[other] < own), key=ranked.__getitem__)
 
 
-def _owner(demand: Demand) -> dict[str, Any]:
+def _owner(demand: Demand) -> Row:
     return {"job": demand.cls.job.number, "class": demand.cls.name, "client": demand.client}
 
 

@@ -18,6 +18,7 @@ import mmap
 import sys
 from bisect import bisect_left, insort
 
+from rustray.model.ids import ClientNumber
 from rustray.store.records import Block, Segment
 
 PAGE = max(4096, mmap.ALLOCATIONGRANULARITY)
@@ -68,7 +69,7 @@ class Allocator:
         disk._numbers = self._numbers
         return disk
 
-    def allocate(self, size: int, client: int | None, count: int = 1) -> Block | None:
+    def allocate(self, size: int, client: ClientNumber | None, count: int = 1) -> Block | None:
         """Return a block in an existing segment, or None if there is no room.
 
         If possible, `extend` can allocate further blocks behind it, so that there are `count` blocks.
@@ -102,7 +103,7 @@ class Allocator:
             self._create_block(segment, start + index * size, size, block.client) for index in range(count)
         ]
 
-    def grow(self, size: int, client: int | None) -> Block | None:
+    def grow(self, size: int, client: ClientNumber | None) -> Block | None:
         """Return a block in a new segment, which is not ready yet. Return None if the segment would exceed `limit`."""
         length = pages(size)
         room = (self.limit - self.total) // PAGE * PAGE
@@ -124,7 +125,7 @@ class Allocator:
             length = segment.size
         return self._create_block(segment, 0, length, client)
 
-    def add_file(self, size: int, client: int) -> Block:
+    def add_file(self, size: int, client: ClientNumber) -> Block:
         """Return a block for an existing file that contains one value. The block is read-only."""
         segment = Segment(
             next(self._numbers), pages(size), False, self.is_on_disk, is_ready=True, is_reusable=False
@@ -169,12 +170,12 @@ class Allocator:
         self.idle.pop(segment.number, None)
         self.retired.pop(segment.number, None)
 
-    def _create_block(self, segment: Segment, offset: int, length: int, client: int | None) -> Block:
+    def _create_block(self, segment: Segment, offset: int, length: int, client: ClientNumber | None) -> Block:
         block = segment.blocks[offset] = Block(segment, offset, length, client)
         self.used += length
         return block
 
-    def _find_idle(self, length: int, client: int | None) -> Segment | None:
+    def _find_idle(self, length: int, client: ClientNumber | None) -> Segment | None:
         """Return an idle segment for one large block. Prefer a segment whose last writer is this client."""
         smallest: Segment | None = None
         for segment in self.idle.values():

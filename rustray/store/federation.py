@@ -1,16 +1,15 @@
 """The messages between the ledgers of several nodes, and what happens when a node leaves or is lost.
 
 The messages from a node arrive in order, and each arrives once, until the head declares the node lost.
-`wire.messages.STORE_TO_STORE` describes them.
+`wire.messages.node_node` describes them.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
-from typing import Any
+from collections.abc import Iterable
 
-from rustray.model.ids import is_node
+from rustray.model.ids import ClientNumber, NodeNumber, is_node
 from rustray.store.lifecycle import Lifecycle
 from rustray.store.records import (
     INLINE,
@@ -23,6 +22,9 @@ from rustray.store.records import (
     Entry,
     RemoteInfo,
 )
+from rustray.wire.messages import Dispatcher, node_node
+from rustray.wire.messages.client_node import Hold, HoldFor, PrefetchOn, Release, Unread, Want
+from rustray.wire.messages.directions import StoreToStore
 
 log = logging.getLogger(__name__)
 
@@ -34,48 +36,57 @@ class Federation:
         self._lifecycle = lifecycle
         self._table = lifecycle.table
         holders, copies, pulls = lifecycle.holders, lifecycle.copies, lifecycle.pulls
-        self._handlers: dict[str, Callable[..., None]] = {
-            "hold": holders.on_hold,
-            "release": holders.on_release,
-            "hold_for": holders.on_hold_for,
-            "take_over": holders.on_take_over,
-            "taken": holders.on_taken,
-            "borrow": holders.on_borrow,
-            "want": copies.on_want,
-            "want_again": copies.on_want_again,
-            "unwant": copies.on_unwant,
-            "value": pulls.on_value,
-            "at": pulls.on_at,
-            "pull": copies.on_pull,
-            "source": pulls.on_source,
-            "gone": pulls.on_gone,
-            "unread": self._on_unread,
-            "prefetch": lambda _node, oids: lifecycle.prefetch.add_hints(oids),
-            "copy": copies.on_copy,
-            "have": copies.on_have,
-            "evicted": copies.on_evicted,
-            "drop": copies.on_drop,
-            "keep": copies.on_keep,
-            "kept": self._on_kept,
-            "evacuate": self._on_evacuate,
-        }
+        self._handle = Dispatcher[[NodeNumber]]()
+        on = self._handle.on
+        on(Hold, lambda message, node: holders.on_hold(node, message.objects))
+        on(Release, lambda message, node: holders.on_release(node, message.objects))
+        on(HoldFor, lambda message, node: holders.on_hold_for(node, message.client, message.objects))
+        on(
+            node_node.TakeOver,
+            lambda message, node: holders.on_take_over(node, message.giver, message.objects),
+        )
+        on(node_node.TakenOver, lambda message, node: holders.on_taken(node, message.taker, message.objects))
+        on(node_node.Borrow, lambda message, node: holders.on_borrow(node, message.client, message.objects))
+        on(Want, lambda message, node: copies.on_want(node, message.object))
+        on(node_node.WantAgain, lambda message, node: copies.on_want_again(node, message.object))
+        on(node_node.Unwant, lambda message, node: copies.on_unwant(node, message.object))
+        on(node_node.SmallValue, pulls.on_value)
+        on(node_node.CopiesAt, lambda message, node: pulls.on_at(node, message.object, message.nodes))
+        on(node_node.WantCopy, lambda message, node: copies.on_pull(node, message.object))
+        on(
+            node_node.OfferCopy,
+            lambda offer, node: pulls.on_source(node, offer.object, offer.size, offer.contains),
+        )
+        on(node_node.CopyGone, lambda message, node: pulls.on_gone(node, message.object))
+        on(Unread, lambda message, node: self._on_unread(node, message.object))
+        on(PrefetchOn, lambda message, _node: lifecycle.prefetch.add_hints(message.objects))
+        on(
+            node_node.CreatedCopy,
+            lambda copy, node: copies.on_copy(node, copy.object, copy.size, copy.holder),
+        )
+        on(node_node.HaveCopy, lambda message, node: copies.on_have(node, message.object, message.size))
+        on(node_node.CopyEvicted, lambda message, node: copies.on_evicted(node, message.object))
+        on(node_node.DropCopies, lambda message, node: copies.on_drop(node, message.objects))
+        on(node_node.KeepCopy, lambda message, node: copies.on_keep(node, message.object))
+        on(node_node.CopyKept, lambda message, node: self._on_kept(node, message.object))
+        on(node_node.Evacuate, lambda message, node: self._on_evacuate(node, message.objects))
 
-    def join(self, node: int, others: Iterable[int]) -> None:
+    def join(self, node: NodeNumber, others: Iterable[int]) -> None:
         """Join a cluster as number `node`, before the first client connects. `others` are the running nodes."""
         self._table.nodes.join(node, others)
         self._lifecycle.prefetch.join(node)
 
-    def receive(self, node: int, messages: Iterable[tuple[Any, ...]]) -> list[Action]:
+    def receive(self, node: NodeNumber, messages: Iterable[StoreToStore]) -> list[Action]:
         if not self._table.nodes.is_down(node):
             for message in messages:
                 try:
-                    self._handlers[message[0]](node, *message[1:])
+                    self._handle(message, node)
                 except Exception:
                     # The next messages are about other objects.
-                    log.exception("cannot handle the message %r of node %d", message[0], node)
+                    log.exception("cannot handle the message %s of node %d", type(message).__name__, node)
         return self._lifecycle.finish()
 
-    def _on_unread(self, node: int, oid: bytes) -> None:
+    def _on_unread(self, node: NodeNumber, oid: bytes) -> None:
         entry = self._table.entries.get(oid)
         client = self._table.nodes.get(node).client
         if entry is not None and client in entry.readers:
@@ -85,7 +96,7 @@ class Federation:
 
     # Pulls, for the node
 
-    def block_for(self, node: int, oid: bytes) -> tuple[int, int, int] | None:
+    def block_for(self, node: NodeNumber, oid: bytes) -> tuple[int, int, int] | None:
         """Return the location of an object that another node is copying, or None if the node is not copying it."""
         entry = self._table.entries.get(oid)
         if entry is None or entry.block is None or self._table.nodes.get(node).client not in entry.readers:
@@ -109,7 +120,7 @@ class Federation:
             entry.remote.is_secondary = False
         return self._lifecycle.finish()
 
-    def copies_of(self, oid: bytes) -> list[int] | None:
+    def copies_of(self, oid: bytes) -> list[NodeNumber] | None:
         """Return the nodes with a copy of an object of this node. None if it was freed or is small."""
         entry = self._table.entries.get(oid)
         if entry is None or entry.state == INLINE:
@@ -126,7 +137,7 @@ class Federation:
                 needed.append(oid)
         return needed
 
-    def want_from(self, client: int, oid: bytes, nodes: Iterable[int]) -> list[Action]:
+    def want_from(self, client: ClientNumber, oid: bytes, nodes: Iterable[NodeNumber]) -> list[Action]:
         """A client wants an object whose owner node is lost. `nodes` have a copy."""
         entry = self._table.entry(oid)
         if client in self._table.clients:
@@ -142,7 +153,7 @@ class Federation:
 
     # The loss of another node
 
-    def node_down(self, node: int) -> list[Action]:
+    def node_down(self, node: NodeNumber) -> list[Action]:
         """Another node is lost, with its copies and the references that it has counted for its own objects.
 
         Its own references remain until `forget_node`: it may have passed them to nodes that have not registered yet.
@@ -183,7 +194,7 @@ class Federation:
             self._lifecycle.answer_all(entry, OWNER_DIED, None)
         table.recheck(entry)
 
-    def forget_node(self, node: int) -> list[Action]:
+    def forget_node(self, node: NodeNumber) -> list[Action]:
         """Some seconds after `node_down`, remove the references of the lost node."""
         table = self._table
         lost = table.nodes.get(node)
@@ -201,14 +212,14 @@ class Federation:
     def evacuate(self) -> list[Action]:
         """Ask other nodes to take over the values in `unsaved`. Call it again, because a node may have had no room."""
         for node, oids in self._unsaved().items():
-            self._table.send(node, ("evacuate", oids))
+            self._table.send(node, node_node.Evacuate(oids))
         return self._lifecycle.finish()
 
     def unsaved(self) -> set[bytes]:
         """Return the objects of other nodes whose values would be lost with this node."""
         return {oid for oids in self._unsaved().values() for oid in oids}
 
-    def _unsaved(self) -> dict[int, list[bytes]]:
+    def _unsaved(self) -> dict[NodeNumber, list[bytes]]:
         """Return the objects by owner node. Small values are left out, because the owner node has them too."""
         unsaved = {}
         for node in self._table.nodes:
@@ -217,7 +228,7 @@ class Federation:
                 unsaved[node.number] = oids
         return unsaved
 
-    def _on_evacuate(self, node: int, oids: list[bytes]) -> None:
+    def _on_evacuate(self, node: NodeNumber, oids: list[bytes]) -> None:
         self._table.nodes.get(node).is_leaving = True
         for oid in oids:
             entry = self._table.entries.get(oid)
@@ -236,7 +247,7 @@ class Federation:
         elif entry.state == REMOTE:
             self._lifecycle.pulls.fetch(entry)
 
-    def _on_kept(self, node: int, oid: bytes) -> None:
+    def _on_kept(self, node: NodeNumber, oid: bytes) -> None:
         entry = self._table.entries.get(oid)
         if entry is None or entry.remote is None or node not in entry.remote.copies:
             return

@@ -20,9 +20,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from heapq import nlargest
 from operator import itemgetter
-from typing import Any
 
-from rustray.model.ids import node_of, owner_node_of
+from rustray.model.ids import ClientNumber, NodeNumber, node_of, owner_node_of
 from rustray.store.federation import Federation
 from rustray.store.lifecycle import Lifecycle
 from rustray.store.object_table import ObjectTable
@@ -42,6 +41,9 @@ from rustray.store.records import (
     Request,
     SendToNode,
 )
+from rustray.wire.messages.client_node import PrefetchOn
+from rustray.wire.messages.node_node import Borrow
+from rustray.wire.messages.specs import Payload, Row
 
 
 class Ledger:
@@ -53,22 +55,22 @@ class Ledger:
         self._unanswered: set[bytes] = set()
         """The objects that were unknown and awaited at the last call of `ask_owners`."""
 
-    def _finish(self, change: Callable[..., None], *args: Any) -> list[Action]:
+    def _finish(self, change: Callable[..., None], *args: object) -> list[Action]:
         change(*args)
         return self._lifecycle.finish()
 
     # Clients
 
-    def describe_clients(self, describe: Callable[[int], str]) -> None:
+    def describe_clients(self, describe: Callable[[ClientNumber], str]) -> None:
         """Use this function to name the clients that hold objects if the object store is full."""
         self._room.describe = describe
 
-    def connect(self, client: int) -> list[Action]:
+    def connect(self, client: ClientNumber) -> list[Action]:
         self._table.clients[client] = Client()
         self._room.unsealed[client] = {}
         return []
 
-    def disconnect(self, client: int) -> list[Action]:
+    def disconnect(self, client: ClientNumber) -> list[Action]:
         table = self._table
         gone = table.clients.pop(client)
         self._room.disconnect(client)
@@ -90,7 +92,7 @@ class Ledger:
             table.recheck(entry)
         return self._lifecycle.finish()
 
-    def reserve(self, client: int, request: int, size: int, count: int = 1) -> list[Action]:
+    def reserve(self, client: ClientNumber, request: int, size: int, count: int = 1) -> list[Action]:
         """Request `size` bytes for writing an object. The answer, Granted or Refused, can come later.
 
         The client gets up to `count` blocks if there is free memory for them.
@@ -98,11 +100,11 @@ class Ledger:
         self._room.queue.append(Request(client, request, size, None, count))
         return self._lifecycle.finish()
 
-    def abandon(self, client: int, segment: int, offset: int) -> list[Action]:
+    def abandon(self, client: ClientNumber, segment: int, offset: int) -> list[Action]:
         self._table.free(self._room.take_unsealed(client, segment, offset))
         return self._lifecycle.finish()
 
-    def add_file(self, client: int, size: int) -> int:
+    def add_file(self, client: ClientNumber, size: int) -> int:
         """Add a file with a value of `size` bytes as a segment, and return its number. Call `seal` afterwards."""
         block = self._table.disk.add_file(size, client)
         self._room.unsealed[client][block.segment.number, 0] = block
@@ -128,13 +130,13 @@ class Ledger:
 
     def seal(
         self,
-        client: int,
+        client: ClientNumber,
         oid: bytes,
         segment: int,
         offset: int,
         size: int,
         contains: Iterable[bytes],
-        holder: int | None,
+        holder: ClientNumber | None,
         reading: bool = True,
         origin: str = "",
     ) -> list[Action]:
@@ -187,7 +189,7 @@ class Ledger:
             lifecycle.deliver_block_to_all(entry)
         return lifecycle.finish()
 
-    def declare(self, client: int, oid: bytes) -> list[Action]:
+    def declare(self, client: ClientNumber, oid: bytes) -> list[Action]:
         """The owner promises a value. Clients that want the object wait for it while the owner is connected."""
         entry = self._table.entry(oid)
         if entry.owner not in self._table.clients:
@@ -197,7 +199,7 @@ class Ledger:
         return self._lifecycle.finish()
 
     def publish(
-        self, client: int, oid: bytes, status: int, payload: Any, contains: Iterable[bytes]
+        self, client: ClientNumber, oid: bytes, status: int, payload: Payload, contains: Iterable[bytes]
     ) -> list[Action]:
         """Set a small value or an error. Only clients interpret `status`, which is 0 or more."""
         entry = self._table.entry(oid)
@@ -207,7 +209,7 @@ class Ledger:
             self._lifecycle.answer_all(entry, status, payload)
         return self._lifecycle.finish()
 
-    def retract(self, client: int, oids: Iterable[bytes]) -> list[Action]:
+    def retract(self, client: ClientNumber, oids: Iterable[bytes]) -> list[Action]:
         """Take back the references that `seal` has given to the owner of a task that finally failed.
 
         The worker may have died after it sealed a result and before it answered.
@@ -223,7 +225,7 @@ class Ledger:
                 table.add_holds(entry, client, -1)
         return self._lifecycle.finish()
 
-    def has_declared(self, client: int) -> bool:
+    def has_declared(self, client: ClientNumber) -> bool:
         return any(entry.state == PENDING for entry in self._table.clients[client].without_value)
 
     def lose(self, oid: bytes) -> list[Action]:
@@ -233,7 +235,7 @@ class Ledger:
             raise InvalidRequest(f"object {oid.hex()} is being read or has no block")
         return self._finish(self._lifecycle.mark_lost, entry, "its copy was dropped")
 
-    def want(self, client: int, oid: bytes) -> list[Action]:
+    def want(self, client: ClientNumber, oid: bytes) -> list[Action]:
         """A client wants the value. The answer, Deliver, can come later."""
         entry = self._table.entry(oid)
         if entry.state == INLINE:
@@ -242,7 +244,7 @@ class Ledger:
             self._lifecycle.wait_for(entry, client)
         return self._lifecycle.finish()
 
-    def unread(self, client: int, oid: bytes) -> list[Action]:
+    def unread(self, client: ClientNumber, oid: bytes) -> list[Action]:
         entry = self._table.entries.get(oid)
         if entry is not None and client in entry.readers:
             self._table.end_reading(entry, client)
@@ -254,7 +256,7 @@ class Ledger:
                 return []
         return self._lifecycle.finish()
 
-    def retire(self, client: int, oid: bytes) -> list[Action]:
+    def retire(self, client: ClientNumber, oid: bytes) -> list[Action]:
         """A process that `client` has forked may still map the block of an object."""
         if (entry := self._table.entries.get(oid)) is not None:
             self._table.retire(entry)
@@ -278,27 +280,27 @@ class Ledger:
         self._unanswered = {entry.oid for entry in unknown}
         return self._lifecycle.finish()
 
-    def prefetch(self, client: int, node: int, oids: list[bytes]) -> list[Action]:
+    def prefetch(self, client: ClientNumber, node: NodeNumber, oids: list[bytes]) -> list[Action]:
         """A client has tasks that will soon need these objects on `node`, in this order."""
         if node == self._table.nodes.own:
             self._lifecycle.prefetch.add_hints(oids)
         elif self._table.nodes.own:
-            self._table.send(node, ("prefetch", oids))
+            self._table.send(node, PrefetchOn(node, oids))
         return self._lifecycle.finish()
 
     # References
 
-    def hold(self, client: int, oids: Iterable[bytes]) -> list[Action]:
+    def hold(self, client: ClientNumber, oids: Iterable[bytes]) -> list[Action]:
         for oid in oids:
             self._table.add_holds(self._table.entry(oid), client, 1)
         return self._lifecycle.finish()
 
-    def release(self, client: int, oids: Iterable[bytes]) -> list[Action]:
+    def release(self, client: ClientNumber, oids: Iterable[bytes]) -> list[Action]:
         for oid in oids:
             self._table.add_holds(self._table.entry(oid), client, -1)
         return self._lifecycle.finish()
 
-    def hold_for(self, client: int, other: int, oids: Iterable[bytes]) -> list[Action]:
+    def hold_for(self, client: ClientNumber, other: ClientNumber, oids: Iterable[bytes]) -> list[Action]:
         """`client` passes references to the client `other`. Nothing happens if `other` is gone."""
         if other in self._table.clients:
             return self.hold(other, oids)
@@ -307,12 +309,12 @@ class Ledger:
             self._lifecycle.holders.hold_for(other, oids)
         return self._lifecycle.finish()
 
-    def borrow(self, client: int, lender: bytes, oids: list[bytes]) -> list[Action]:
+    def borrow(self, client: ClientNumber, lender: bytes, oids: list[bytes]) -> list[Action]:
         """`client` keeps references to objects that the object `lender` contains."""
         node, nodes = owner_node_of(lender), self._table.nodes
         if not nodes.own or node == nodes.own or nodes.is_down(node):
             return self.hold(client, oids)
-        return [SendToNode(node, ("borrow", client, oids))] if oids else []
+        return [SendToNode(node, Borrow(client, oids))] if oids else []
 
     def is_missing(self, oid: bytes) -> bool:
         """Return whether the value is lost or not known yet. False if the value is being copied."""
@@ -337,7 +339,7 @@ class Ledger:
             "spilled_bytes": self._table.disk.used,
         }
 
-    def largest(self, count: int) -> list[dict[str, Any]]:
+    def largest(self, count: int) -> list[Row]:
         """Return the largest values of this node. A value that is still being copied to this node is left out.
 
         Values of the same size are sorted by id, so that all nodes with a copy of a value list it.

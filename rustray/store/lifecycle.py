@@ -8,9 +8,8 @@ call each other, so each of them has a reference to the `Lifecycle`. They do no 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any
 
-from rustray.model.ids import is_node, node_client, node_of, owner_node_of
+from rustray.model.ids import NO_CLIENT, ClientNumber, is_node, node_client, node_of, owner_node_of
 from rustray.store.object_table import Holders, ObjectTable
 from rustray.store.records import (
     BLOCK,
@@ -33,6 +32,7 @@ from rustray.store.records import (
 )
 from rustray.store.remote_copies import Copies, Pulls
 from rustray.store.room import Room
+from rustray.wire.messages.specs import Location, Payload
 
 
 class Lifecycle:
@@ -43,7 +43,9 @@ class Lifecycle:
         self.pulls = Pulls(self)
         self.room = Room(self)
         self.prefetch = Prefetch(table, self.wait_for)
-        self._freed: dict[int, list[bytes]] = {}  # the objects that were freed in this call, by owner
+        self._freed: dict[
+            ClientNumber, list[bytes]
+        ] = {}  # the objects that were freed in this call, by owner
 
     def finish(self) -> list[Action]:
         """End a call: free objects without users, serve requests for room, and notify owners and other nodes."""
@@ -116,7 +118,7 @@ class Lifecycle:
 
     # Delivery
 
-    def wait_for(self, entry: Entry, client: int) -> None:
+    def wait_for(self, entry: Entry, client: ClientNumber) -> None:
         """Deliver the value if it is in a block here. Otherwise let the client wait, and start fetching the value."""
         table, state, remote = self.table, entry.state, entry.remote
         if state in (BLOCK, SPILLING) and (remote is not None or table.is_held(entry) or entry.readers):
@@ -138,11 +140,11 @@ class Lifecycle:
         elif state == REMOTE or (is_owned_elsewhere and state == UNKNOWN):
             self.pulls.fetch(entry)
 
-    def missing_value(self, entry: Entry) -> tuple[int, str | None]:
+    def missing_value(self, entry: Entry) -> tuple[int, Payload | str]:
         """Return the answer (status, payload) for an object without a value whose owner is gone."""
         return (VALUE_LOST, entry.payload) if entry.state == LOST else (OWNER_DIED, None)
 
-    def deliver_block(self, entry: Entry, client: int) -> None:
+    def deliver_block(self, entry: Entry, client: ClientNumber) -> None:
         block = entry.block
         assert block is not None
         if client == self.prefetch.client:
@@ -156,7 +158,7 @@ class Lifecycle:
         if is_node(client):
             self.copies.offer(entry, node_of(client))
         else:
-            location = (block.segment.number, block.offset, entry.size)
+            location = Location(block.segment.number, block.offset, entry.size)
             self.table.out.append(Deliver(client, entry.oid, IN_BLOCK, location))
 
     def deliver_block_to_all(self, entry: Entry) -> None:
@@ -168,14 +170,14 @@ class Lifecycle:
                 self.table.clients[client].awaited.pop(entry, None)
                 self.deliver_block(entry, client)
 
-    def answer_all(self, entry: Entry, status: int, payload: Any) -> None:
+    def answer_all(self, entry: Entry, status: int, payload: Payload | str) -> None:
         """Send a small value or an error to all waiting clients."""
         for client in entry.waiting:
             self.table.clients[client].awaited.pop(entry, None)
             self.answer(entry, client, status, payload)
         entry.waiting.clear()
 
-    def answer(self, entry: Entry, client: int, status: int, payload: Any) -> None:
+    def answer(self, entry: Entry, client: ClientNumber, status: int, payload: Payload | str) -> None:
         if client == self.prefetch.client:
             self.prefetch.end(entry)
         elif is_node(client):
@@ -257,8 +259,8 @@ class Prefetch:
     - A hint does not hold the object. The client that sent it holds the object until the task has ended.
     """
 
-    def __init__(self, table: ObjectTable, wait_for: Callable[[Entry, int], None]) -> None:
-        self.client = 0
+    def __init__(self, table: ObjectTable, wait_for: Callable[[Entry, ClientNumber], None]) -> None:
+        self.client = NO_CLIENT
         self._table = table
         self._wait_for = wait_for
         self._hints: dict[bytes, None] = {}
@@ -266,7 +268,7 @@ class Prefetch:
 
     def join(self, own: int) -> None:
         """This node joins a cluster as number `own`. The last client number of a node is never given to a client."""
-        self.client = node_client(own + 1) - 1
+        self.client = ClientNumber(node_client(own + 1) - 1)
         self._table.clients[self.client] = Client()
 
     def add_hints(self, oids: Iterable[bytes]) -> None:

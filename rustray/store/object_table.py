@@ -6,9 +6,8 @@ The methods here keep the records consistent with each other. `lifecycle.py` dec
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Any
 
-from rustray.model.ids import node_client, node_of, owner_node_of, owner_of
+from rustray.model.ids import NO_NODE, ClientNumber, NodeNumber, node_client, node_of, owner_node_of, owner_of
 from rustray.store.allocator import Allocator
 from rustray.store.records import (
     BLOCK,
@@ -24,6 +23,9 @@ from rustray.store.records import (
     RemoteInfo,
     SendToNode,
 )
+from rustray.wire.messages.client_node import Hold, HoldFor, Release
+from rustray.wire.messages.directions import StoreToStore
+from rustray.wire.messages.node_node import TakenOver, TakeOver
 
 MAX_LOST_NODES = 10_000
 """Maximum number of lost nodes that are remembered."""
@@ -47,14 +49,14 @@ class ObjectTable:
         self.has_released = False
         self.out: list[Action] = []
         self.entries: dict[bytes, Entry] = {}
-        self.clients: dict[int, Client] = {}
+        self.clients: dict[ClientNumber, Client] = {}
         self.nodes = Nodes(self.clients)
         self.state_counts = [0] * STATE_COUNT
         self.to_recheck: list[Entry] = []
         self.recheck = self.to_recheck.append
         self._uses = 0
 
-    def send(self, node: int, message: tuple[Any, ...]) -> None:
+    def send(self, node: NodeNumber, message: StoreToStore) -> None:
         if not self.nodes.is_down(node):
             self.out.append(SendToNode(node, message))
 
@@ -92,7 +94,7 @@ class ObjectTable:
         """Return whether a new value can replace the old one: no client is reading it, and it is not being moved."""
         return entry.state <= INLINE or (entry.state in (BLOCK, REMOTE) and not entry.readers)
 
-    def add_holds(self, entry: Entry, client: int, change: int) -> None:
+    def add_holds(self, entry: Entry, client: ClientNumber, change: int) -> None:
         holds = entry.holds
         count = holds.get(client, 0) + change
         if count:
@@ -119,11 +121,11 @@ class ObjectTable:
             self.recheck(content)
         entry.contains = contains
 
-    def start_reading(self, entry: Entry, client: int) -> None:
+    def start_reading(self, entry: Entry, client: ClientNumber) -> None:
         entry.readers[client] = entry.readers.get(client, 0) + 1
         self.clients[client].reading[entry] = None
 
-    def end_reading(self, entry: Entry, client: int) -> None:
+    def end_reading(self, entry: Entry, client: ClientNumber) -> None:
         count = entry.readers[client] - 1
         if count:
             entry.readers[client] = count
@@ -132,7 +134,7 @@ class ObjectTable:
             self.clients[client].reading.pop(entry, None)
             self.has_released = True
 
-    def stop_waiting(self, entry: Entry, client: int) -> None:
+    def stop_waiting(self, entry: Entry, client: ClientNumber) -> None:
         del entry.waiting[client]
         del self.clients[client].awaited[entry]
 
@@ -168,21 +170,21 @@ class Nodes:
     was not running when this node joined. `own` is the number of this node, or 0 if it is not part of a cluster.
     """
 
-    def __init__(self, clients: dict[int, Client]) -> None:
-        self.own = 0
+    def __init__(self, clients: dict[ClientNumber, Client]) -> None:
+        self.own = NO_NODE
         self._clients = clients
         """The clients of the ledger. Running nodes are among them."""
         self._running_before: frozenset[int] = frozenset()
-        self._nodes: dict[int, Node] = {}
+        self._nodes: dict[NodeNumber, Node] = {}
         self._lost: dict[int, None] = {}
         self._to_recheck: list[Node] = []
         self.recheck = self._to_recheck.append
 
-    def join(self, own: int, running: Iterable[int]) -> None:
+    def join(self, own: NodeNumber, running: Iterable[int]) -> None:
         self.own = own
         self._running_before = frozenset(running)
 
-    def get(self, number: int) -> Node:
+    def get(self, number: NodeNumber) -> Node:
         node = self._nodes.get(number)
         if node is None:
             node = self._nodes[number] = Node(number)
@@ -193,7 +195,7 @@ class Nodes:
                 self._clients[node.client] = node
         return node
 
-    def is_down(self, number: int) -> bool:
+    def is_down(self, number: NodeNumber) -> bool:
         return self.get(number).is_down
 
     def __iter__(self) -> Iterator[Node]:
@@ -229,11 +231,11 @@ class Holders:
 
     def __init__(self, table: ObjectTable) -> None:
         self._table = table
-        self._to_register: dict[int, list[bytes]] = {}
+        self._to_register: dict[NodeNumber, list[bytes]] = {}
         """The objects to register at the end of this call, by owner node."""
-        self._to_release: dict[int, list[bytes]] = {}
+        self._to_release: dict[NodeNumber, list[bytes]] = {}
 
-    def give(self, node: int, oids: Iterable[bytes]) -> None:
+    def give(self, node: NodeNumber, oids: Iterable[bytes]) -> None:
         """Protect references that are about to be sent to `node`."""
         table = self._table
         receiver = table.nodes.get(node)
@@ -247,10 +249,10 @@ class Holders:
                 else:
                     table.add_holds(entry, receiver.client, 1)
 
-    def take(self, node: int, oids: Iterable[bytes]) -> None:
+    def take(self, node: NodeNumber, oids: Iterable[bytes]) -> None:
         """Register for references that `node` has sent. The caller counts the clients that hold them."""
         table = self._table
-        to_take_over: dict[int, list[bytes]] = {}
+        to_take_over: dict[NodeNumber, list[bytes]] = {}
         for oid in oids:
             entry = table.entry(oid)
             table.recheck(entry)
@@ -261,13 +263,13 @@ class Holders:
             if remote.owner_node != node:
                 to_take_over.setdefault(remote.owner_node, []).append(oid)
         for owner_node, taken in to_take_over.items():
-            self._table.out.append(SendToNode(owner_node, ("take_over", node, taken)))
+            self._table.out.append(SendToNode(owner_node, TakeOver(node, taken)))
 
-    def hold_for(self, client: int, oids: Iterable[bytes]) -> None:
+    def hold_for(self, client: ClientNumber, oids: Iterable[bytes]) -> None:
         oids = list(oids)
         node = node_of(client)
         self.give(node, oids)
-        self._table.send(node, ("hold_for", client, oids))
+        self._table.send(node, HoldFor(client, oids))
 
     def update_registration(self, entry: Entry, remote: RemoteInfo) -> None:
         """Register this node for an object of another node if it is held here. Otherwise end the registration."""
@@ -281,9 +283,9 @@ class Holders:
             remote.registered_holds = 0
 
     def send_registrations(self) -> None:
-        for name, by_node in (("hold", self._to_register), ("release", self._to_release)):
+        for kind, by_node in ((Hold, self._to_register), (Release, self._to_release)):
             for node, oids in by_node.items():
-                self._table.send(node, (name, oids))
+                self._table.send(node, kind(oids))
             by_node.clear()
 
     def _is_orphan(self, entry: Entry) -> bool:
@@ -293,30 +295,30 @@ class Holders:
 
     # Messages from other nodes, see `federation.py`
 
-    def on_hold(self, node: int, oids: list[bytes]) -> None:
+    def on_hold(self, node: NodeNumber, oids: list[bytes]) -> None:
         for oid in oids:
             self._table.add_holds(self._table.entry(oid), node_client(node), 1)
 
-    def on_release(self, node: int, oids: list[bytes]) -> None:
+    def on_release(self, node: NodeNumber, oids: list[bytes]) -> None:
         for oid in oids:
             self._table.add_holds(self._table.entry(oid), node_client(node), -1)
 
-    def on_hold_for(self, node: int, client: int, oids: list[bytes]) -> None:
+    def on_hold_for(self, node: NodeNumber, client: ClientNumber, oids: list[bytes]) -> None:
         self.take(node, oids)
         if client in self._table.clients:
             for oid in oids:
                 self._table.add_holds(self._table.entry(oid), client, 1)
 
-    def on_take_over(self, node: int, giver: int, oids: list[bytes]) -> None:
+    def on_take_over(self, node: NodeNumber, giver: NodeNumber, oids: list[bytes]) -> None:
         self.on_hold(node, oids)
-        self._table.send(giver, ("taken", node, oids))
+        self._table.send(giver, TakenOver(node, oids))
 
-    def on_taken(self, _node: int, taker: int, oids: list[bytes]) -> None:
+    def on_taken(self, _node: NodeNumber, taker: NodeNumber, oids: list[bytes]) -> None:
         client = node_client(taker)
         for oid in oids:
             entry = self._table.entries.get(oid)
             if entry is not None and client in entry.holds:
                 self._table.add_holds(entry, client, -1)
 
-    def on_borrow(self, node: int, client: int, oids: list[bytes]) -> None:
+    def on_borrow(self, node: NodeNumber, client: ClientNumber, oids: list[bytes]) -> None:
         self.hold_for(client, oids)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any
 
 from rustray.errors import OptionError
-from rustray.model.ids import node_client
+from rustray.model.ids import NO_NODE, ClientNumber, NodeNumber, node_client
+from rustray.wire.messages.directions import StoreToStore
+from rustray.wire.messages.specs import Location, Payload
 
 
 class InvalidRequest(OptionError):
@@ -34,7 +35,7 @@ class Block:
     segment: Segment
     offset: int
     size: int
-    client: int | None  # the writer, or None if the node fills the block
+    client: ClientNumber | None  # the writer, or None if the node fills the block
     entry: Entry | None = None  # the object in the block, once it is sealed
     request: Request | None = None  # the request to answer when the segment is ready
     is_retired: bool = False  # a process may map the block, and cannot report when it stops
@@ -44,7 +45,7 @@ class Block:
 class Request:
     """A request for a block: from a client that will write to it, or for an object that will be pulled or spilled."""
 
-    client: int | None
+    client: ClientNumber | None
     number: int  # the client's number for the request
     size: int
     entry: Entry | None
@@ -75,23 +76,27 @@ class Entry:
     """
 
     oid: bytes
-    owner: int
+    owner: ClientNumber
     state: int = UNKNOWN
     # The signed number of references of each client, never 0.
-    holds: dict[int, int] = field(default_factory=dict)
+    holds: dict[ClientNumber, int] = field(default_factory=dict)
     containers: int = 0  # the number of existing values that contain the object
-    waiting: dict[int, None] = field(default_factory=dict)  # the clients that wait for the value, in order
-    readers: dict[int, int] = field(default_factory=dict)  # how often each client is reading the block
+    waiting: dict[ClientNumber, None] = field(
+        default_factory=dict
+    )  # the clients that wait for the value, in order
+    readers: dict[ClientNumber, int] = field(
+        default_factory=dict
+    )  # how often each client is reading the block
     contains: tuple[bytes, ...] = ()  # the objects in the value
     status: int = 0  # of a small value or an error, as its owner has published it
     origin: str = ""  # the code that has created the value in the block
-    payload: Any = None  # the small value or the error; for a lost object the reason
+    payload: Payload | str = None  # the small value or the error; for a lost object the reason
     block: Block | None = None
     # Blocks with the values of repeated tasks, and the sizes of these values.
     spare_blocks: list[tuple[Block, int]] = field(default_factory=list)
     size: int = 0  # of the value in the block, in bytes
     spill_block: Block | None = None  # the block on disk, while the value is being copied to it
-    sealed_for: int | None = None  # the client that got a reference when the value was sealed
+    sealed_for: ClientNumber | None = None  # the client that got a reference when the value was sealed
     has_seal_reader: bool = False  # this client also became a reader, but may not know it if the worker died
     is_recovering: bool = False  # the owner was asked to compute the value again
     request: Request | None = None  # the request for a block for this value
@@ -100,24 +105,30 @@ class Entry:
 
 @dataclass(slots=True, eq=False, repr=False)
 class RemoteInfo:
-    owner_node: int  # the number of the owner node, or 0 if this is the owner node
+    owner_node: NodeNumber  # the number of the owner node, or 0 if this is the owner node
     # Another node keeps a copy, so the copy here can be dropped and is never spilled.
     is_secondary: bool = False
     # On the owner node:
-    copies: dict[int, bool] = field(default_factory=dict)  # the nodes with a copy, and whether it is primary
-    sends: dict[int, int] = field(default_factory=dict)  # how often each node was asked to send the value
+    copies: dict[NodeNumber, bool] = field(
+        default_factory=dict
+    )  # the nodes with a copy, and whether it is primary
+    sends: dict[NodeNumber, int] = field(
+        default_factory=dict
+    )  # how often each node was asked to send the value
     # On other nodes:
     registered_holds: int = 0  # how many references the owner node counts for this node
     is_requested: bool = False  # the owner node was asked for the value
     is_listed: bool = False  # the owner node has this node in `copies`
     is_located: bool = False  # `untried` came from the head, because the owner node is lost
-    untried: list[int] = field(default_factory=list)  # nodes with a copy that were not asked for it yet
+    untried: list[NodeNumber] = field(
+        default_factory=list
+    )  # nodes with a copy that were not asked for it yet
     failures: int = 0  # failed attempts in a row to copy the value
     # During a pull:
-    source: int = 0  # the node that was asked for the value
+    source: NodeNumber = NO_NODE  # the node that was asked for the value
     is_offered: bool = False  # the source keeps the value in place until it receives `unread`
 
-    def count_send(self, node: int) -> None:
+    def count_send(self, node: NodeNumber) -> None:
         self.sends[node] = self.sends.get(node, 0) + 1
 
 
@@ -135,7 +146,7 @@ class Client:
 class Node(Client):
     """Another node. It is also a client, which stands for all clients of that node."""
 
-    number: int
+    number: NodeNumber
     is_down: bool = False
     is_leaving: bool = False  # the node is leaving the cluster, and its copies will be gone
     owned: dict[Entry, None] = field(default_factory=dict)  # objects of its clients that have an entry here
@@ -143,7 +154,7 @@ class Node(Client):
     pulls: dict[Entry, None] = field(default_factory=dict)  # objects that are being pulled from it
 
     @property
-    def client(self) -> int:
+    def client(self) -> ClientNumber:
         return node_client(self.number)
 
 
@@ -173,7 +184,7 @@ class Granted(Action):
     There are `count` adjacent blocks of `size` bytes.
     """
 
-    client: int
+    client: ClientNumber
     request: int
     segment: int
     offset: int
@@ -192,7 +203,7 @@ class Delayed(Action):
 class Refused(Action):
     """Report to the client that there is no room for its request."""
 
-    client: int
+    client: ClientNumber
     request: int
     text: str
 
@@ -229,18 +240,18 @@ class Spill(Action):
 class Deliver(Action):
     """Answer a client's `want`. With the status IN_BLOCK, the client reads the block until it sends `unread`."""
 
-    client: int
+    client: ClientNumber
     oid: bytes
     status: int
-    payload: Any
+    payload: Payload | Location | str
 
 
 @dataclass(frozen=True, slots=True)
 class SendToNode(Action):
     """Send a message to the ledger of another node (`federation.py`). Messages must arrive in this order."""
 
-    node: int
-    message: tuple[Any, ...]
+    node: NodeNumber
+    message: StoreToStore
 
 
 @dataclass(frozen=True, slots=True)
@@ -248,7 +259,7 @@ class Pull(Action):
     """Copy an object from another node into a block here, then call `pulled` or `pull_failed`."""
 
     oid: bytes
-    node: int
+    node: NodeNumber
     segment: int
     offset: int
     size: int
@@ -258,7 +269,7 @@ class Pull(Action):
 class Freed(Action):
     """Report to the owner that these objects have no holders left and are removed from this node."""
 
-    owner: int
+    owner: ClientNumber
     oids: list[bytes]
 
 
@@ -266,5 +277,5 @@ class Freed(Action):
 class Recover(Action):
     """Ask the owner to compute a lost object again."""
 
-    owner: int
+    owner: ClientNumber
     oid: bytes

@@ -3,7 +3,7 @@
 A small value is sent in messages. A large value stays on the node that created it, and other nodes pull copies of it.
 
 - The *owner node*, which is the node of the object's owner, lists the nodes that have a copy. A node keeps its copy
-  until the owner node sends `drop`. If it must drop the copy earlier, it reports `evicted`.
+  until the owner node sends `DropCopies`. If it must drop the copy earlier, it reports `CopyEvicted`.
 - A *primary* copy is kept, on disk if necessary. A *secondary* copy was pulled, and is dropped when its memory is
   needed. If no primary copy is left, the owner node makes another copy primary.
 - A node with a copy holds the objects that the value contains. This also applies to a small value that contains refs.
@@ -13,9 +13,9 @@ A small value is sent in messages. A large value stays on the node that created 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from rustray.model.ids import is_node, node_of
+from rustray.model.ids import NO_NODE, ClientNumber, NodeNumber, is_node, node_of
 from rustray.store.records import (
     BLOCK,
     INLINE,
@@ -31,6 +31,9 @@ from rustray.store.records import (
     Pull,
     RemoteInfo,
 )
+from rustray.wire.messages import node_node
+from rustray.wire.messages.client_node import Unread, Want
+from rustray.wire.messages.specs import Payload
 
 if TYPE_CHECKING:
     from rustray.store.lifecycle import Lifecycle
@@ -45,19 +48,19 @@ class Copies:
     def __init__(self, lifecycle: Lifecycle) -> None:
         self._lifecycle = lifecycle
         self._table = lifecycle.table
-        self._to_drop: dict[int, list[bytes]] = {}
+        self._to_drop: dict[NodeNumber, list[bytes]] = {}
         """The copies that other nodes can drop, by node. The nodes are notified at the end of the call."""
 
     # The value on this node
 
-    def on_sealed(self, entry: Entry, size: int, holder: int | None) -> None:
+    def on_sealed(self, entry: Entry, size: int, holder: ClientNumber | None) -> None:
         """The value of another node's object was created here."""
         remote = entry.remote
         assert remote is not None
         remote.is_secondary = False
         if not self._table.nodes.is_down(remote.owner_node):
             remote.is_listed = True
-            self._table.send(remote.owner_node, ("copy", entry.oid, size, holder))
+            self._table.send(remote.owner_node, node_node.CreatedCopy(entry.oid, size, holder))
 
     def on_new_value(self, entry: Entry, state: int) -> None:
         remote = entry.remote
@@ -82,10 +85,10 @@ class Copies:
         table.set_state(entry, UNKNOWN if remote.owner_node else REMOTE)
         if remote.is_listed:
             remote.is_listed = False
-            table.send(remote.owner_node, ("evicted", entry.oid))
+            table.send(remote.owner_node, node_node.CopyEvicted(entry.oid))
         for node in self._take_waiting_nodes(entry):
             if remote.owner_node:
-                table.send(node, ("gone", entry.oid))
+                table.send(node, node_node.CopyGone(entry.oid))
             else:
                 self._send_locations(entry, remote, node)
         if entry.waiting:
@@ -102,26 +105,26 @@ class Copies:
             node.owned.pop(entry, None)
             table.nodes.recheck(node)
             if remote.is_requested:
-                table.send(remote.owner_node, ("unwant", entry.oid))
+                table.send(remote.owner_node, node_node.Unwant(entry.oid))
         self._drop_all(entry, remote)
 
-    def on_drop(self, _node: int, oids: list[bytes]) -> None:
+    def on_drop(self, _node: NodeNumber, oids: list[bytes]) -> None:
         for oid in oids:
             entry = self._table.entries.get(oid)
             if entry is not None and entry.remote is not None:
                 entry.remote.is_listed = False
                 self._table.recheck(entry)
 
-    def on_keep(self, node: int, oid: bytes) -> None:
+    def on_keep(self, node: NodeNumber, oid: bytes) -> None:
         entry = self._table.entries.get(oid)
         if entry is not None and entry.remote is not None:
             entry.remote.is_secondary = False
             if entry.remote.is_listed:
-                self._table.send(node, ("kept", oid))
+                self._table.send(node, node_node.CopyKept(oid))
 
     # The list of copies on the owner node
 
-    def remove_copy(self, entry: Entry, remote: RemoteInfo, node: int) -> None:
+    def remove_copy(self, entry: Entry, remote: RemoteInfo, node: NodeNumber) -> None:
         remote.copies.pop(node, None)
         self._table.nodes.get(node).copies.pop(entry, None)
         if entry.state != INLINE:
@@ -136,12 +139,12 @@ class Copies:
             node = min(remote.copies, key=lambda node: self._table.nodes.get(node).is_leaving)
             self.make_primary(entry, remote, node)
 
-    def make_primary(self, entry: Entry, remote: RemoteInfo, node: int) -> None:
-        """Make the copy of `node` primary. If the node has just dropped it, its message `evicted` will follow."""
+    def make_primary(self, entry: Entry, remote: RemoteInfo, node: NodeNumber) -> None:
+        """Make the copy of `node` primary. If the node has just dropped it, its message `CopyEvicted` will follow."""
         remote.copies[node] = True
-        self._table.send(node, ("keep", entry.oid))
+        self._table.send(node, node_node.KeepCopy(entry.oid))
 
-    def drop_copy(self, entry: Entry, remote: RemoteInfo, node: int) -> None:
+    def drop_copy(self, entry: Entry, remote: RemoteInfo, node: NodeNumber) -> None:
         if node in remote.copies:
             self._to_drop.setdefault(node, []).append(entry.oid)
         self.remove_copy(entry, remote, node)
@@ -155,10 +158,10 @@ class Copies:
 
     def send_drops(self) -> None:
         for node, oids in self._to_drop.items():
-            self._table.send(node, ("drop", oids))
+            self._table.send(node, node_node.DropCopies(oids))
         self._to_drop.clear()
 
-    def on_copy(self, node: int, oid: bytes, size: int, holder: int | None) -> None:
+    def on_copy(self, node: NodeNumber, oid: bytes, size: int, holder: ClientNumber | None) -> None:
         """A value was created on another node. `holder` gets a reference, as in `Ledger.seal`."""
         table = self._table
         entry = table.entry(oid)
@@ -167,7 +170,7 @@ class Copies:
             table.add_holds(entry, holder, 1)
         self._add_copy(entry, node, size, True)
 
-    def on_have(self, node: int, oid: bytes, size: int) -> None:
+    def on_have(self, node: NodeNumber, oid: bytes, size: int) -> None:
         entry = self._table.entries.get(oid)
         if entry is None or entry.state in (UNKNOWN, INLINE):
             self._to_drop.setdefault(node, []).append(oid)
@@ -175,7 +178,7 @@ class Copies:
             self._add_copy(entry, node, size, False)
             self.serve_waiting_nodes(entry)
 
-    def on_evicted(self, node: int, oid: bytes) -> None:
+    def on_evicted(self, node: NodeNumber, oid: bytes) -> None:
         """Another node has dropped its copy, or is down."""
         entry = self._table.entries.get(oid)
         if entry is not None and entry.remote is not None and node in entry.remote.copies:
@@ -187,7 +190,7 @@ class Copies:
             self._lifecycle.mark_lost(entry, "no copy is left")
         self._table.recheck(entry)
 
-    def _add_copy(self, entry: Entry, node: int, size: int, is_primary: bool) -> None:
+    def _add_copy(self, entry: Entry, node: NodeNumber, size: int, is_primary: bool) -> None:
         table = self._table
         if entry.state > INLINE:
             self._list_copy(entry, node, is_primary)
@@ -202,9 +205,9 @@ class Copies:
             if entry.waiting:
                 self._lifecycle.pulls.fetch(entry)
 
-    def _list_copy(self, entry: Entry, node: int, is_primary: bool) -> RemoteInfo:
+    def _list_copy(self, entry: Entry, node: NodeNumber, is_primary: bool) -> RemoteInfo:
         if entry.remote is None:
-            entry.remote = RemoteInfo(0)
+            entry.remote = RemoteInfo(NO_NODE)
         entry.remote.copies[node] = is_primary or entry.remote.copies.get(node, False)
         self._table.nodes.get(node).copies[entry] = None
         return entry.remote
@@ -217,7 +220,7 @@ class Copies:
 
     # Requests from other nodes
 
-    def on_want(self, node: int, oid: bytes) -> None:
+    def on_want(self, node: NodeNumber, oid: bytes) -> None:
         table = self._table
         entry = table.entry(oid)
         state, remote = entry.state, entry.remote
@@ -229,21 +232,21 @@ class Copies:
             self._lifecycle.wait_for(entry, table.nodes.get(node).client)
         table.recheck(entry)
 
-    def _is_elsewhere(self, state: int, remote: RemoteInfo, node: int) -> bool:
+    def _is_elsewhere(self, state: int, remote: RemoteInfo, node: NodeNumber) -> bool:
         """Return whether `node` should copy the value from a third node. This node is the owner node."""
         if state in LOCAL:
             own = remote.sends.get(self._table.nodes.own, 0)
             return any(remote.sends.get(other, 0) < own for other in remote.copies if other != node)
         return bool(remote.copies) and state in (REMOTE, PULLING)
 
-    def on_want_again(self, node: int, oid: bytes) -> None:
+    def on_want_again(self, node: NodeNumber, oid: bytes) -> None:
         entry = self._table.entries.get(oid)
         if entry is None or entry.state == UNKNOWN:
-            self._table.send(node, ("value", oid, VALUE_LOST, "it had no references", []))
+            self._table.send(node, node_node.SmallValue(oid, VALUE_LOST, None, [], "it had no references"))
         else:
             self.on_want(node, oid)
 
-    def on_unwant(self, node: int, oid: bytes) -> None:
+    def on_unwant(self, node: NodeNumber, oid: bytes) -> None:
         entry = self._table.entries.get(oid)
         client = self._table.nodes.get(node).client
         if entry is not None and client in entry.waiting:
@@ -251,7 +254,7 @@ class Copies:
             if entry.state != PENDING:
                 self._table.recheck(entry)
 
-    def on_pull(self, node: int, oid: bytes) -> None:
+    def on_pull(self, node: NodeNumber, oid: bytes) -> None:
         table = self._table
         entry = table.entries.get(oid)
         if entry is not None and (entry.state in LOCAL or entry.state == PULLING and entry.spare_blocks):
@@ -260,23 +263,24 @@ class Copies:
         elif entry is not None and entry.state == INLINE:  # the owner node is lost
             self.answer(entry, node, entry.status, entry.payload)
         else:
-            table.send(node, ("gone", oid))
+            table.send(node, node_node.CopyGone(oid))
 
-    def answer(self, entry: Entry, node: int, status: int, payload: Any) -> None:
+    def answer(self, entry: Entry, node: NodeNumber, status: int, payload: Payload | str) -> None:
         contains = entry.contains if status >= 0 else ()
         self._lifecycle.holders.give(node, contains)
-        self._table.send(node, ("value", entry.oid, status, payload, list(contains)))
+        value, reason = (None, payload) if isinstance(payload, str) else (payload, None)
+        self._table.send(node, node_node.SmallValue(entry.oid, status, value, list(contains), reason))
         is_owner_node = entry.remote is None or not entry.remote.owner_node
         if contains and is_owner_node and not self._table.nodes.is_down(node):
             self._list_copy(entry, node, False)
 
-    def offer(self, entry: Entry, node: int) -> None:
+    def offer(self, entry: Entry, node: NodeNumber) -> None:
         """Offer the value in the memory of this node. The other node is a reader from now on."""
         if entry.remote is None:
-            entry.remote = RemoteInfo(0)
+            entry.remote = RemoteInfo(NO_NODE)
         entry.remote.count_send(self._table.nodes.own)
         self._lifecycle.holders.give(node, entry.contains)
-        self._table.send(node, ("source", entry.oid, entry.size, list(entry.contains)))
+        self._table.send(node, node_node.OfferCopy(entry.oid, entry.size, list(entry.contains)))
 
     def can_offer(self, entry: Entry) -> bool:
         return sum(map(is_node, entry.readers)) < MAX_OFFERS
@@ -285,25 +289,25 @@ class Copies:
         """Another node has received the value, or a transfer has ended. Waiting nodes can copy the value now."""
         if entry.state not in LOCAL or not entry.waiting:
             return
-        owner_node = entry.remote.owner_node if entry.remote is not None else 0
+        owner_node = entry.remote.owner_node if entry.remote is not None else NO_NODE
         for node in self._take_waiting_nodes(entry):
             if not owner_node:
                 self.on_want(node, entry.oid)
             elif owner_node == node or self._table.nodes.is_down(owner_node):
                 self._lifecycle.wait_for(entry, self._table.nodes.get(node).client)
             else:  # the other node asks the owner node again, and gets the new copies
-                self._table.send(node, ("gone", entry.oid))
+                self._table.send(node, node_node.CopyGone(entry.oid))
 
-    def _send_locations(self, entry: Entry, remote: RemoteInfo, node: int) -> None:
+    def _send_locations(self, entry: Entry, remote: RemoteInfo, node: NodeNumber) -> None:
         """Send the list of nodes with a copy. The node that has sent the value least often is first."""
         copies = sorted(
             (other for other in remote.copies if other != node), key=lambda other: remote.sends.get(other, 0)
         )
         if copies:
             remote.count_send(copies[0])
-        self._table.send(node, ("at", entry.oid, copies))
+        self._table.send(node, node_node.CopiesAt(entry.oid, copies))
 
-    def _take_waiting_nodes(self, entry: Entry) -> list[int]:
+    def _take_waiting_nodes(self, entry: Entry) -> list[NodeNumber]:
         """Return the nodes that wait for the value. They no longer wait afterwards, and must get an answer."""
         clients = [client for client in entry.waiting if is_node(client)]
         for client in clients:
@@ -337,7 +341,7 @@ class Pulls:
             self._table.recheck(entry)
         elif not remote.is_requested:
             remote.is_requested = True
-            self._table.send(remote.owner_node, ("want", entry.oid))
+            self._table.send(remote.owner_node, Want(entry.oid))
 
     def request_next(self, entry: Entry, remote: RemoteInfo) -> None:
         """Request the value from the next node that has a copy. If there is none, ask the owner node again."""
@@ -348,7 +352,7 @@ class Pulls:
                 table.set_state(entry, PULLING)
                 remote.source = source
                 table.nodes.get(source).pulls[entry] = None
-                table.send(source, ("pull", entry.oid))
+                table.send(source, node_node.WantCopy(entry.oid))
                 return
         if remote.owner_node:
             table.set_state(entry, UNKNOWN)
@@ -356,9 +360,9 @@ class Pulls:
                 self.fetch(entry)
             else:
                 remote.is_requested = True
-                table.send(remote.owner_node, ("want_again", entry.oid))
+                table.send(remote.owner_node, node_node.WantAgain(entry.oid))
 
-    def _is_expected(self, entry: Entry | None, node: int) -> bool:
+    def _is_expected(self, entry: Entry | None, node: NodeNumber) -> bool:
         """Return whether an answer of `node` about an entry is expected. Also ends a request to the owner node."""
         if entry is None or entry.remote is None:
             return False
@@ -368,12 +372,12 @@ class Pulls:
             return entry.state == UNKNOWN
         return entry.state == PULLING and remote.source == node and not remote.is_offered
 
-    def on_source(self, node: int, oid: bytes, size: int, contains: list[bytes]) -> None:
+    def on_source(self, node: NodeNumber, oid: bytes, size: int, contains: list[bytes]) -> None:
         table = self._table
         self._lifecycle.holders.take(node, contains)
         entry = table.entries.get(oid)
         if not self._is_expected(entry, node):
-            table.send(node, ("unread", oid))
+            table.send(node, Unread(oid))
             if entry is not None:
                 table.recheck(entry)
             return
@@ -407,8 +411,8 @@ class Pulls:
         source.pulls.pop(entry, None)
         self._table.nodes.recheck(source)
         if remote.is_offered:
-            self._table.send(remote.source, ("unread", entry.oid))
-        remote.source, remote.is_offered = 0, False
+            self._table.send(remote.source, Unread(entry.oid))
+        remote.source, remote.is_offered = NO_NODE, False
 
     def on_pulled(self, oid: bytes) -> None:
         table = self._table
@@ -425,8 +429,8 @@ class Pulls:
             remote.is_secondary = False
         else:
             remote.is_listed = True
-            table.send(remote.owner_node, ("have", oid, entry.size))
-        self._end(entry, remote)  # after "have", so that the source can send waiting nodes here
+            table.send(remote.owner_node, node_node.HaveCopy(oid, entry.size))
+        self._end(entry, remote)  # after `HaveCopy`, so that the source can send waiting nodes here
         table.mark_used(entry.block)
         self._lifecycle.deliver_block_to_all(entry)
         table.recheck(entry)
@@ -466,7 +470,7 @@ class Pulls:
             self._try_next(entry, entry.remote)
             self._table.recheck(entry)
 
-    def on_gone(self, node: int, oid: bytes) -> None:
+    def on_gone(self, node: NodeNumber, oid: bytes) -> None:
         """A node no longer has the requested copy. It has also notified the owner node."""
         entry = self._table.entries.get(oid)
         if entry is not None and self._is_expected(entry, node):
@@ -477,7 +481,7 @@ class Pulls:
             self._try_next(entry, entry.remote)
             self._table.recheck(entry)
 
-    def on_at(self, node: int, oid: bytes, copies: list[int]) -> None:
+    def on_at(self, node: NodeNumber, oid: bytes, copies: list[NodeNumber]) -> None:
         entry = self._table.entries.get(oid)
         if entry is not None and self._is_expected(entry, node):
             assert entry.remote is not None
@@ -485,8 +489,9 @@ class Pulls:
             self.request_next(entry, entry.remote)
             self._table.recheck(entry)
 
-    def on_value(self, node: int, oid: bytes, status: int, payload: Any, contains: list[bytes]) -> None:
-        table = self._table
+    def on_value(self, message: node_node.SmallValue, node: NodeNumber) -> None:
+        table, oid, status, contains = self._table, message.object, message.status, message.contains
+        payload = message.payload if message.reason is None else message.reason
         self._lifecycle.holders.take(node, contains)
         entry = table.entries.get(oid)
         if entry is None:

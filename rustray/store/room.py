@@ -16,6 +16,7 @@ from collections import Counter, deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from rustray.model.ids import ClientNumber
 from rustray.store.allocator import MIB, Allocator, pages
 from rustray.store.records import (
     BLOCK,
@@ -61,16 +62,16 @@ class Room:
     def __init__(self, lifecycle: Lifecycle) -> None:
         self.queue: deque[Request] = deque()
         self.delayed: dict[Request, None] = {}
-        self.unsealed: dict[int, dict[tuple[int, int], Block]] = {}
+        self.unsealed: dict[ClientNumber, dict[tuple[int, int], Block]] = {}
         self.spills = 0
-        self.describe: Callable[[int], str] = "client {:x}".format
+        self.describe: Callable[[ClientNumber], str] = "client {:x}".format
         self._lifecycle = lifecycle
         self._table = lifecycle.table
         self._memory, self._disk = self._table.memory, self._table.disk
         self._error = ""
         """Why the last segment could not be created, or the last object could not be spilled."""
 
-    def disconnect(self, client: int) -> None:
+    def disconnect(self, client: ClientNumber) -> None:
         self._table.has_released = True
         for block in self.unsealed.pop(client).values():
             block.is_retired = block.segment.is_ready  # the process may still be writing to it
@@ -81,7 +82,7 @@ class Room:
         entry.request = Request(None, 0, entry.size, entry)
         self.queue.append(entry.request)
 
-    def take_unsealed(self, client: int, segment: int, offset: int) -> Block:
+    def take_unsealed(self, client: ClientNumber, segment: int, offset: int) -> Block:
         """Return a block to which the client no longer writes."""
         block = self.unsealed[client].pop((segment, offset), None)
         if block is None:
@@ -302,7 +303,7 @@ class Room:
         self.spills += 1
         self._assign(block, request)
 
-    def _refusal_text(self, request: Request, client: int) -> str:
+    def _refusal_text(self, request: Request, client: ClientNumber) -> str:
         held = self._held_bytes()
         own = held.pop(client, 0)
         users = [f"{own / MIB:,.1f} MiB by this process"] if own else []
@@ -318,9 +319,9 @@ class Room:
             + f" {_ADVICE}"
         )
 
-    def _held_bytes(self) -> Counter[int]:
+    def _held_bytes(self) -> Counter[ClientNumber]:
         """Return the size of the objects that each client holds, reads or writes."""
-        held: Counter[int] = Counter()
+        held: Counter[ClientNumber] = Counter()
         for client, blocks in self.unsealed.items():
             held[client] += sum(block.size for block in blocks.values())
         for entry in self._table.entries.values():

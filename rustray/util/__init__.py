@@ -26,6 +26,7 @@ from rustray.util.placement_group import (
     placement_group_table,
     remove_placement_group,
 )
+from rustray.wire.messages.queries import ListActorNames, ListNodes
 from rustray.wire.security import split_address
 
 __all__ = [
@@ -49,7 +50,7 @@ __all__ = [
 def get_node_ip_address() -> str:
     """Return the address at which other nodes reach this node, or "127.0.0.1" if they cannot."""
     session = current()
-    rows = session.requests.query("nodes")
+    rows = session.requests.query(ListNodes())
     address = next((row.get("address") for row in rows if row["name"] == session.info["node"]), None)
     return split_address(address)[0] if address else "127.0.0.1"
 
@@ -61,7 +62,7 @@ def list_named_actors(all_namespaces: bool = False) -> list[Any]:
     {"name": ..., "namespace": ...} for the actors of all namespaces.
     """
     session = current()
-    rows = session.requests.query("actor_names", None if all_namespaces else session.info["namespace"])
+    rows = session.requests.query(ListActorNames(None if all_namespaces else session.info["namespace"]))
     names = sorted((namespace, name) for namespace, name in rows if not is_internal_name(name))
     if all_namespaces:
         return [{"name": name, "namespace": namespace} for namespace, name in names]

@@ -17,7 +17,8 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Self
 
 from rustray.client.session import Session, current_or_none
-from rustray.metrics.prometheus import CustomMetrics, Series
+from rustray.metrics.series import CustomMetrics, Series
+from rustray.wire.messages.client_node import NewSeries
 
 __all__ = ["Counter", "Gauge", "Histogram"]
 
@@ -48,7 +49,7 @@ class _MetricSender:
         with self._lock:
             rows = self._values.take() if session is not None and self._values.changed else []
         if session is not None and rows:
-            session.send(("custom_metrics", rows))
+            session.send(NewSeries(rows))
 
 
 _reporter = _MetricSender()

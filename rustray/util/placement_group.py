@@ -23,6 +23,8 @@ from rustray.model.ids import PlacementGroupID
 from rustray.model.options import TaskOptions
 from rustray.model.resources import Resources
 from rustray.model.strategies import PlacementGroupSchedulingStrategy, check_label_selector
+from rustray.wire.messages.queries import CreateGroup, FindGroup, ListGroups, RemoveGroup
+from rustray.wire.messages.specs import GroupSpec
 
 VALID_PLACEMENT_GROUP_STRATEGIES = ("PACK", "SPREAD", "STRICT_PACK", "STRICT_SPREAD")
 
@@ -118,22 +120,22 @@ def placement_group(
     session.check_open()
     group = session.link.new_object_id()
     hosted = session.hooks.hosted_actor
-    spec = {
+    spec: GroupSpec = {
         "bundles": requested,
         "selectors": selectors,
-        "strategy": strategy,
+        "strategy": strategy,  # type: ignore[typeddict-item]
         "name": name,
         "namespace": session.info["namespace"],
         "detached": detached,
         "actor": hosted[0] if hosted is not None else b"",
     }
-    session.requests.query("group_create", group, session.info["job"], spec)
+    session.requests.query(CreateGroup(group, session.info["job"], spec))
     return PlacementGroup(group, requested)
 
 
 def remove_placement_group(placement_group: PlacementGroup) -> None:
     """Remove a group. Its running tasks are killed, and its waiting tasks fail. Removing it again does nothing."""
-    current().requests.query("group_remove", _checked(placement_group).id.binary())
+    current().requests.query(RemoveGroup(_checked(placement_group).id.binary()))
 
 
 def get_placement_group(placement_group_name: str) -> PlacementGroup:
@@ -143,7 +145,7 @@ def get_placement_group(placement_group_name: str) -> PlacementGroup:
     """
     name = option_checks.text("placement_group_name", placement_group_name)
     session = current()
-    found, bundles = session.requests.query("group_named", name, session.info["namespace"])
+    found, bundles = session.requests.query(FindGroup(name, session.info["namespace"]))
     return PlacementGroup(found, bundles)
 
 
@@ -157,7 +159,7 @@ def placement_group_table(placement_group: PlacementGroup | None = None) -> dict
     """
     if placement_group is not None:
         return _details(_row(_checked(placement_group)))
-    return {row["id"].hex(): _details(row) for row in current().requests.query("group_table", None)}
+    return {row["id"].hex(): _details(row) for row in current().requests.query(ListGroups(None))}
 
 
 def get_current_placement_group() -> PlacementGroup | None:
@@ -167,7 +169,7 @@ def get_current_placement_group() -> PlacementGroup | None:
 
 
 def _row(group: PlacementGroup) -> dict[str, Any]:
-    rows = current().requests.query("group_table", group.id.binary())
+    rows = current().requests.query(ListGroups(group.id.binary()))
     if not rows:
         raise PlacementGroupNotFoundError(
             f"{group!r} does not exist in this cluster, or it was removed long ago. Create a new one."

@@ -23,6 +23,7 @@ from rustray.model.ids import is_internal_code, node_of
 from rustray.model.option_checks import unknown_name
 from rustray.text import amounts, byte_size, duration
 from rustray.text.table import Column, Row, Table
+from rustray.wire.messages import queries
 
 __all__ = [
     "get_actor",
@@ -59,7 +60,10 @@ def list_nodes(
     (whether it was the first node of the cluster), "resources_total" and "resources_available" (memory in bytes),
     "labels", "death_cause", "end_time" (seconds since the epoch).
     """
-    rows = [*_ask(timeout, "nodes"), *({**row, "alive": False} for row in _ask(timeout, "gone_nodes"))]
+    rows = [
+        *_ask(timeout, queries.ListNodes()),
+        *({**row, "alive": False} for row in _ask(timeout, queries.ListGoneNodes())),
+    ]
     return _table(rows, NODES, filters, limit, detail, "The cluster has no nodes.")
 
 
@@ -76,9 +80,9 @@ def list_tasks(
     "worker_pid", "start_time_ms" (milliseconds since the epoch), "duration_s". A field is None if it is unknown.
     """
     session = current()
-    nodes = {row["number"]: row["name"] for row in _ask(timeout, "nodes", True)}
+    nodes = {row["number"]: row["name"] for row in _ask(timeout, queries.ListNodes(True))}
     rows = unfinished_rows(session, limit, nodes, time.time(), detail)
-    answer = _ask(timeout, "task_events", -max(limit, EVENTS))
+    answer = _ask(timeout, queries.ListTaskEvents(-max(limit, EVENTS)))
     own = {row["task_id"] for row in rows}
     running = [
         (start, None, node, pid, function, RUNNING, task)
@@ -95,7 +99,11 @@ def summarize_tasks(*, timeout: float = TIMEOUT_S, detail: bool = False) -> Tabl
     The fields are "name", "running", "waiting", "finished", "failed", "cancelled", "retried", "mean_s" and "p95_s"
     (seconds of a run), "peak_memory" (bytes of a worker), and other metrics of functions in `docs/metrics.md`.
     """
-    rows = [row for row in _ask(timeout, "function_metrics") if detail or not is_internal_code(row["name"])]
+    rows = [
+        row
+        for row in _ask(timeout, queries.ListFunctionMetrics())
+        if detail or not is_internal_code(row["name"])
+    ]
     return Table(rows, FUNCTIONS, "No tasks yet. Running tasks appear within half a second.")
 
 
@@ -108,7 +116,11 @@ def list_actors(
     none), "ray_namespace", "job_id", "node_id", "pid", "num_restarts", "is_detached", "death_cause", "start_time"
     (seconds since the epoch).
     """
-    rows = [row for row in _ask(timeout, "actors") if detail or not is_internal_code(row["class_name"])]
+    rows = [
+        row
+        for row in _ask(timeout, queries.ListActors())
+        if detail or not is_internal_code(row["class_name"])
+    ]
     rows.sort(key=lambda row: row["state"] == "DEAD")
     return _table(rows, ACTORS, filters, limit, detail, "No actors.")
 
@@ -122,7 +134,11 @@ def list_objects(
     created it), "references" (clients, nodes and values that refer to it), "origin" (the code that created it), "name"
     (of a named value), "held_by" (processes and nodes).
     """
-    rows = [{**one, "node": row["node"]} for row in _ask(timeout, "objects", limit) for one in row["objects"]]
+    rows = [
+        {**one, "node": row["node"]}
+        for row in _ask(timeout, queries.ListObjects(limit))
+        for one in row["objects"]
+    ]
     rows.sort(key=lambda row: -row["size"])
     return _table(rows, OBJECTS, filters, limit, detail, "The object stores are empty.")
 
@@ -133,7 +149,7 @@ def summarize_objects(*, timeout: float = TIMEOUT_S) -> Table:
     So a leak is one row with a high count. The fields are "origin" (a function, or the line that called `put`), "name"
     (of a named value), "count", "size", "on_disk" (bytes), "copies" (on other nodes), "held_by" (processes and nodes).
     """
-    return sum_objects(_ask(timeout, "objects", MAX_SUMMED))
+    return sum_objects(_ask(timeout, queries.ListObjects(MAX_SUMMED)))
 
 
 def sum_objects(nodes: Iterable[Mapping[str, Any]]) -> Table:
@@ -170,10 +186,12 @@ def list_jobs(
     """
     own = Counter(
         row["job"]
-        for row in ([] if detail else _ask(timeout, "actors"))
+        for row in ([] if detail else _ask(timeout, queries.ListActors()))
         if row["detached"] and row["state"] != "DEAD" and is_internal_code(row["class_name"])
     )
-    rows = [{**row, "detached": row["detached"] - own[row["id"]]} for row in _ask(timeout, "jobs")]
+    rows = [
+        {**row, "detached": row["detached"] - own[row["id"]]} for row in _ask(timeout, queries.ListJobs())
+    ]
     rows.sort(key=lambda row: -row["start"])
     return _table(rows, JOBS, filters, limit, detail, "No jobs.")
 
@@ -186,7 +204,7 @@ def list_placement_groups(
     The fields are "placement_group_id", "name", "namespace", "strategy", "state" ("PENDING", "CREATED", "RESCHEDULING",
     "REMOVED"), "bundles" (their number), "is_detached", "reason" (why it is waiting or was removed).
     """
-    rows = _ask(timeout, "group_table", None)
+    rows = _ask(timeout, queries.ListGroups(None))
     return _table(rows, PLACEMENT_GROUPS, filters, limit, detail, "No placement groups.")
 
 
@@ -238,8 +256,8 @@ def _one(listed: Callable[..., Table], field: str, id: str, timeout: float) -> R
     return rows[0] if rows else None
 
 
-def _ask(timeout: float, what: str, *args: Any) -> Any:
-    return current().requests.query_within(timeout, what, *args)
+def _ask(timeout: float, query: queries.Query[T]) -> T:
+    return current().requests.query_within(timeout, query)
 
 
 class _Field(NamedTuple):

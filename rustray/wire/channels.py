@@ -18,42 +18,45 @@ import re
 import socket
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import grpc
 import grpc.aio
 
 from rustray.errors import ClusterStartError, RustRayError
 from rustray.wire.builds import BUILD, version_mismatch
-from rustray.wire.frames import ConnectionClosed, FrameReader, Message, encode_parts
+from rustray.wire.frames import ConnectionClosed, FrameReader, encode_parts
+from rustray.wire.messages import Message
+from rustray.wire.messages.directions import NodeToNode
+from rustray.wire.messages.node_node import Chunk
 from rustray.wire.security import TLS_NAME, Security, join_address, split_address
+
+if TYPE_CHECKING:
+    from google.protobuf.descriptor import ServiceDescriptor
 
 log = logging.getLogger(__name__)
 
 
 class _Data(NamedTuple):
-    """The last field of the previous message. It is sent as a separate batch. See `DATA_FOLLOWS`."""
+    """The data of the previous message, a `Chunk`. It is sent as a separate batch."""
 
     content: bytes
 
 
 LOW_WATER = 2 << 20
 """Bytes of backlog below which `Channel.on_drained` is called."""
-DATA_FOLLOWS = "data_follows"
-"""If a message begins with this name, its last field follows as the next batch. This name must be the
-first field, because users' values in later fields may contain the same text."""
 BATCH_BYTES = 1 << 20
 """Maximum size of a batch."""
 CLOSE_S = 2.0
 """Seconds that a closed channel may take to deliver the messages that were sent before."""
 
-Read = Callable[[], Awaitable[Any]]
-Write = Callable[[bytes], Awaitable[Any]]
-Finish = Callable[[], Awaitable[Any]]
+Read = Callable[[], Awaitable[bytes]]
+Write = Callable[[bytes], Awaitable[object]]
+Finish = Callable[[], Awaitable[object]]
 
 
 class Channel:
-    """One end of a channel. It belongs to the event loop in which it was created.
+    """One end of a channel. It belongs to the event loop in which it was created, and `accepts` one direction.
 
     Attributes
     ----------
@@ -64,8 +67,9 @@ class Channel:
     closed: whether the channel discards new messages.
     """
 
-    def __init__(self, peer: str) -> None:
+    def __init__(self, peer: str, accepts: type[Message]) -> None:
         self.peer = peer
+        self._accepts = accepts
         self.backlog = 0
         self.sent = 0
         self.closed = False
@@ -88,9 +92,9 @@ class Channel:
         self.backlog += len(length) + len(body)
         self._wake.set()
 
-    def send_data(self, message: Message, data: bytes) -> None:
-        """Send a message with `data` as its last field. The data is not copied."""
-        self.send((DATA_FOLLOWS, *message))
+    def send_chunk(self, number: int, data: bytes) -> None:
+        """Send a `Chunk`. The data is not copied."""
+        self.send(Chunk(number))
         if not self.closed:
             self._queue.append(_Data(data))
             self.backlog += len(data)
@@ -137,18 +141,17 @@ class Channel:
 
     async def _read_all(self, read: Read) -> str:
         """Handle batches until the stream ends. Return the reason of the end."""
-        frames = FrameReader()
-        incomplete: Message | None = None  # the next batch is its last field
+        frames = FrameReader(self._accepts)
+        incomplete: Chunk | None = None  # the next batch is its data
         while (batch := await read()) is not grpc.aio.EOF:
             try:
                 if incomplete is not None:
-                    messages, incomplete = [(*incomplete, batch)], None
+                    messages, incomplete = list[Message]([Chunk(incomplete.number, batch)]), None
                 else:
                     messages = frames.feed(batch)
-                    _check(messages)
-                    if messages and messages[-1][0] == DATA_FOLLOWS:
-                        incomplete = messages.pop()[1:]
-            except (ConnectionClosed, ValueError) as error:
+                    if messages and isinstance(last := messages[-1], Chunk):
+                        incomplete, messages = last, messages[:-1]
+            except ConnectionClosed as error:
                 log.warning("closed the channel to %s: it sent invalid data: %s", self.peer, error)
                 return f"{self.peer} sent invalid data: {error}"
             if messages and not self.closed:
@@ -193,14 +196,6 @@ def _next_batch(queue: deque[bytes | memoryview | _Data]) -> bytes:
         parts.append(part)
         size += len(part)
     return b"".join(parts)
-
-
-def _check(messages: list[Message]) -> None:
-    for message in messages:
-        if type(message) is not tuple or not message or type(message[0]) is not str:
-            raise ValueError(
-                f"a message must be a tuple that begins with a name, not {type(message).__name__}"
-            )
 
 
 def _succeeded(task: asyncio.Task[str]) -> bool:
@@ -306,7 +301,13 @@ class BuildRefused(ChannelRefused):
 
 
 async def dial(
-    address: str, hello: Message | None, security: Security, timeout: float, *, bulk: bool = False
+    address: str,
+    hello: Message | None,
+    security: Security,
+    timeout: float,
+    *,
+    bulk: bool = False,
+    accepts: type[Message] = NodeToNode,
 ) -> Channel:
     """Open a channel to the server at `address`. Raises ChannelUnavailable, ChannelRefused or OptionError.
 
@@ -315,6 +316,7 @@ async def dial(
     hello: the first message. If it is None, the caller sends the first message.
     timeout: seconds within which the server must accept the channel.
     bulk: use a separate TCP connection.
+    accepts: the direction of the server's messages.
     """
     split_address(address)
     options: list[tuple[str, int | str]] = [*_CLIENT_OPTIONS, ("grpc.use_local_subchannel_pool", int(bulk))]
@@ -337,12 +339,12 @@ async def dial(
     except BaseException:
         await _hang_up(call, connection)
         raise
-    channel = Channel(address)
+    channel = Channel(address, accepts)
     if hello is not None:
         channel.send(hello)
 
-    async def read() -> Any:
-        batch = await call.read()
+    async def read() -> bytes:
+        batch: bytes = await call.read()
         if batch is grpc.aio.EOF and (reason := _as_dict(await call.trailing_metadata()).get(_REASON_KEY)):
             raise ConnectionClosed(reason.decode())
         return batch
@@ -359,11 +361,11 @@ async def dial(
     return channel
 
 
-def _as_dict(metadata: grpc.aio.Metadata | None) -> dict[str, Any]:
+def _as_dict(metadata: grpc.aio.Metadata | None) -> dict[str, bytes]:
     return dict(iter(metadata or ()))  # in grpcio 1.62, `dict` would take the object for a mapping, and fail
 
 
-async def _hang_up(call: Any, connection: grpc.aio.Channel) -> None:
+async def _hang_up(call: grpc.aio.Call, connection: grpc.aio.Channel) -> None:
     call.cancel()
     await connection.close()
 
@@ -408,7 +410,7 @@ def _refusal(address: str, code: grpc.StatusCode, details: str, security: Securi
 
 # -- accepting channels ------------------------------------------------------------------------------------
 
-Continuation = Callable[[grpc.HandlerCallDetails], Awaitable[Any]]
+Continuation = Callable[[grpc.HandlerCallDetails], Awaitable[object]]
 
 
 class TokenCheck(grpc.aio.ServerInterceptor):  # type: ignore[misc]
@@ -419,14 +421,14 @@ class TokenCheck(grpc.aio.ServerInterceptor):  # type: ignore[misc]
         # A stream handler reads no message by itself. Clients receive its status for unary calls, too.
         self._refusal = grpc.stream_stream_rpc_method_handler(_refuse)
 
-    async def intercept_service(self, continuation: Continuation, details: grpc.HandlerCallDetails) -> Any:
+    async def intercept_service(self, continuation: Continuation, details: grpc.HandlerCallDetails) -> object:
         for name, value in details.invocation_metadata:
             if name == "authorization" and self._security.admits(value):
                 return await continuation(details)
         return self._refusal
 
 
-async def _refuse(_requests: Any, context: grpc.aio.ServicerContext) -> None:
+async def _refuse(_requests: object, context: grpc.aio.ServicerContext) -> None:
     await context.abort(
         grpc.StatusCode.UNAUTHENTICATED,
         "Give the cluster's token as metadata 'authorization: Bearer TOKEN'. 'rustray status' shows which file has it.",
@@ -440,8 +442,14 @@ class ChannelServer:
     callbacks of the channel, or closes the channel.
     """
 
-    def __init__(self, security: Security, on_channel: Callable[[Channel, Message], None]) -> None:
+    def __init__(
+        self,
+        security: Security,
+        on_channel: Callable[[Channel, Message], None],
+        accepts: type[Message] = NodeToNode,
+    ) -> None:
         self._security = security
+        self._accepts = accepts
         self._on_channel = on_channel
         self._channels: dict[Channel, asyncio.Event] = {}
         """Open calls. The event is set when gRPC has ended the call."""
@@ -451,7 +459,7 @@ class ChannelServer:
         service, method = _METHOD[1:].split("/")
         self._add_handlers(service, {method: grpc.stream_stream_rpc_method_handler(self._open)})
 
-    def add_service(self, service: Any, servicer: object) -> None:
+    def add_service(self, service: ServiceDescriptor, servicer: object) -> None:
         """Serve a gRPC service, given by its protobuf descriptor. Call this before `start`.
 
         `servicer` has a coroutine method for each method of the service, with the same name.
@@ -471,7 +479,7 @@ class ChannelServer:
             )
         self._add_handlers(service.full_name, handlers)
 
-    def _add_handlers(self, service: str, handlers: dict[str, Any]) -> None:
+    def _add_handlers(self, service: str, handlers: dict[str, object]) -> None:
         self.server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(service, handlers),))
 
     async def start(self, host: str, port: int) -> str:
@@ -499,12 +507,12 @@ class ChannelServer:
             await asyncio.wait(ends, timeout=2 * CLOSE_S)
         await self.server.stop(None)
 
-    async def _open(self, _requests: Any, context: grpc.aio.ServicerContext) -> None:
+    async def _open(self, _requests: object, context: grpc.aio.ServicerContext) -> None:
         build = dict(context.invocation_metadata()).get(_VERSION_KEY)
         if reason := version_mismatch((build, None), "node", pickles=False):
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, reason)
         await context.send_initial_metadata(((_VERSION_KEY, BUILD),))
-        channel = Channel(_address_of(context.peer()))
+        channel = Channel(_address_of(context.peer()), self._accepts)
         timer = asyncio.get_running_loop().call_later(
             HELLO_S, channel.close, "the first message did not arrive"
         )
@@ -519,7 +527,7 @@ class ChannelServer:
         channel.on_messages = on_first
         self._channels[channel] = ended = asyncio.Event()
 
-        def on_ended(_context: Any) -> None:
+        def on_ended(_context: object) -> None:
             del self._channels[channel]
             ended.set()
 

@@ -15,10 +15,10 @@ import functools
 import marshal
 from collections.abc import Sequence
 from types import GenericAlias
-from typing import TYPE_CHECKING, TypeVar, Union
+from typing import TYPE_CHECKING, TypeVar
 
 from rustray.model.structs import HAS_MSGSPEC, UTF_8
-from rustray.wire.messages import Invalid, Message, messages_of
+from rustray.wire.messages import Invalid, Message, messages_of, union_of
 
 if TYPE_CHECKING or HAS_MSGSPEC:  # workers of Ray and Dask import this module, but do not use it
     import msgspec
@@ -36,6 +36,15 @@ def encode(messages: Sequence[Message]) -> bytes:
         return msgspec.msgpack.encode(messages)
     except (UnicodeEncodeError, OverflowError):
         return marshal.dumps(to_plain(messages), _MARSHAL_VERSION)  # type: ignore[arg-type]
+
+
+def encode_for_all_builds(message: Message) -> bytes:
+    """Encode a message in the form that every build of RustRay can read: a tuple of its name and its fields.
+
+    Other builds must be able to refuse this one with a clear error. Never change this form, or such a message.
+    """
+    fields = map(to_plain, msgspec.structs.astuple(message))
+    return marshal.dumps([(message.__struct_config__.tag, *fields)], _MARSHAL_VERSION)
 
 
 def to_plain(value: object) -> object:
@@ -59,7 +68,7 @@ class Decoder:
         kinds = messages_of(direction)
         self._kinds = {kind.__struct_config__.tag: kind for kind in kinds}
         self._typed: msgspec.msgpack.Decoder[list[Message]]
-        self._typed = msgspec.msgpack.Decoder(GenericAlias(list, Union[kinds]))  # noqa: UP007
+        self._typed = msgspec.msgpack.Decoder(GenericAlias(list, union_of(direction)))
 
     def decode(self, body: bytes | memoryview) -> list[Message]:
         """Return the messages of a frame. Some may be `Invalid`. Raises ValueError if the bytes are not a list."""

@@ -169,6 +169,11 @@ class Connection:
         length, body = encode_parts(messages)
         self._send(length + body, fds)
 
+    def send_to_any_build(self, message: typed.Message) -> None:
+        """Send a message that the peer can read even if it has another build."""
+        body = codec.encode_for_all_builds(message)
+        self._send(_LENGTH.pack(len(body)) + body, ())
+
     def _send(self, data: bytes, fds: Sequence[int]) -> None:
         with self._lock:
             if self.closed:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextvars
 import enum
 import inspect
+import marshal
 import os
 import threading
 import traceback
@@ -19,6 +20,8 @@ from rustray.client.functions import CALL, READY, TERMINATE, call_name, group_of
 from rustray.client.records import ERROR, Entry
 from rustray.errors import ActorDiedError, TaskCancelledError, error_packing
 from rustray.errors.error_packing import pack_error
+from rustray.wire.messages.client_node import ActorConstructed, ActorEnded, ActorFailed, ActorUnstarted
+from rustray.wire.messages.specs import ActorSpec
 from rustray.worker.channel import Channel, OwnerChannel, Running, running
 from rustray.worker.executor import Answer, ArgumentLost, Executor, Exit
 from rustray.worker.interruption import Interruption
@@ -97,7 +100,7 @@ class ActorHost:
     def __init__(
         self,
         actor: bytes,
-        spec: dict[str, Any],
+        spec: ActorSpec,
         send: Callable[..., None],
         executor: Executor,
         output: TaskOutput,
@@ -121,7 +124,7 @@ class ActorHost:
         self.name: str = spec["name"]
         self.instance: Any = None
         self.creation_channel: Any = OwnerChannel(send, actor, self.name)
-        self.creation_message = (0, "__init__", spec["args"], spec["deps"], 1, True)
+        self.creation_message = (0, "__init__", *marshal.loads(spec["arguments"]), 1, True)
         self.background = Running(self.creation_channel, 0, self.name)  # receives output while no call runs
         self.phase = Phase.SERVING
         self.context = contextvars.Context()
@@ -158,16 +161,16 @@ class ActorHost:
         except ActorExit:
             self.leave(Exit(f"its constructor called exit_actor() (pid {os.getpid()})", 0))
         except ArgumentLost:
-            self._send(("actor_unstarted", self.id))
+            self._send(ActorUnstarted(self.id))
             self._leave(0)
         except BaseException as error:
             packed = pack_error(error, f"{self.name}.__init__", pid=os.getpid())
-            self._send(("actor_failed", self.id, packed))
+            self._send(ActorFailed(self.id, packed))
             self._leave(1)
         finally:
             self.output.end_of(self.background)
         answer = self.executor.with_borrowed((0, 0, None), lent)
-        self._send(("actor_ready", self.id, answer[4] if len(answer) > 4 else []))
+        self._send(ActorConstructed(self.id, answer[4] if len(answer) > 4 else []))
         self._interruption.current = None
         self.executor.keeps_resources = True
         if not self.spec["asynchronous"]:
@@ -294,7 +297,7 @@ class ActorHost:
         with self._lock:
             is_first, self.phase = self.phase < Phase.ENDED, max(self.phase, Phase.ENDED)
         if is_first:
-            self._send(("actor_ended", self.id, text))
+            self._send(ActorEnded(self.id, text))
             self.on_finished(self._calls.drop_waiting())
 
     def on_exit_actor(self) -> None:
@@ -303,7 +306,7 @@ class ActorHost:
         if self._calls is not None:
             self.end(text)
         elif threading.current_thread() is not threading.main_thread():
-            self._send(("actor_ended", self.id, text))
+            self._send(ActorEnded(self.id, text))
             self._exit_soon(0)
 
     def _leave_if_idle(self) -> None:
@@ -315,7 +318,7 @@ class ActorHost:
     def leave(self, end: Exit) -> NoReturn:
         """End the process now. With status 0, the actor is not restarted, as in Ray. Only for the main thread."""
         if end.code == 0 and end.text:
-            self._send(("actor_ended", self.id, end.text))
+            self._send(ActorEnded(self.id, end.text))
         self._leave(end.code)
 
     def stop_serving(self) -> None:

@@ -17,7 +17,9 @@ from rustray.client.reactor import Waiters
 from rustray.client.records import WorkerHooks
 from rustray.client.surroundings import UNCHANGED, Changes
 from rustray.model import ids
+from rustray.model.ids import NO_CLIENT, ClientNumber
 from rustray.wire.frames import Connection, Message
+from rustray.wire.messages.client_node import ActorLog, SlotLent
 from rustray.wire.page import LeasePage
 
 FLUSH_S = 0.001
@@ -39,7 +41,7 @@ class Channel:
     """
 
     lease: int
-    client: int
+    client: ClientNumber
     connection: Connection
     page: LeasePage
     resources: dict[str, float]
@@ -129,7 +131,7 @@ class OwnerChannel:
     This is output of the constructor, and of threads that the actor has started.
     """
 
-    client = 0
+    client = NO_CLIENT
     lease = 0
 
     def __init__(self, send: Callable[..., None], actor: bytes, name: str) -> None:
@@ -138,7 +140,7 @@ class OwnerChannel:
         self._name = name
 
     def log(self, kind: str, text: str, number: int, pid: int = 0) -> None:
-        self._send(("actor_log", self._owner, kind, text, pid or os.getpid(), self._name))
+        self._send(ActorLog(self._owner, kind, text, pid or os.getpid(), self._name))
 
     def flush(self) -> None:
         """Do nothing, because output is sent immediately."""
@@ -147,7 +149,7 @@ class OwnerChannel:
 class OutputChannel(Protocol):
     """Receives the output of a task: a `Channel`, an `OwnerChannel`, or the channel of another engine."""
 
-    client: int
+    client: ClientNumber
     lease: int
 
     def log(self, kind: str, text: str, number: int, pid: int = 0) -> None: ...
@@ -290,7 +292,7 @@ class SlotLending:
                     channel.flush()
                 else:
                     channel.send(("blocked",))
-            self._send(("blocked",))
+            self._send(SlotLent(True))
 
     def _end(self, wait: object) -> None:
         with self._inbox.lock:
@@ -299,7 +301,7 @@ class SlotLending:
             self.waits.discard(wait)
             if self.waits:
                 return
-            self._send(("unblocked",))
+            self._send(SlotLent(False))
             if self._hooks.hosted_actor is None:
                 for channel in list(self._channels.values()):
                     channel.send(("unblocked",))

@@ -31,7 +31,7 @@ from rustray.client.records import (
     packed_size,
 )
 from rustray.client.tasks import FINISHED, MULTIPLE, UNSTARTED
-from rustray.client.values import Blocks, Location, Reader
+from rustray.client.values import Blocks, Reader
 from rustray.errors import (
     GetTimeoutError,
     ObjectLostError,
@@ -43,8 +43,12 @@ from rustray.errors import (
 )
 from rustray.errors.error_packing import pack_error
 from rustray.model import ids
+from rustray.model.ids import ClientNumber
 from rustray.model.option_checks import type_text
 from rustray.text import counted
+from rustray.wire.messages.client_node import Abandon, HoldFor
+from rustray.wire.messages.queries import IsMissing
+from rustray.wire.messages.specs import Location
 from rustray.worker.channel import Channel, Running
 from rustray.worker.interruption import Interruption, WorkerStopped
 from rustray.worker.metrics import RunMetrics
@@ -200,7 +204,7 @@ class Executor:
             return message[0], VALUE, pickle.dumps(value, 5)
         return self.results(value, channel, number, returns, name)
 
-    def check_not_cancelled(self, client: int, number: int, name: str) -> None:
+    def check_not_cancelled(self, client: ClientNumber, number: int, name: str) -> None:
         """Raise TaskCancelledError if this call of the hosted actor was cancelled."""
         cancelled = self.hooks.cancelled_calls
         if cancelled and (client, number) in cancelled:
@@ -261,7 +265,7 @@ class Executor:
                 timeout, keep_slot_s = 2 * timeout, 0.0
             finally:
                 self._interruption.allowed = False
-            if not self.keeps_resources and self._requests.query("is_missing", entry.id):
+            if not self.keeps_resources and self._requests.query(IsMissing(entry.id)):
                 raise ArgumentLost(entry.id)
 
     def with_borrowed(self, answer: Answer, lent: list[Entry]) -> Answer:
@@ -336,7 +340,7 @@ class Executor:
         return selection.answer()
 
     def _with_values(
-        self, answer: Answer, values: dict[int, Any], client: int, returns: Returns, name: str
+        self, answer: Answer, values: dict[int, Any], client: ClientNumber, returns: Returns, name: str
     ) -> Answer:
         """Return an answer with `values` at their indexes. All other results have the error of `answer`."""
         number, _kind, error = answer
@@ -397,7 +401,7 @@ class Executor:
         return untaken >= self.actor_ahead
 
     def _pack(
-        self, value: Any, client: int, number: int, index: int | None, name: str
+        self, value: Any, client: ClientNumber, number: int, index: int | None, name: str
     ) -> tuple[int, Any, list[bytes]]:
         """Return (state, payload, contains) of a result for its owner `client`. A large value is stored as a block.
 
@@ -415,14 +419,14 @@ class Executor:
         )
         return self._publish(packed, self._blocks.write(packed), client, oid, name, index is None)
 
-    def pack_as(self, oid: bytes, value: Any, client: int, what: str, name: str) -> PackedResult:
+    def pack_as(self, oid: bytes, value: Any, client: ClientNumber, what: str, name: str) -> PackedResult:
         """Pack a result with the id `oid`. `what` describes it in errors."""
         packed = serialization.serialize(value, what)
         location = self._blocks.write(packed) if packed_size(packed) >= INLINE_LIMIT else None
         return self._publish(packed, location, client, oid, name)
 
     def _pack_all(
-        self, values: list[Any], client: int, number: int, name: str, first: int = 0
+        self, values: list[Any], client: ClientNumber, number: int, name: str, first: int = 0
     ) -> list[tuple[int, Any, list[bytes]]]:
         """Pack results from the index `first`. If one of them fails, abandon the blocks of the other results."""
         packed = [
@@ -436,7 +440,7 @@ class Executor:
                 locations.append(self._blocks.write(one) if packed_size(one) >= INLINE_LIMIT else None)
         except BaseException:
             for location in filter(None, locations):
-                self._link.send(("abandon", *location[:2]))
+                self._link.send(Abandon(location.segment, location.offset))
             raise
         return [
             self._publish(one, location, client, ids.make_object_id(client, number, index), name)
@@ -447,7 +451,7 @@ class Executor:
         self,
         packed: serialization.Packed,
         location: Location | None,
-        client: int,
+        client: ClientNumber,
         oid: bytes,
         name: str,
         is_result: bool = False,
@@ -460,12 +464,12 @@ class Executor:
         if location is None:
             if contains:
                 # "Sender holds for receiver", see docs/object-references.md
-                self._link.send(("hold_for", client, contains))
+                self._link.send(HoldFor(client, contains))
             return VALUE, inline(packed), contains
         self._blocks.seal(oid, location, contains, client, f"{name}()", is_result)
         # A client on another node asks its own node for a copy.
         is_here = ids.node_of(client) == ids.node_of(self._link.client)
-        return BLOCK, location if is_here else self._blocks.size_of(location), []
+        return BLOCK, tuple(location) if is_here else self._blocks.size_of(location), []
 
     def send_item(self, channel: Channel, number: int, index: int, item: Any, name: str) -> None:
         """Send one value of a stream immediately. Wait while the submitter is slow."""

@@ -22,6 +22,7 @@ from rustray.errors import RustRayError
 from rustray.integrations.cloudpickle import is_importable
 from rustray.serialization.classes import received_classes
 from rustray.serialization.pickler import dumps, received_functions
+from rustray.wire.messages.queries import MainValue, ReadLine, StopReading
 
 ANSWER_S = 10.0
 """Seconds to wait until the program sends a function or class."""
@@ -63,7 +64,7 @@ def _globals_of_callers() -> Iterator[dict[str, Any]]:
 def _value_of_program(name: str) -> Any:
     """Request a variable from the program, because it was not sent with the task. Return None if it does not exist."""
     try:
-        packed = current().requests.ask_driver(ANSWER_S, "main_value", name)
+        packed = current().requests.ask_driver(ANSWER_S, MainValue(name))
     except RustRayError:  # the program has ended, or this process was forked by a task
         return None
     value = None if packed is None else serialization.deserialize(packed)
@@ -85,10 +86,10 @@ def _input(prompt: object = "") -> Any:
     sys.stdout.flush()
     requests, question = current().requests, uuid.uuid4().hex
     try:
-        return requests.ask_driver(None, "input", str(prompt), question)
+        return requests.ask_driver(None, ReadLine(str(prompt), question))
     except KeyboardInterrupt:  # the task was cancelled
         with contextlib.suppress(RustRayError):
-            requests.ask_driver(STOP_S, "stop_input", question)
+            requests.ask_driver(STOP_S, StopReading(question))
         raise
 
 

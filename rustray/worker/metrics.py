@@ -15,13 +15,13 @@ import time
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any
 
 from rustray.metrics.functions import Ran
 from rustray.metrics.histogram import SECONDS
-from rustray.metrics.task_events import BUDGET, CANCELLED, FAILED, OK
+from rustray.metrics.task_events import BUDGET, CANCELLED, FAILED, OK, Event, RunningTask
 from rustray.model import ids
 from rustray.system.processes import own_memory, peak_memory, set_process_title
+from rustray.wire.messages.client_node import TasksRan
 from rustray.worker.channel import Running
 
 REPORT_EVERY_S = 0.25
@@ -50,7 +50,7 @@ class _FunctionRuns:
         self.errors = self.memory = self.stopped = 0
         self.reported: tuple[list[int], float, float, int, int] = ([0] * len(self.counts), 0.0, 0.0, 0, 0)
 
-    def report(self, name: str) -> tuple[Any, ...] | None:
+    def report(self, name: str) -> Ran | None:
         """Return the runs since the previous report as a `Ran`, or None if there are none."""
         counts, seconds, cpu, errors, stopped = self.reported
         now = list(self.counts), self.seconds, self.cpu, self.errors, self.stopped
@@ -64,7 +64,7 @@ class _FunctionRuns:
         self.reported = now
         memory, self.memory = self.memory, 0
         spent, used = now[1] - seconds, now[2] - cpu
-        return tuple(Ran(name, runs, spent, now[3] - errors, self.longest, used, memory, now[4] - stopped))
+        return Ran(name, runs, spent, now[3] - errors, self.longest, used, memory, now[4] - stopped)
 
 
 class RunMetrics:
@@ -85,9 +85,9 @@ class RunMetrics:
         self._peak = 0
         self._seen: dict[tuple[int, int], tuple[float, float, str]] = {}
         """For each running task by client and number: monotonic and real time when first seen, and the function."""
-        self._long: list[tuple[float, str, str]] = []
-        """Start, function and id of the running tasks to report."""
-        self._reported: list[tuple[float, str, str]] = []
+        self._long: list[RunningTask] = []
+        """The running tasks to report."""
+        self._reported: list[RunningTask] = []
         """The running tasks of the previous report."""
         self._cpu_lock = threading.Lock()
         self._due = 0.0
@@ -141,7 +141,7 @@ class RunMetrics:
             if (key := (task.channel.client, task.number))[0]  # a constructor has no client and no event
         }
         self._long = [
-            (start, name, _task_id(*key))
+            RunningTask(start, "", 0, name, _task_id(*key))
             for key, (since, start, name) in self._seen.items()
             if now - since >= RUNNING_S
         ][:RUNNING]
@@ -159,7 +159,7 @@ class RunMetrics:
         events = []
         for _ in range(len(self._events)):
             start, spent, name, outcome, client, number = self._events.popleft()
-            events.append((start, spent, name, outcome, _task_id(client, number)))
+            events.append(Event(start, spent, "", 0, name, outcome, _task_id(client, number)))
         self._room = EVENTS
         rows = []
         for name, function in list(self._functions.items()):
@@ -167,11 +167,11 @@ class RunMetrics:
                 rows.append(row)
             elif len(self._functions) > FUNCTIONS and name != self.name:
                 del self._functions[name]
-        previous, finished = self._reported, {event[-1] for event in events}
+        previous, finished = self._reported, {event.task for event in events}
         # The end of a running task and its event are in the same message, so that it is never shown twice.
-        self._reported = [task for task in self._long if task[-1] not in finished]
+        self._reported = [task for task in self._long if task.task not in finished]
         if rows or self._reported != previous:
-            self._send(("tasks_ran", rows, events, max(0, ended - len(events)), self._reported))
+            self._send(TasksRan(rows, events, max(0, ended - len(events)), self._reported))
 
     def _charge_cpu(self) -> None:
         with self._cpu_lock:

@@ -33,6 +33,8 @@ from rustray.serialization.hooks import opened_files
 from rustray.system.memory import return_free_memory
 from rustray.system.processes import peak_memory
 from rustray.wire.frames import Connection, Message
+from rustray.wire.messages import client_node
+from rustray.wire.messages.specs import ActorSpec
 from rustray.wire.page import LeasePage
 from rustray.worker import main_module
 from rustray.worker.actor import ActorHost
@@ -76,15 +78,13 @@ class Worker:
             lend=lambda: self._lending.lend(),
             publish=self._output.publish,
             on_background=self._flush,
-            handlers={
-                "serve": self._on_serve,
-                "host": self._on_host,
-                "terminate": self._on_terminate,
-                "forget": lambda keys: self._functions.forget(keys),
-                "retire": self._on_retire,
-                "exit_when_idle": self._on_exit_when_idle,
-            },
         )
+        hooks.handlers.on(client_node.Serve, self._on_serve)
+        hooks.handlers.on(client_node.HostActor, lambda message: self._on_host(message.actor, message.spec))
+        hooks.handlers.on(client_node.Terminate, lambda _message: self._on_terminate())
+        hooks.handlers.on(client_node.ClassesUnused, lambda message: self._functions.forget(message.keys))
+        hooks.handlers.on(client_node.RetireWorker, lambda _message: self._on_retire())
+        hooks.handlers.on(client_node.ExitWhenIdle, lambda _message: self._on_exit_when_idle())
         session = self._session = Session(sock, None, Output(self._output.forward), hooks)
         self._interruption = Interruption(self._inbox.lock, session.objects.lock)
         self._lending = SlotLending(
@@ -139,7 +139,7 @@ class Worker:
             # The user has reached the limit of processes and threads. Nothing was read from the socket, so the node can
             # pass it to another worker.
             os._exit(NO_THREAD)
-        self._session.send(("started",))
+        self._session.send(client_node.WorkerStarted())
         self._session.start(timeout=60.0)
         os.register_at_fork(after_in_child=self._abandon)
         self._output.install()
@@ -268,14 +268,20 @@ class Worker:
 
     # -- messages from submitters ----------------------------------------------------------------------
 
-    def _on_serve(
-        self, lease: int, client: int, resources: dict[str, float], group: tuple[bytes, bool] | None
-    ) -> None:
+    def _on_serve(self, serve: client_node.Serve) -> None:
         link = self._session.link
         connection = Connection(socket.socket(fileno=link.take_fd()))
         page = LeasePage.received(link.take_fd(), writable=True)
-        channel = Channel(lease, client, connection, page, resources, group, self._session.blocks.flush)
-        self._channels[lease] = channel
+        channel = Channel(
+            serve.lease,
+            serve.client,
+            connection,
+            page,
+            serve.resources,
+            serve.group,
+            self._session.blocks.flush,
+        )
+        self._channels[serve.lease] = channel
         self._session.reactor.add(
             connection,
             lambda messages: self._on_messages(channel, messages),
@@ -370,7 +376,7 @@ class Worker:
 
     # -- messages from the node ------------------------------------------------------------------------
 
-    def _on_host(self, actor: bytes, spec: dict[str, Any]) -> None:
+    def _on_host(self, actor: bytes, spec: ActorSpec) -> None:
         host = ActorHost(
             actor,
             spec,
@@ -381,7 +387,7 @@ class Worker:
             self._run_task,
             self._leave,
             self._exit_soon,
-            lambda: self._state.enter(Changes(*spec.get("surroundings", ()))),
+            lambda: self._state.enter(Changes(*spec["surroundings"])),
         )
         self._executor.metrics.idle_title = spec["name"]
         self._hooks.hosted_actor = (actor, spec)
@@ -401,7 +407,7 @@ class Worker:
     def _on_retire(self) -> None:
         """The node no longer needs this idle worker. Continue if objects or tasks would be lost."""
         if self._is_needed():
-            self._session.send(("still_busy",))
+            self._session.send(client_node.StillBusy())
         else:
             self._on_exit_when_idle()
 
@@ -427,7 +433,7 @@ class Worker:
     def _leave(self, code: int) -> NoReturn:
         """End this process in the same way as a Python program ends. Only the main thread calls this."""
         self._send_counters()
-        self._session.send(("terminating",))
+        self._session.send(client_node.Terminating())
         self._send_rest()
         self._functions = FunctionCache()  # functions may keep files open
         finished = clean_up(self._actor)

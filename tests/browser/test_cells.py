@@ -9,6 +9,7 @@ from playwright.sync_api import Page, expect
 
 from rustray import clusters
 from rustray.clusters import Cluster, Contact
+from rustray.wire.messages.queries import CountTasks
 
 from .lab import Lab
 from .notebook import cell_with, errors_of, kernel_is_ready, output_of, press, run_cell, write_notebook
@@ -97,4 +98,4 @@ def test_stop_button_cancels_only_the_tasks_of_the_running_cell(
 
 def functions(contact: Contact) -> set[str]:
     """Return the names of the functions with tasks."""
-    return {row["function"] for row in contact.query("tasks")}
+    return {row["function"] for row in contact.query(CountTasks())}

@@ -13,6 +13,7 @@ import pytest
 import rustray
 from rustray.client.session import current
 from rustray.errors import SerializationError
+from rustray.wire.messages.queries import StoreStats
 from tests.support import Gate, eventually
 
 SMALL = np.arange(3)
@@ -128,7 +129,7 @@ def test_an_actor_class_captures_a_large_array(megabytes: int) -> None:
 
 def test_large_code_is_stored_once_and_freed_after_its_last_use() -> None:
     def used() -> int:
-        return int(current().requests.query("store")["used"])
+        return int(current().requests.query(StoreStats())["used"])
 
     holder = actor_class(8)
     before = used()

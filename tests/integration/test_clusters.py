@@ -19,6 +19,7 @@ from rustray.errors import ClusterStartError, OptionError
 from rustray.notebook import connect
 from rustray.system.processes import create_time
 from rustray.testing import family, wait_until_gone
+from rustray.wire.messages.queries import ListJobs, ListNodes
 from tests.support import Gate, eventually, is_running, run_program, rustray_command
 from tests.support.registry import register
 
@@ -74,11 +75,11 @@ def test_a_contact_is_not_a_job_and_does_not_keep_a_cluster_alive(
 ) -> None:
     cluster = rustray.clusters.start("work", num_cpus=1)
     with rustray.clusters.contact("work") as contact, cluster.contact() as other:
-        assert contact.alive and contact.query("jobs") == [] and len(other.query("nodes")) == 1
+        assert contact.alive and contact.query(ListJobs()) == [] and len(other.query(ListNodes())) == 1
         with pytest.raises(OptionError, match="'nonsense'"):
             contact.query("nonsense")
         rustray.init("work", job_name="mine")
-        (job,) = contact.query("jobs")
+        (job,) = contact.query(ListJobs())
         assert job["name"] == "mine" and "driver_info" not in job  # it contains environment variables
         rustray.shutdown()
         rustray.init("work")
@@ -102,7 +103,7 @@ def test_an_embedded_cluster_stops_with_its_driver_despite_a_contact() -> None:
     rustray.init(num_cpus=1)
     (server,) = registry.processes()
     with reach(server.socket) as contact:
-        assert len(contact.query("nodes")) == 1
+        assert len(contact.query(ListNodes())) == 1
         rustray.shutdown()
         eventually(lambda: not is_running(server.pid))
 

@@ -13,6 +13,7 @@ import pytest
 import rustray
 from rustray.client.session import current
 from rustray.exceptions import RustRayError, TaskCancelledError
+from rustray.wire.messages.queries import LoseObject, StoreStats
 from rustray.worker.channel import Channel
 from tests.support import Gate, eventually, tick, ticks
 
@@ -58,7 +59,7 @@ def nothing_is_left(cluster):
     def driver_and_store_are_empty():
         nonlocal store
         left = objects_left()
-        store = current().requests.query("store")
+        store = current().requests.query(StoreStats())
         return not left and not any(store[name] for name in ("objects", "used", "spilled_bytes"))
 
     try:
@@ -267,7 +268,7 @@ def test_lost_results_that_are_computed_again():
     refs = [big.remote(big.remote()) for _ in range(20)]
     rustray.wait(refs, num_returns=len(refs))
     for ref in refs:
-        eventually(lambda ref=ref: current().requests.query("lose", ref.binary()))
+        eventually(lambda ref=ref: current().requests.query(LoseObject(ref.binary())))
     assert sum(len(rustray.get(ref)) for ref in refs) == 20 * BIG
 
 
@@ -357,7 +358,7 @@ def test_refs_in_lost_results_that_are_computed_again():
 
     for box, array in [make.remote() for _ in range(5)]:
         rustray.wait([array])
-        eventually(lambda array=array: current().requests.query("lose", array.binary()))
+        eventually(lambda array=array: current().requests.query(LoseObject(array.binary())))
         assert rustray.get(array).size == BIG
         assert rustray.get(rustray.get(box)[0]) == 1
 
@@ -383,7 +384,7 @@ def test_calls_cancelled_while_their_arguments_are_computed_again(tmp_path):
     slow = make.remote(tmp_path / "runs")
     rustray.wait([slow])
     lost = slow.binary()
-    eventually(lambda: current().requests.query("lose", lost))
+    eventually(lambda: current().requests.query(LoseObject(lost)))
     call = reader.read.remote(slow, big.remote())
     gate.wait_for_waiters()
     rustray.cancel(call)

@@ -17,6 +17,7 @@ import pytest
 
 import rustray
 from rustray.client.session import current
+from rustray.wire.messages.queries import ClusterSamples, StoreStats
 from tests.support import eventually, run_program, small_disk
 
 MIB = 1 << 20
@@ -150,11 +151,11 @@ class TestViews:
         assert (view == 7).all()
 
     def test_an_object_is_freed_after_its_last_array(self):
-        eventually(lambda: current().requests.query("store")["used"] == 0)
+        eventually(lambda: current().requests.query(StoreStats())["used"] == 0)
         view = rustray.get(rustray.put(np.ones(MIB, dtype=np.uint8)))
-        assert current().requests.query("store")["used"] >= MIB
+        assert current().requests.query(StoreStats())["used"] >= MIB
         del view
-        eventually(lambda: current().requests.query("store")["used"] == 0)
+        eventually(lambda: current().requests.query(StoreStats())["used"] == 0)
 
     def test_an_actor_can_keep_an_argument(self):
         @rustray.remote
@@ -206,21 +207,23 @@ class TestPressure:
     @pytest.fixture(autouse=True)
     def empty(self):
         gc.collect()
-        eventually(lambda: current().requests.query("store")["used"] == 0)
+        eventually(lambda: current().requests.query(StoreStats())["used"] == 0)
         yield
         gc.collect()
         store = current().requests
-        eventually(lambda: store.query("store")["used"] + store.query("store")["spilled_bytes"] == 0)
+        eventually(
+            lambda: store.query(StoreStats())["used"] + store.query(StoreStats())["spilled_bytes"] == 0
+        )
 
     def test_objects_are_spilled_and_restored(self):
         query = current().requests.query
         began = time.time()
         refs = [rustray.put(np.full(4 * MIB, number, dtype=np.uint8)) for number in range(50)]
-        assert query("store")["spilled_bytes"] > 0
+        assert query(StoreStats())["spilled_bytes"] > 0
         for number, ref in enumerate(refs):
             assert (rustray.get(ref) == number).all()
         for name in ("spilled_per_s", "restored_per_s"):
-            eventually(lambda name=name: any(sample[name] > 0 for sample in query("metrics", began)))
+            eventually(lambda name=name: any(sample[name] > 0 for sample in query(ClusterSamples(began))))
 
     @pytest.mark.slow
     def test_spilled_objects_of_different_sizes(self):

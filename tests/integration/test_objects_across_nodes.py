@@ -13,6 +13,7 @@ import pytest
 import rustray
 from rustray.client.session import current
 from rustray.testing import Cluster
+from rustray.wire.messages.queries import StoreStats
 from tests.support import Gate, eventually, tick, ticks
 
 MIB = 1 << 20
@@ -40,7 +41,7 @@ def on(node: str, function: Any) -> Any:
 
 def stats() -> dict[str, int]:
     """Return the statistics of the object store of this node."""
-    statistics: dict[str, int] = current().requests.ask("query", "store", ()).fields[1]
+    statistics: dict[str, int] = current().requests.ask("query", StoreStats(())).fields[1]
     return statistics
 
 

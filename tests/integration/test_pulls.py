@@ -12,6 +12,7 @@ import pytest
 import rustray
 from rustray.client.session import current
 from rustray.testing import Cluster
+from rustray.wire.messages.queries import StoreStats
 from tests.support import eventually
 
 MIB = 1 << 20
@@ -35,7 +36,7 @@ def driver(cluster: Cluster) -> Iterator[None]:
 
 def used() -> int:
     """Return how many bytes are in the object store of this node."""
-    stats: dict[str, int] = current().requests.ask("query", "store", ()).fields[1]
+    stats: dict[str, int] = current().requests.ask("query", StoreStats(())).fields[1]
     return stats["used"]
 
 

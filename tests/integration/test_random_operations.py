@@ -26,6 +26,7 @@ from rustray.exceptions import (
     SerializationError,
     TaskCancelledError,
 )
+from rustray.wire.messages.queries import LoseObject
 from tests.integration.test_leaks import cluster, nothing_is_left, objects_left  # noqa: F401
 from tests.support import eventually, tick
 
@@ -224,7 +225,7 @@ class Operations:
         self.get(used)
         if spec[1] >= SIZES[3]:
             lost = ref.binary()
-            eventually(lambda: current().requests.query("lose", lost))
+            eventually(lambda: current().requests.query(LoseObject(lost)))
         again = [look.remote([ref]), *(echo.remote(ref) for _ in range(3))]
         del ref
         for ref in (used, *again):

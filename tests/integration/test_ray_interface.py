@@ -16,7 +16,7 @@ import pytest
 import rustray
 from rustray import cloudpickle, exceptions
 from rustray.client.session import current
-from rustray.metrics import prometheus
+from rustray.dashboard import prometheus
 from rustray.runtime_env import RuntimeEnv
 from rustray.util import inspect_serializability, placement_group, remove_placement_group
 from rustray.util.metrics import Counter, Gauge, Histogram

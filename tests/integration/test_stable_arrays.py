@@ -11,6 +11,7 @@ import pytest
 import rustray
 from rustray.client.session import current
 from rustray.testing import Cluster
+from rustray.wire.messages.queries import ListObjects, StoreStats
 from tests.support import Gate, eventually, start_program
 
 SIZES = [200_000, 5 << 20]  # a block in a shared segment, and a block with its own segment
@@ -43,7 +44,7 @@ def overwrite() -> None:
 
 
 def overwrite_when_free() -> None:
-    eventually(lambda: current().requests.query("store")["used"] == 0)
+    eventually(lambda: current().requests.query(StoreStats())["used"] == 0)
     overwrite()
 
 
@@ -77,7 +78,7 @@ def test_in_a_forked_process(cluster: Cluster, end: str) -> None:
 
             def are_on_disk() -> bool:
                 filling.append(rustray.put(np.full(SIZES[1], 7, "u1")))
-                [node] = current().requests.query("objects", 1000)
+                [node] = current().requests.query(ListObjects(1000))
                 on_disk = {row["id"] for row in node["objects"] if row["place"] == "disk"}
                 return on_disk >= {ref.hex() for ref in refs}
 

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from rustray.errors import ClusterStartError, SessionError
+from rustray.wire.messages.queries import ClusterSamples, ListNodes
 from rustray_jupyter.clusters import THREADS, Contacts
 
 
@@ -44,8 +45,8 @@ async def test_queries_share_a_connection() -> None:
     opened = Connections()
     contacts = Contacts(opened.open, timeout=5, idle=60)
     assert not opened.made
-    assert await contacts.query("a", "nodes") == ("nodes",)
-    assert await contacts.query("a", "metrics", 1.0) == ("metrics", 1.0)
+    assert await contacts.query("a", ListNodes()) == ("nodes",)
+    assert await contacts.query("a", ClusterSamples(1.0)) == ("metrics", 1.0)
     assert len(opened.made) == 1
     await contacts.close()
     assert not opened.made[0].alive
@@ -54,9 +55,9 @@ async def test_queries_share_a_connection() -> None:
 async def test_broken_connection_is_replaced() -> None:
     opened = Connections()
     contacts = Contacts(opened.open, timeout=5, idle=60)
-    await contacts.query("a", "nodes")
+    await contacts.query("a", ListNodes())
     opened.made[0].alive = False
-    await contacts.query("a", "nodes")
+    await contacts.query("a", ListNodes())
     assert len(opened.made) == 2
     await contacts.close()
 
@@ -64,7 +65,7 @@ async def test_broken_connection_is_replaced() -> None:
 async def test_idle_connection_is_closed() -> None:
     opened = Connections()
     contacts = Contacts(opened.open, timeout=5, idle=0)
-    await contacts.query("a", "nodes")
+    await contacts.query("a", ListNodes())
     time.sleep(0.001)  # the idle time must be greater than zero
     await contacts.close_idle()
     assert contacts.open == [] and not opened.made[0].alive
@@ -73,7 +74,7 @@ async def test_idle_connection_is_closed() -> None:
 async def test_recently_used_connection_stays_open() -> None:
     opened = Connections()
     contacts = Contacts(opened.open, timeout=5, idle=60)
-    await contacts.query("a", "nodes")
+    await contacts.query("a", ListNodes())
     await contacts.close_idle()
     assert contacts.open == ["a"] and opened.made[0].alive
     await contacts.close()
@@ -85,9 +86,9 @@ async def test_silent_cluster_does_not_delay_others() -> None:
     contacts = Contacts(lambda cluster: opened[cluster].open(cluster), timeout=0.05, idle=60)
     for _ in range(5):
         with pytest.raises(SessionError, match="'hangs' did not respond within 0.05 s"):
-            await contacts.query("hangs", "nodes")
+            await contacts.query("hangs", ListNodes())
     contacts._timeout = 10  # shorter than the hanging queries, and enough on a busy machine
-    assert await contacts.query("answers", "nodes") == ("nodes",)
+    assert await contacts.query("answers", ListNodes()) == ("nodes",)
     released.set()
     await contacts.close()
 
@@ -103,8 +104,8 @@ async def test_next_query_retries_after_a_connection_error() -> None:
 
     contacts = Contacts(connect, timeout=5, idle=60)
     with pytest.raises(ClusterStartError):
-        await contacts.query("a", "nodes")
-    assert await contacts.query("a", "nodes") == ("nodes",)
+        await contacts.query("a", ListNodes())
+    assert await contacts.query("a", ListNodes()) == ("nodes",)
     await contacts.close()
 
 
@@ -113,7 +114,7 @@ async def test_no_connection_is_opened_after_close() -> None:
     contacts = Contacts(opened.open, timeout=5, idle=60)
     await contacts.close()
     with pytest.raises(SessionError):
-        await contacts.query("a", "nodes")
+        await contacts.query("a", ListNodes())
     assert not opened.made and contacts.open == []
 
 
@@ -127,7 +128,7 @@ async def test_queued_query_opens_no_connection_after_close() -> None:
         return opened.open(cluster)
 
     contacts = Contacts(connect, timeout=20, idle=60)
-    waiting = [asyncio.create_task(contacts.query("a", "nodes")) for _ in range(THREADS + 2)]
+    waiting = [asyncio.create_task(contacts.query("a", ListNodes())) for _ in range(THREADS + 2)]
     await asyncio.to_thread(started.wait, 20)
     closing = asyncio.create_task(contacts.close())
     while contacts.open:
@@ -150,7 +151,7 @@ async def test_connection_with_a_running_query_is_not_idle() -> None:
 
     opened = Connections(answer)
     contacts = Contacts(opened.open, timeout=20, idle=0)
-    waiting = asyncio.create_task(contacts.query("a", "nodes"))
+    waiting = asyncio.create_task(contacts.query("a", ListNodes()))
     await asyncio.to_thread(started.wait, 20)
     await contacts.close_idle()
     assert contacts.open == ["a"]

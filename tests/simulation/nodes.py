@@ -5,13 +5,14 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
+from rustray.wire.messages.tables import HEAD_TO_NODE
+from rustray.wire.schema import check_message
+
 from rustray.node.agent import NodeAgent
 from rustray.node.head_link import HeadLink
 from rustray.node.neighbours import Neighbours
 from rustray.node.server import DRAIN_S, NodeProcess
 from rustray.wire.frames import Message
-from rustray.wire.messages.tables import HEAD_TO_NODE
-from rustray.wire.schema import check_message
 from tests.simulation.clock import VirtualLoop
 from tests.simulation.heads import VirtualDaemon
 from tests.simulation.network import Channel, Host

@@ -6,13 +6,13 @@ accepts one direction (`wire.codec`), and passes each message to the handler of 
 """
 
 from collections.abc import Callable
-from typing import Concatenate, Generic, ParamSpec, TypeVar
+from typing import Concatenate, Generic, ParamSpec, TypeVar, Union
 
 from rustray.errors import OptionError
 from rustray.model.structs import Struct
 
 
-class Message(Struct, frozen=True, tag=True):
+class Message(Struct, tag=True):
     """A message travels with the name of its class, so no two messages may have the same name.
 
     Fields travel with their names too. A direction with `array_like=True` leaves them out, which is faster.
@@ -27,7 +27,12 @@ def messages_of(direction: type[Message]) -> tuple[type[Message], ...]:
     return tuple(dict.fromkeys(kind for subclass in subclasses for kind in messages_of(subclass)))
 
 
-class Invalid(Message, frozen=True):
+def union_of(*directions: type[Message]) -> object:
+    """Return the annotation of a field that holds a message of these directions. msgspec needs all its classes."""
+    return Union[sum(map(messages_of, directions), ())]  # noqa: UP007
+
+
+class Invalid(Message):
     """Takes the place of a received message that is unknown, or that has a field of a wrong type.
 
     `unchecked` has the fields as they have arrived, or is None. It only serves to send the error to the right place.

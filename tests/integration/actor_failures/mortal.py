@@ -10,11 +10,12 @@ from typing import Any
 import rustray
 from rustray.actor import exit_actor
 from rustray.client.session import current
+from rustray.wire.messages.queries import ListActors
 
 
 def state_of(actor: Any) -> dict[str, Any]:
     """Return the cluster's information about the actor."""
-    (row,) = [row for row in current().requests.query("actors") if row["id"] == actor._actor_id]
+    (row,) = [row for row in current().requests.query(ListActors()) if row["id"] == actor._actor_id]
     return dict(row)
 
 

@@ -15,6 +15,7 @@ from rustray.client.node_link import HeadContact
 from rustray.client.session import current
 from rustray.errors import ActorAlreadyExistsError, ActorNotFoundError
 from rustray.util import list_named_actors
+from rustray.wire.messages.queries import ListWorkers, StoreStats
 from tests.integration.actors.classes import Counter, Keeper, value_after_gate
 from tests.support import Gate, eventually, is_running
 
@@ -145,7 +146,7 @@ def test_objects_kept_by_an_actor_are_freed_with_it() -> None:
 
     def used() -> int:
         objects.settle_drops()
-        return int(current().requests.query("store")["used"])
+        return int(current().requests.query(StoreStats())["used"])
 
     before = used()
     keeper = Keeper.remote(rustray.put(np.ones(100_000)), [rustray.put(np.ones(100_000))], np.ones(100_000))
@@ -162,7 +163,7 @@ def test_objects_kept_by_an_actor_are_freed_with_it() -> None:
 @pytest.mark.slow
 def test_workers_and_leases_of_ended_actors_are_released() -> None:
     def processes() -> int:
-        return sum(row["actor"] is not None for row in current().requests.query("workers"))
+        return sum(row["actor"] is not None for row in current().requests.query(ListWorkers()))
 
     eventually(lambda: processes() == 0)
     channels = set(current().actors._channels)
@@ -173,7 +174,7 @@ def test_workers_and_leases_of_ended_actors_are_released() -> None:
         rustray.kill(actor)
     del actor, actors
     eventually(lambda: processes() == 0)
-    eventually(lambda: all(row["leases"] == 0 for row in current().requests.query("workers")))
+    eventually(lambda: all(row["leases"] == 0 for row in current().requests.query(ListWorkers())))
     eventually(lambda: set(current().actors._channels) <= channels)
     eventually(lambda: rustray.available_resources().get("CPU") == 2)
 

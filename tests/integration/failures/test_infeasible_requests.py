@@ -11,6 +11,7 @@ import pytest
 import rustray
 from rustray import exceptions as errors
 from rustray.client.session import current
+from rustray.wire.messages.queries import StoreStats
 
 
 def test_the_error_of_an_infeasible_task_names_the_missing_resource():
@@ -63,7 +64,7 @@ def test_an_invalid_request_is_an_error_and_the_session_continues():
     with pytest.raises(errors.SessionError, match="whole number"):
         named.remote()
     with pytest.raises(errors.SessionError):
-        current().requests.query("store", "no", "arguments")
+        current().requests.query(StoreStats("no", "arguments"))
     assert rustray.get(Counter.options(name="refused").remote().get.remote(), timeout=20) == 1
 
 

@@ -9,6 +9,7 @@ import pytest
 import rustray
 from rustray.client.session import current
 from rustray.model.ids import CELL_SERVER_CLASS
+from rustray.wire.messages.queries import NodeSamples
 from tests.support import eventually
 
 
@@ -28,7 +29,7 @@ def test_calls_of_the_cell_server_are_not_counted(name):
             raise ValueError("no")
 
     def samples():
-        (series,) = current().requests.query("node_metrics").values() or [[]]
+        (series,) = current().requests.query(NodeSamples()).values() or [[]]
         return [sample for sample in series if sample["time"] > after + 0.6]
 
     after = 0.0

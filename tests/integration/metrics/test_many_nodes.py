@@ -13,10 +13,11 @@ import pytest
 
 import rustray
 from rustray.cli import main
+from rustray.dashboard import prometheus
 from rustray.head.metrics import SEND_EVERY_S
-from rustray.metrics import prometheus
 from rustray.testing import Cluster
 from rustray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
+from rustray.wire.messages import queries
 from tests.integration.metrics import work
 from tests.integration.metrics.work import query
 from tests.support import eventually
@@ -46,41 +47,45 @@ def on(node: str) -> Any:
 
 def test_metrics_of_functions_and_task_events(kept: list[Any]) -> None:
     work.check_functions(work.measured())
-    nodes = set(query("node_metrics"))
+    nodes = set(query(queries.NodeSamples()))
     assert len(nodes) == 2 and {event[2] for event in work.events()} <= nodes
 
 
 def test_every_node_has_samples(kept: list[Any]) -> None:
-    eventually(lambda: all(len(samples) >= 2 for samples in query("node_metrics").values()))
-    eventually(lambda: query("metrics")[-1]["leases"] >= 1)  # the lease of the actor
-    assert len(query("metrics")[-1]["levels"]) == 4
-    for samples in query("node_metrics").values():
+    eventually(lambda: all(len(samples) >= 2 for samples in query(queries.NodeSamples()).values()))
+    eventually(lambda: query(queries.ClusterSamples())[-1]["leases"] >= 1)  # the lease of the actor
+    assert len(query(queries.ClusterSamples())[-1]["levels"]) == 4
+    for samples in query(queries.NodeSamples()).values():
         assert samples[-1]["workers"] >= 0 and samples[-1]["time"] > samples[0]["time"]
 
 
 def test_metrics_of_heads(cluster: Cluster, kept: list[Any]) -> None:
     def rows() -> Any:
-        heads = query("heads")
+        heads = query(queries.ListHeads())
         return heads if sorted(row["state"] for row in heads) == ["follower", "follower", "leader"] else None
 
     heads = eventually(rows)
     assert {row["address"] for row in heads} == {head.address for head in cluster.heads}
     (leader,) = (row for row in heads if row["state"] == "leader")
-    assert leader["address"] == query("leader")["leader"] and leader["term"] >= 1 and leader["epoch"] >= 1
-    eventually(lambda: all(row["lag"] == 0 and row["committed"] > 0 for row in query("heads")))
+    assert (
+        leader["address"] == query(queries.GetLeader())["leader"]
+        and leader["term"] >= 1
+        and leader["epoch"] >= 1
+    )
+    eventually(lambda: all(row["lag"] == 0 and row["committed"] > 0 for row in query(queries.ListHeads())))
 
 
 def test_round_trip_times_and_traffic_between_nodes(kept: list[Any]) -> None:
-    nodes = sorted(query("node_metrics"))
+    nodes = sorted(query(queries.NodeSamples()))
     ref = rustray.put(np.ones(1 << 20))
     rustray.get([on(node).remote(ref) for node in nodes])
     eventually(
         lambda: work.functions().get("size", {}).get("finished") == len(nodes)
     )  # later tests compare these numbers
-    leader = query("leader")["leader"]
+    leader = query(queries.GetLeader())["leader"]
 
     def links() -> Any:
-        rows = {(row["from"], row["to"]): row for row in query("network")}
+        rows = {(row["from"], row["to"]): row for row in query(queries.ListLinks())}
         between = [pair for pair in rows if set(pair) <= set(nodes)]
         there = all((leader, node) in rows for node in nodes) and between
         return rows if there and any(row["bytes_per_s"] for row in rows.values()) else None
@@ -93,15 +98,15 @@ def test_round_trip_times_and_traffic_between_nodes(kept: list[Any]) -> None:
 
 
 def test_metrics_of_objects(kept: list[Any]) -> None:
-    rows = query("objects")
-    assert {row["node"] for row in rows} == set(query("node_metrics"))
+    rows = query(queries.ListObjects())
+    assert {row["node"] for row in rows} == set(query(queries.NodeSamples()))
     ids = {at["id"] for row in rows for at in row["objects"]}
     assert kept[1].hex() in ids
 
 
 def test_prometheus_has_every_node_and_head(cluster: Cluster, kept: list[Any]) -> None:
     text = prometheus.render(query)
-    for node in query("node_metrics"):
+    for node in query(queries.NodeSamples()):
         assert f'rustray_node_cpu_ratio{{node="{node}"}}' in text
     for head in cluster.heads:
         assert f'rustray_head_term{{head="{head.address}"}}' in text
@@ -125,28 +130,33 @@ def test_the_commands_metrics_and_timeline(
 @pytest.mark.slow
 def test_a_new_leader_has_the_metrics_of_the_previous_one(cluster: Cluster, kept: list[Any]) -> None:
     work.check_functions(work.measured())
-    began = query("metrics")[0]["time"]
+    began = query(queries.ClusterSamples())[0]["time"]
     known = time.time()
     # Until then, the leader has sent all metrics to the other heads.
-    eventually(lambda: query("metrics")[-1]["time"] > known + 2 * SEND_EVERY_S)
-    cursor = query("task_events", 0)["next"]
+    eventually(lambda: query(queries.ClusterSamples())[-1]["time"] > known + 2 * SEND_EVERY_S)
+    cursor = query(queries.ListTaskEvents(0))["next"]
     counts = ("finished", "failed", "retried")
-    before = {row["name"]: [row[name] for name in counts] for row in query("function_metrics")}
-    epoch = query("leader")["epoch"]
-    leader = query("leader")["leader"]
+    before = {row["name"]: [row[name] for name in counts] for row in query(queries.ListFunctionMetrics())}
+    epoch = query(queries.GetLeader())["epoch"]
+    leader = query(queries.GetLeader())["leader"]
     next(head for head in cluster.heads if head.address == leader).kill()
-    eventually(lambda: query("leader")["epoch"] > epoch)
+    eventually(lambda: query(queries.GetLeader())["epoch"] > epoch)
     rustray.get([work.slow.remote() for _ in range(2)])
 
     def new_events() -> Any:
-        return [event for event in query("task_events", cursor)["events"] if event[4] == "slow"]
+        return [event for event in query(queries.ListTaskEvents(cursor))["events"] if event[4] == "slow"]
 
     eventually(lambda: len(new_events()) == 2)
-    assert len([event for event in query("task_events", 0)["events"] if event[4] == "slow"]) == work.SLOW + 2
+    assert (
+        len([event for event in query(queries.ListTaskEvents(0))["events"] if event[4] == "slow"])
+        == work.SLOW + 2
+    )
     before["slow"][0] += 2
     eventually(lambda: work.functions()["slow"]["finished"] == before["slow"][0])
     assert {name: [row[count] for count in counts] for name, row in work.functions().items()} == before
-    assert query("metrics")[0]["time"] == began
-    assert all(samples[0]["time"] < known for samples in query("node_metrics").values())
-    eventually(lambda: len(query("node_metrics")) == 2)
-    eventually(lambda: {row["state"] for row in query("heads")} == {"leader", "follower", "unreachable"})
+    assert query(queries.ClusterSamples())[0]["time"] == began
+    assert all(samples[0]["time"] < known for samples in query(queries.NodeSamples()).values())
+    eventually(lambda: len(query(queries.NodeSamples())) == 2)
+    eventually(
+        lambda: {row["state"] for row in query(queries.ListHeads())} == {"leader", "follower", "unreachable"}
+    )

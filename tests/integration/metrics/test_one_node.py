@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 import rustray
-from rustray.metrics import prometheus
+from rustray.dashboard import prometheus
+from rustray.wire.messages import queries
 from tests.integration.metrics import work
 from tests.integration.metrics.work import query
 from tests.support import Gate, eventually
@@ -29,15 +30,15 @@ def test_metrics_of_functions(kept: list[Any]) -> None:
 
 
 def test_task_events_have_the_time_node_and_outcome(kept: list[Any]) -> None:
-    (node,) = query("nodes")
+    (node,) = query(queries.ListNodes())
     for start, seconds, name, pid, function, outcome, task in work.events():
         assert abs(time.time() - start) < 120 and 0 <= seconds < 60
         assert name == node["name"] and pid > 0 and function and len(task) == 28
         assert outcome == ("failed" if function in ("bad", "again") else "ok")
-    cursor = query("task_events", 0)["next"]
+    cursor = query(queries.ListTaskEvents(0))["next"]
     ref = work.slow.remote()
     rustray.get(ref)
-    ((*_rest, function, outcome, task),) = eventually(lambda: query("task_events", cursor)["events"])
+    ((*_rest, function, outcome, task),) = eventually(lambda: query(queries.ListTaskEvents(cursor))["events"])
     assert (function, outcome, task) == ("slow", "ok", ref.task_id())
 
 
@@ -49,15 +50,15 @@ def test_running_tasks_are_reported_before_their_end(kept: list[Any], tmp_path: 
         gate.wait()
 
     ref = held.remote(gate)
-    ((since, node, pid, function, task),) = eventually(lambda: query("task_events", 0)["running"])
-    assert abs(time.time() - since) < 60 and node == query("nodes")[0]["name"] and pid > 0
+    ((since, node, pid, function, task),) = eventually(lambda: query(queries.ListTaskEvents(0))["running"])
+    assert abs(time.time() - since) < 60 and node == query(queries.ListNodes())[0]["name"] and pid > 0
     assert function.endswith("held") and task == ref.task_id()
     gate.open()
     rustray.get(ref)
     answer: dict[str, Any] = {}
 
     def has_ended() -> bool:
-        answer.update(query("task_events", 0))
+        answer.update(query(queries.ListTaskEvents(0)))
         return not answer["running"]
 
     eventually(has_ended)
@@ -71,7 +72,7 @@ def test_cancelled_tasks_are_not_counted_as_failed(kept: list[Any], tmp_path: Pa
     def stopped(gate: Gate) -> None:
         gate.wait()
 
-    began = query("metrics")[-1]["time"]
+    began = query(queries.ClusterSamples())[-1]["time"]
     refs = [stopped.remote(gate) for _ in range(10)]
     gate.wait_for_waiters()
     for ref in refs:
@@ -83,9 +84,9 @@ def test_cancelled_tasks_are_not_counted_as_failed(kept: list[Any], tmp_path: Pa
 
     row = eventually(metrics)
     assert (row["failed"], row["finished"], row["running"]) == (0, 0, 0)
-    now = query("metrics")[-1]["time"]
-    eventually(lambda: query("metrics")[-1]["time"] > now)
-    assert not any(sample["failed_per_s"] for sample in query("metrics", began))
+    now = query(queries.ClusterSamples())[-1]["time"]
+    eventually(lambda: query(queries.ClusterSamples())[-1]["time"] > now)
+    assert not any(sample["failed_per_s"] for sample in query(queries.ClusterSamples(began)))
 
 
 def test_run_times_do_not_include_cancelled_tasks(kept: list[Any], tmp_path: Path) -> None:
@@ -115,18 +116,18 @@ def test_samples_of_the_cluster_and_of_its_node(kept: list[Any]) -> None:
     began = time.time()
     refs = [work.quick.remote() for _ in range(2000)]
     rustray.get(refs)
-    eventually(lambda: any(sample["tasks_per_s"] > 100 for sample in query("metrics", began)))
-    (name,) = query("node_metrics")
+    eventually(lambda: any(sample["tasks_per_s"] > 100 for sample in query(queries.ClusterSamples(began))))
+    (name,) = query(queries.NodeSamples())
 
     def ran() -> bool:
-        return any(sample["tasks_per_s"] > 100 for sample in query("node_metrics", began)[name])
+        return any(sample["tasks_per_s"] > 100 for sample in query(queries.NodeSamples(began))[name])
 
     eventually(ran)
-    sample = query("metrics")[-1]
+    sample = query(queries.ClusterSamples())[-1]
     assert len(sample["levels"]) == 4 and sample["suspended"] == 0 and sample["spilled"] == 0
     assert sample["leases"] >= 1, "the actor has no lease"
     assert sample["store"] >= 8 << 20
-    sample = query("node_metrics")[name][-1]
+    sample = query(queries.NodeSamples())[name][-1]
     assert sample["cpus"] >= 1 and 0 <= sample["cpu"] <= 100 and sample["gpus"] == []
     assert sample["workers"] >= 1 and sample["memory"] < sample["memory_total"]
     for name in ("disk_read", "disk_write", "net_in", "net_out"):
@@ -143,33 +144,35 @@ def test_numbers_of_running_and_waiting_tasks(kept: list[Any], tmp_path: Path) -
     name = "held_in_queue"
     refs = [held_in_queue.remote() for _ in range(5)]
     gate.wait_for_waiters(2)
-    (node,) = query("node_metrics")
+    (node,) = query(queries.NodeSamples())
 
     def are_counted() -> bool:
-        rows = {(r["state"], r["node"]): r["count"] for r in query("tasks") if r["function"] == name}
+        rows = {
+            (r["state"], r["node"]): r["count"] for r in query(queries.CountTasks()) if r["function"] == name
+        }
         return rows == {("running", node): 2, ("waiting", ""): 3}
 
     eventually(are_counted)
     row = work.functions()[name]
     assert (row["running"], row["waiting"], row["p50_s"]) == (2, 3, None)
-    levels = query("levels")
+    levels = query(queries.ListLevels())
     assert [level["quantum_s"] for level in levels] == [0.02, 0.2, 2.0, None]
     assert sum(level["waiting"] for level in levels) >= 1 and sum(level["running"] for level in levels) >= 2
     gate.open()
     rustray.get(refs)
-    eventually(lambda: not any(r["function"] == name for r in query("tasks")))
+    eventually(lambda: not any(r["function"] == name for r in query(queries.CountTasks())))
 
 
 def test_metrics_of_heads_network_and_objects(kept: list[Any]) -> None:
-    (head,) = query("heads")
+    (head,) = query(queries.ListHeads())
     assert head["state"] == "leader" and head["committed"] > 0 and head["lag"] == 0
-    assert query("network") == []
-    (row,) = query("objects")
+    assert query(queries.ListLinks()) == []
+    (row,) = query(queries.ListObjects())
     assert row["used"] >= 8 << 20 and row["capacity"] > row["used"] and row["count"] >= 1
     largest = row["objects"][0]
     assert largest["id"] == kept[1].hex() and largest["size"] >= 8 << 20
     assert largest["place"] == "memory" and largest["references"] >= 1 and largest["owner_node"] == 1
-    assert len(query("objects", 0)[0]["objects"]) == 0
+    assert len(query(queries.ListObjects(0))[0]["objects"]) == 0
 
 
 def test_prometheus_and_timeline(kept: list[Any], tmp_path: Path) -> None:

@@ -9,6 +9,7 @@ import numpy as np
 
 import rustray
 from rustray.client.session import current
+from rustray.wire.messages.queries import ListFunctionMetrics, ListTaskEvents
 from tests.integration.actors.classes import Counter
 from tests.support import eventually
 
@@ -59,7 +60,7 @@ def run_all() -> list[Any]:
 
 
 def functions() -> dict[str, dict[str, Any]]:
-    return {row["name"]: row for row in query("function_metrics")}
+    return {row["name"]: row for row in query(ListFunctionMetrics())}
 
 
 def measured() -> dict[str, dict[str, Any]]:
@@ -96,7 +97,7 @@ def events() -> list[tuple[Any, ...]]:
     """Return all task events, after the events of `run_all` have arrived."""
 
     def complete_events() -> list[tuple[Any, ...]] | None:
-        received = query("task_events", 0)["events"]
+        received = query(ListTaskEvents(0))["events"]
         names = [event[4] for event in received]
         return received if names.count("slow") >= SLOW and "again" in names and "bad" in names else None
 

@@ -6,6 +6,7 @@ import pytest
 
 from rustray.client.session import current
 from rustray.testing import Cluster
+from rustray.wire.messages.queries import ListFunctionMetrics, ListTaskEvents
 from tests.support import eventually, run_program
 
 pytestmark = pytest.mark.slow
@@ -33,9 +34,9 @@ def test_the_last_tasks_of_a_program_are_counted(cluster: Cluster, session: None
     query = current().requests.query
 
     def counted() -> tuple[int, ...]:
-        rows = {row["name"]: row for row in query("function_metrics", False)}
+        rows = {row["name"]: row for row in query(ListFunctionMetrics(False))}
         return tuple(rows[name]["finished"] for name in (f"quick_{way}", f"slow_{way}") if name in rows)
 
     eventually(lambda: counted() == (4, 1))
-    events = [event for event in query("task_events", 0)["events"] if event[4] == f"slow_{way}"]
+    events = [event for event in query(ListTaskEvents(0))["events"] if event[4] == f"slow_{way}"]
     assert [event[5] for event in events] == ["ok"]

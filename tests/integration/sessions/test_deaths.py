@@ -11,6 +11,7 @@ import pytest
 
 import rustray
 from rustray.client.session import current
+from rustray.wire.messages.queries import StoreStats
 from tests.integration.sessions.functions import double
 from tests.support import eventually, is_running, run_program, start_program
 
@@ -54,7 +55,7 @@ class TestOtherDrivers:
         assert is_running(mine) and rustray.get(pid.remote()) and os.path.exists(cluster)
 
     def test_workers_actors_and_objects_end_with_a_killed_driver(self, cluster, tmp_path):
-        used = current().requests.query("store")["used"]
+        used = current().requests.query(StoreStats())["used"]
         process = start_program(OTHER_DRIVER, cluster, "stay", folder=tmp_path)
         assert process.stdout is not None
         driver, worker, actor = map(int, process.stdout.readline().split())
@@ -63,7 +64,7 @@ class TestOtherDrivers:
         process.wait()
         process.stdout.close()
         eventually(lambda: not is_running(worker) and not is_running(actor))
-        eventually(lambda: current().requests.query("store")["used"] <= used)
+        eventually(lambda: current().requests.query(StoreStats())["used"] <= used)
         assert rustray.get([double.remote(n) for n in range(10)])[-1] == 18
 
     def test_errors_of_init_with_an_address(self, cluster, tmp_path):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import rustray
 from rustray.client.session import current
+from rustray.wire.messages.queries import LoseObject
 from tests.support import eventually
 
 CPUS = 2
@@ -14,7 +15,7 @@ BIG = 200_000
 def lose(*refs):
     """Delete the objects in the store, as if their node had died."""
     for ref in refs:
-        eventually(lambda ref=ref: current().requests.query("lose", ref.binary()))
+        eventually(lambda ref=ref: current().requests.query(LoseObject(ref.binary())))
 
 
 @rustray.remote

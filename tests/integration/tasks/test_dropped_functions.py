@@ -13,6 +13,7 @@ import rustray
 from rustray import serialization
 from rustray.client import leases
 from rustray.client.session import current
+from rustray.wire.messages.queries import LoseObject
 from rustray.worker import function_cache
 from tests.integration.tasks.functions import BIG, CPUS
 from tests.support import eventually, tick, ticks
@@ -55,7 +56,7 @@ class TestDroppedFunctions:
         del make
         gc.collect()
         assert target() is not None  # the finished task still refers to the function
-        eventually(lambda: current().requests.query("lose", ref.binary()))
+        eventually(lambda: current().requests.query(LoseObject(ref.binary())))
         assert rustray.get(ref)[10] == 11
         assert ticks(tmp_path / "runs") == 2
         ref = None

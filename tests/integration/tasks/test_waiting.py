@@ -11,6 +11,7 @@ import pytest
 
 import rustray
 from rustray.client.session import current
+from rustray.wire.messages.queries import LoseObject
 from tests.integration.tasks.functions import BIG, add, echo, hold
 from tests.support import Gate, eventually, threads_in_get
 
@@ -51,7 +52,7 @@ class TestWait:
 
         refs = rustray.get(boxes.remote())
         assert rustray.wait(refs, num_returns=3) == (refs, [])
-        eventually(lambda: current().requests.query("lose", refs[0].binary()))
+        eventually(lambda: current().requests.query(LoseObject(refs[0].binary())))
         assert rustray.get(refs[1:]) == [bytes(BIG)] * 2
 
     def test_a_failed_task_is_ready(self):

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from rustray.cli.status import describe, not_waiting, waiting_lines
+from rustray.wire.messages.queries import ListCodeNames
 from tests.support.explained_facts import KEY, SPEC
 from tests.support.head import DRIVER, Bench
 
@@ -38,7 +39,7 @@ def test_a_finished_function_differs_from_an_unknown_name() -> None:
     bench.alive()
     bench.send("class", KEY, 1, SPEC, DRIVER)
     answers: list[tuple[bool, list[str]]] = []
-    bench.head.queries.ask("names", (), lambda *answer: answers.append(answer))
+    bench.head.queries.ask(ListCodeNames((), lambda *answer: answers.append(answer)))
     ((_ok, names),) = answers
     assert names == ["Counter", "f"]
     assert not_waiting("f", names).startswith("No task of 'f' is waiting")

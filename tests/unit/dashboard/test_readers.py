@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from rustray.wire.messages.tables import QUESTIONS
+
 from rustray.dashboard.feed import PANELS, Feed, new_readers
 from rustray.dashboard.readers import (
     BARS_PER_WORKER,
@@ -17,7 +19,6 @@ from rustray.dashboard.readers import (
     TaskTimeline,
 )
 from rustray.text.colours import FUNCTIONS, Colours
-from rustray.wire.messages.tables import QUESTIONS
 from tests.support.dashboard_rows import ANSWERS, NOW, function
 
 

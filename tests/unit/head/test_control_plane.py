@@ -11,6 +11,7 @@ from rustray.errors import NotCommittedError, error_packing
 from rustray.head.commits import LocalLog
 from rustray.head.control_plane import Head
 from rustray.head.nodes import NODE_TIMEOUT_S, SETTLE_S
+from rustray.wire.messages.queries import KvPut
 from tests.support import invariants
 from tests.support.head import DRIVER, OTHER, Bench
 
@@ -133,7 +134,7 @@ def test_a_refused_write_is_an_error() -> None:
     log, answers = RefusingLog(), list[bool]()
     head = Head(lambda: 1.0, lambda: 1.0, log, may_grow=True)
     log.error = "read_only"
-    head.queries.ask("kv_put", ("ns", b"key", b"value", True), lambda ok, _value: answers.append(ok))
+    head.queries.ask(KvPut(("ns", b"key", b"value", True), lambda ok, _value: answers.append(ok)))
     assert answers == [False]
 
 
@@ -153,7 +154,7 @@ def test_a_command_that_may_be_applied_is_never_reported_as_not_committed() -> N
     log, answers = RefusingLog(), list[bool]()
     head = Head(lambda: 1.0, lambda: 1.0, log, may_grow=True)
     log.error = "unknown_outcome"
-    head.queries.ask("kv_put", ("ns", b"key", b"value", True), lambda ok, _value: answers.append(ok))
+    head.queries.ask(KvPut(("ns", b"key", b"value", True), lambda ok, _value: answers.append(ok)))
     for error in ("read_only", ""):
         log.error = error
         head.tick()

@@ -10,6 +10,7 @@ from rustray.api.explain import Explanation
 from rustray.errors import OptionError, SessionError, error_packing
 from rustray.head.queries import OWNER_ANSWERS_S
 from rustray.model import ids
+from rustray.wire.messages.queries import CompleteDescription, ExplainTask
 from tests.support.explained_facts import (
     KEY,
     ON_WORKER,
@@ -36,7 +37,7 @@ def test_the_holders_of_missing_resources_are_added(bench: Bench) -> None:
     bench.send("class", KEY, 1, SPEC, DRIVER)
     bench.send("demand", KEY, DRIVER, 1)
     bench.send("run_times", [(KEY, 1, 3.0)])
-    ((ok, details),) = ask(bench, "explained", WAITING)
+    ((ok, details),) = ask(bench, CompleteDescription(WAITING))
     assert ok and details["lease"]["state"] == "waiting" and details["lease"]["missing"] == {"CPU": 1.0}
     (holder,) = details["lease"]["holders"]
     assert (holder["class"], holder["pinned"], holder["leases"]) == ("Counter", True, 1)
@@ -59,35 +60,35 @@ def test_the_start_is_estimated_from_the_run_time(
     bench: Bench, description: dict[str, Any], start: float | None
 ) -> None:
     bench.send("class", KEY, 1, SPEC, DRIVER)
-    ((_ok, details),) = ask(bench, "explained", description)
+    ((_ok, details),) = ask(bench, CompleteDescription(description))
     assert Explanation(details).predicted_start_s is None
     bench.send("run_times", [(KEY, 1, 3.0)])
-    ((_ok, details),) = ask(bench, "explained", description)
+    ((_ok, details),) = ask(bench, CompleteDescription(description))
     assert Explanation(details).predicted_start_s == start
 
 
 def test_the_node_of_a_worker_is_added(bench: Bench) -> None:
-    ((_ok, details),) = ask(bench, "explained", {**ON_WORKER, "state": "running"})
+    ((_ok, details),) = ask(bench, CompleteDescription({**ON_WORKER, "state": "running"}))
     assert details["node"] == "n1"
     ((_ok, details),) = ask(
-        bench, "explained", {**ON_WORKER, "state": "running", "worker": ids.node_client(9) + 1}
+        bench, CompleteDescription({**ON_WORKER, "state": "running", "worker": ids.node_client(9) + 1})
     )
     assert details["node"] == "number 9"
 
 
 def test_the_state_of_an_actor_is_added(bench: Bench) -> None:
     actor, _lease = bench.alive()
-    ((_ok, details),) = ask(bench, "explain_task", actor.hex())
+    ((_ok, details),) = ask(bench, ExplainTask(actor.hex()))
     assert Explanation(details).state == "alive"
     waiting = bench.create(resources={"CPU": 2.0}, complete=False)
-    ((_ok, details),) = ask(bench, "explain_task", waiting.hex())
+    ((_ok, details),) = ask(bench, ExplainTask(waiting.hex()))
     assert "arguments of its constructor" in Explanation(details).text
 
 
 def test_the_owner_is_asked_about_its_task(bench: Bench) -> None:
     bench.received()
     for name in (ids.make_object_id(DRIVER, 7, 0).hex(), ids.make_object_id(DRIVER, 7, 1)[:14].hex()):
-        answers = ask(bench, "explain_task", name)
+        answers = ask(bench, ExplainTask(name))
         ((op, client, token, number),) = bench.received()
         assert (op, client, number) == ("explain", DRIVER, 7) and answers == []
         bench.send("explained", token, {"task": name, "state": "ended"})
@@ -96,7 +97,7 @@ def test_the_owner_is_asked_about_its_task(bench: Bench) -> None:
 
 
 def test_an_owner_that_does_not_answer_is_an_error_after_a_deadline(bench: Bench) -> None:
-    gone, silent = (ask(bench, "explain_task", ids.make_object_id(OTHER, 7, 0).hex()) for _ in range(2))
+    gone, silent = (ask(bench, ExplainTask(ids.make_object_id(OTHER, 7, 0).hex())) for _ in range(2))
     token = next(message[2] for message in bench.received() if message[0] == "explain")
     bench.send("explained", token, None)
     bench.head.tick()
@@ -112,7 +113,7 @@ def test_an_owner_that_does_not_answer_is_an_error_after_a_deadline(bench: Bench
 
 @pytest.mark.parametrize("name", ["", "f", "00" * 13, "00" * 17, "zz" * 14])
 def test_an_invalid_id_is_an_error(bench: Bench, name: str) -> None:
-    ((ok, packed),) = ask(bench, "explain_task", name)
+    ((ok, packed),) = ask(bench, ExplainTask(name))
     assert not ok
     with pytest.raises(OptionError, match="28 hexadecimal digits"):
         raise error_packing.unpack_error(packed)

@@ -11,6 +11,7 @@ from rustray.head import records
 from rustray.head.commits import LocalLog
 from rustray.head.control_plane import Head
 from rustray.model import ids
+from rustray.wire.messages.queries import CreateGroup, FindGroup, ListGroups, RemoveGroup
 from tests.support import invariants
 
 DRIVER = ids.node_client(1) + 1
@@ -62,7 +63,7 @@ class Bench:
             "actor": b"",
             **more,
         }
-        self.query("group_create", group, 1, spec)
+        self.query(CreateGroup(group, 1, spec))
         return self.head.state.groups[group]
 
     def run_in(self, group: bytes, key: bytes = b"f") -> int:
@@ -92,15 +93,15 @@ def test_a_group_with_enough_resources_is_created_at_once(bench: Bench) -> None:
         ["n1", "n1"],
         [{"CPU": 10_000}, {"CPU": 5_000}],
     )
-    assert bench.query("group_named", "mine", "ns") == (G, [{"CPU": 1.0}, {"CPU": 0.5}])
-    (row,) = bench.query("group_table", None)
+    assert bench.query(FindGroup("mine", "ns")) == (G, [{"CPU": 1.0}, {"CPU": 0.5}])
+    (row,) = bench.query(ListGroups(None))
     assert (row["id"], row["state"], row["bundles"][1], row["reason"]) == (G, "CREATED", {"CPU": 0.5}, "")
     assert bench.head.status.available()["CPU"] == 0.5
 
 
 def test_a_waiting_group_has_a_reason(bench: Bench) -> None:
     assert bench.create(G, 3.0).state == "PENDING"
-    assert bench.query("group_table", G)[0]["reason"] == "no node has 3 CPU for bundle 0"
+    assert bench.query(ListGroups(G))[0]["reason"] == "no node has 3 CPU for bundle 0"
     bench.head.members.on_node_up("big", {"CPU": 3.0}, {}, {}, lambda _message: None)
     assert bench.head.state.groups[G].nodes == ["big"]
 
@@ -110,7 +111,7 @@ def test_invalid_requests_raise(bench: Bench) -> None:
     with pytest.raises(OptionError, match="'mine'"):
         bench.create(H, name="mine")
     with pytest.raises(PlacementGroupNotFoundError, match="'other'"):
-        bench.query("group_named", "other", "ns")
+        bench.query(FindGroup("other", "ns"))
     bench.send("job_end", 1)
     with pytest.raises(SessionError, match="has ended"):
         bench.create(H)
@@ -119,14 +120,14 @@ def test_invalid_requests_raise(bench: Bench) -> None:
 def test_removal_kills_the_tasks_in_the_group(bench: Bench) -> None:
     bench.create()
     lease = bench.run_in(G)
-    bench.query("group_remove", G)
+    bench.query(RemoveGroup(G))
     assert ("evict", lease, "its placement group was removed") in bench.received["n1"]
     assert bench.head.state.groups[G].state == "REMOVED" and bench.head.status.available()["CPU"] == 1
     bench.received["n1"].clear()
     bench.send("returned", lease)
     assert bench.head.status.available()["CPU"] == 2
     assert bench.ops() == ["infeasible"] and "has been removed" in bench.received["n1"][0][3]
-    bench.query("group_remove", G)
+    bench.query(RemoveGroup(G))
 
 
 def test_a_group_ends_with_its_job_unless_it_is_detached(bench: Bench) -> None:
@@ -160,7 +161,7 @@ def test_bundles_stay_while_their_node_reconnects(bench: Bench) -> None:
 def test_a_new_leader_restores_the_groups(bench: Bench) -> None:
     bench.create(G)
     bench.create(H)
-    bench.query("group_remove", H)
+    bench.query(RemoveGroup(H))
     lease = bench.run_in(G)
     spec = {"name": "f", "resources": {"CPU": 1.0}, "constraint": {"group": G}}
     successor = Bench(log=bench.log)
@@ -175,6 +176,6 @@ def test_a_new_leader_restores_the_groups(bench: Bench) -> None:
     invariants.check(successor.head.scheduler)
     assert successor.head.status.leases_on("n1") == [lease]
     assert successor.head.status.available()["CPU"] == 1
-    assert [row["state"] for row in successor.query("group_table", None)] == ["CREATED", "REMOVED"]
-    successor.query("group_remove", G)
+    assert [row["state"] for row in successor.query(ListGroups(None))] == ["CREATED", "REMOVED"]
+    successor.query(RemoveGroup(G))
     assert ("evict", lease, "its placement group was removed") in successor.received["n1"]

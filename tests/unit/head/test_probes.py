@@ -10,6 +10,7 @@ from rustray.head.commits import LocalLog
 from rustray.head.connections import Probes, accepts_connections
 from rustray.head.control_plane import Head
 from rustray.head.nodes import HUNG_S, NODE_TIMEOUT_S
+from rustray.wire.messages.queries import ListNodes
 
 
 async def answer(probes: Probes, address: str) -> bool:
@@ -42,7 +43,7 @@ def removed_after(accepts_connections: Callable[[str], bool | None]) -> float:
     )
     answers: list[list[dict[str, object]]] = []
     while log.state.nodes["n1"].removed is None:
-        second.queries.ask("nodes", (), lambda _ok, rows: answers.append(rows))
+        second.queries.ask(ListNodes((), lambda _ok, rows: answers.append(rows)))
         (row,) = answers[-1]
         assert row["alive"] and row["resources"]["CPU"] == 1.0
         now[0] += 0.5

@@ -7,6 +7,7 @@ from typing import Any
 from rustray.errors import OptionError, error_packing
 from rustray.head.metrics import NODE_COLUMNS, Samples
 from rustray.head.queries import NODES_ANSWER_S
+from rustray.wire.messages import queries
 from tests.support.head import DRIVER, GIB, Bench
 from tests.unit.metrics.test_functions import owned, ran
 
@@ -121,29 +122,34 @@ def test_queries_return_the_reports_of_nodes() -> None:
         "task_metrics", [ran()], [owned(waiting=2, running=[(1, 1)])], [event], 3, [(6.0, 78, "g", "bb")]
     )
     bench.send("task_metrics", [], [owned(running=[(2, 2)])], [], 0, [(7.0, 5, "h", "cc")], node="n2")
-    assert [row["time"] for row in ask(bench, "metrics")] == [5.0] and ask(bench, "metrics", 5.0) == []
-    assert list(ask(bench, "node_metrics")) == ["n1"]
-    (row,) = ask(bench, "function_metrics")
+    assert [row["time"] for row in ask(bench, queries.ClusterSamples())] == [5.0] and ask(
+        bench, queries.ClusterSamples(5.0)
+    ) == []
+    assert list(ask(bench, queries.NodeSamples())) == ["n1"]
+    (row,) = ask(bench, queries.ListFunctionMetrics())
     assert (row["name"], row["finished"], row["running"], row["waiting"]) == ("f", 1, 3, 2)
-    answer = ask(bench, "task_events", 0)
+    answer = ask(bench, queries.ListTaskEvents(0))
     assert answer["events"] == [(4.0, 0.5, "n1", 77, "f", "ok", "aa")] and answer["skipped"] == 3
     assert answer["running"] == [(6.0, "n1", 78, "g", "bb"), (7.0, "n2", 5, "h", "cc")]
-    assert ask(bench, "task_events", answer["next"])["events"] == []
-    assert {(row["state"], row["node"], row["count"]) for row in ask(bench, "tasks")} == {
+    assert ask(bench, queries.ListTaskEvents(answer["next"]))["events"] == []
+    assert {(row["state"], row["node"], row["count"]) for row in ask(bench, queries.CountTasks())} == {
         ("running", "n1", 1),
         ("running", "n2", 2),
         ("waiting", "", 2),
     }
-    assert [row["quantum_s"] for row in ask(bench, "levels")] == [0.02, 0.2, 2.0, None]
-    (head,) = ask(bench, "heads")
+    assert [row["quantum_s"] for row in ask(bench, queries.ListLevels())] == [0.02, 0.2, 2.0, None]
+    (head,) = ask(bench, queries.ListHeads())
     assert (head["state"], head["lag"]) == ("leader", 0)
-    assert ask(bench, "network") == [
+    assert ask(bench, queries.ListLinks()) == [
         {"from": "head", "to": "n2", "rtt_s": 0.004, "bytes_per_s": None},
         {"from": "n1", "to": "n2", "rtt_s": 0.001, "bytes_per_s": 500.0},
     ]
     bench.head.members.on_node_lost("n2", "test")
-    assert [row[1] for row in ask(bench, "task_events", 0)["running"]] == ["n1"]
-    assert all(row["node"] != "n2" for row in ask(bench, "tasks")) and len(ask(bench, "network")) == 1
+    assert [row[1] for row in ask(bench, queries.ListTaskEvents(0))["running"]] == ["n1"]
+    assert (
+        all(row["node"] != "n2" for row in ask(bench, queries.CountTasks()))
+        and len(ask(bench, queries.ListLinks())) == 1
+    )
 
 
 def test_unknown_queries_and_invalid_arguments_are_rejected() -> None:

@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
-from rustray.metrics import prometheus
+from rustray.dashboard import prometheus
+from rustray.dashboard.prometheus import METRICS
 from rustray.metrics.functions import FUNCTIONS, OTHER, Functions
-from rustray.metrics.prometheus import METRICS, CustomMetrics
+from rustray.metrics.series import CustomMetrics
 from tests.unit.metrics.test_functions import owned, ran
 
 DOCS = Path(__file__).resolve().parents[3] / "docs"

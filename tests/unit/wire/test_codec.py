@@ -13,11 +13,11 @@ from rustray.wire.codec import decoder_of, encode
 from rustray.wire.messages import Dispatcher, FieldError, Invalid, Message
 
 
-class ToTest(Message, frozen=True):
+class ToTest(Message):
     pass
 
 
-class Checked(ToTest, frozen=True):
+class Checked(ToTest):
     count: Count = 0
     amount: Amount = 0.0
     text: Text = ""
@@ -25,13 +25,13 @@ class Checked(ToTest, frozen=True):
     client: ClientNumber = ClientNumber(0)
 
 
-class Free(ToTest, frozen=True):
+class Free(ToTest):
     path: str
     number: int
     sizes: dict[bytes, tuple[int, float]]
 
 
-class Elsewhere(Message, frozen=True):
+class Elsewhere(Message):
     pass
 
 

@@ -1,14 +1,16 @@
-"""All metrics in the text format of Prometheus (version 0.0.4), and the metrics that programs define."""
+"""All metrics in the text format of Prometheus (version 0.0.4)."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from operator import itemgetter
-from typing import Any, NamedTuple
+from typing import Any
 
-Query = Callable[..., Any]
-"""The method `query` of a `Contact` or session."""
+from rustray.metrics.series import Series
+from rustray.wire.messages import queries
+from rustray.wire.messages.specs import Row
+
 RECENT_S = 5.0
 """A node whose latest sample is older than this is left out."""
 LINKS = 1000
@@ -19,32 +21,36 @@ EVERY_BOUND = 2
 _ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "\n": "\\n"})
 
 
-def render(query: Query) -> str:
+def render(query: queries.Querier) -> str:
     """Query the cluster and return its metrics. See `docs/metrics.md`. Errors of `query` propagate."""
-    answers = {what: query(what) for what in ("function_metrics", "levels", "heads")}
-    answers["objects"] = query("objects", 0)  # without the list of the largest objects
-    answers["network"] = _links(query("network"))
-    samples = query("metrics")
-    answers["metrics"] = samples[-1:]
+    samples = query(queries.ClusterSamples())
+    answers = {
+        "function_metrics": query(queries.ListFunctionMetrics()),
+        "levels": query(queries.ListLevels()),
+        "heads": query(queries.ListHeads()),
+        "objects": query(queries.ListObjects(largest=0)),
+        "network": _links(query(queries.ListLinks())),
+        "metrics": samples[-1:],
+    }
     since = samples[-1]["time"] - RECENT_S if samples else 0.0
-    latest = {node: rows[-1] for node, rows in query("node_metrics", since).items() if rows}
+    latest = {node: rows[-1] for node, rows in query(queries.NodeSamples(since)).items() if rows}
     answers["node_metrics"] = [{"node": node, **row} for node, row in latest.items()]
     answers["gpus"] = [{"node": node, **gpu} for node, row in latest.items() for gpu in row["gpus"]]
     lines: list[str] = []
     for metric in METRICS:
         lines += _lines(metric, answers[metric.source])
-    lines += _custom_lines(query("custom_metrics"))
+    lines += _custom_lines(query(queries.ListSeries()))
     return "\n".join(lines) + "\n"
 
 
-def _links(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def _links(rows: list[Row]) -> list[Row]:
     """If there are too many connections, return one row for each source, with the destination ALL.
 
     The row has the slowest round trip and the total traffic of the source.
     """
     if len(rows) <= LINKS:
         return rows
-    sources: dict[str, list[dict[str, Any]]] = {}
+    sources: dict[str, list[Row]] = {}
     for row in rows:
         sources.setdefault(row["from"], []).append(row)
     return [
@@ -58,7 +64,7 @@ def _links(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
     ]
 
 
-def _lines(metric: Metric, rows: Iterable[Mapping[str, Any]]) -> list[str]:
+def _lines(metric: Metric, rows: Iterable[Row]) -> list[str]:
     lines = [f"# HELP {metric.name} {metric.help}", f"# TYPE {metric.name} {metric.kind}"]
     for row in rows:
         labels = {label: row[key] for label, key in metric.labels.items()}
@@ -72,29 +78,31 @@ def _lines(metric: Metric, rows: Iterable[Mapping[str, Any]]) -> list[str]:
     return lines
 
 
-def _custom_lines(rows: Iterable[Mapping[str, Any]]) -> list[str]:
+def _custom_lines(rows: Iterable[Series]) -> list[str]:
     """Return the metrics that programs have defined. A metric is omitted if another metric has the same name."""
     kinds, lines = {metric.name: "" for metric in METRICS}, []
-    for row in sorted(rows, key=itemgetter("name")):
-        kind = row["kind"]
-        name = f"rustray_{row['name']}"
+    for row in sorted(rows, key=lambda row: row.name):
+        kind = row.kind
+        name = f"rustray_{row.name}"
         if kind == "counter" and not name.endswith("_total"):
             name += "_total"
         if name not in kinds:
-            text = row["help"].translate(_ESCAPES)
+            text = row.help.translate(_ESCAPES)
             lines += [f"# HELP {name} {text}", f"# TYPE {name} {kind}"]
         if kinds.setdefault(name, kind) != kind:
             continue
-        labels = dict(row["tags"])
+        labels = dict(row.tags)
         if kind == "histogram":
-            lines += _histogram(name, labels, {**row, "sum": row["value"]}, 1)
+            lines += _histogram(
+                name, labels, {"bounds": row.bounds, "counts": row.counts, "sum": row.value}, 1
+            )
         else:
-            lines.append(f"{name}{_labels(labels)} {_number(row['value'])}")
+            lines.append(f"{name}{_labels(labels)} {_number(row.value)}")
     return lines
 
 
 def _histogram(
-    name: str, labels: dict[str, Any], histogram: Mapping[str, Any], every: int = EVERY_BOUND
+    name: str, labels: Mapping[str, object], histogram: Row, every: int = EVERY_BOUND
 ) -> list[str]:
     lines, seen = [], 0
     bounds = (*histogram["bounds"], float("inf"))
@@ -107,7 +115,7 @@ def _histogram(
     return lines
 
 
-def _labels(labels: Mapping[str, Any]) -> str:
+def _labels(labels: Mapping[str, object]) -> str:
     # Names may have lone surrogates, which cannot be encoded.
     texts = {name: str(value).encode("utf-8", "replace").decode() for name, value in labels.items()}
     text = ",".join(f'{name}="{value.translate(_ESCAPES)}"' for name, value in texts.items())
@@ -116,9 +124,6 @@ def _labels(labels: Mapping[str, Any]) -> str:
 
 def _number(value: float) -> str:
     return "+Inf" if value == float("inf") else repr(value)
-
-
-Row = Mapping[str, Any]
 
 
 @dataclass(frozen=True)
@@ -136,11 +141,11 @@ class Metric:
     labels: Mapping[str, str]
 
 
-def _percent(key: str) -> Callable[[Row], Any]:
+def _percent(key: str) -> Callable[[Row], float]:
     return lambda row: row[key] / 100
 
 
-def _is(state: str) -> Callable[[Row], Any]:
+def _is(state: str) -> Callable[[Row], float]:
     return lambda row: int(row["state"] == state)
 
 
@@ -158,7 +163,7 @@ _LABELS: dict[str, dict[str, str]] = {
     "heads": {"head": "address"},
     "network": {"source": "from", "target": "to"},
 }
-_ROWS: dict[str, tuple[tuple[str, str | Callable[[Row], Any], str], ...]] = {
+_ROWS: dict[str, tuple[tuple[str, str | Callable[[Row], float | None], str], ...]] = {
     "metrics": (
         ("cluster_cpu_ratio", _percent("cpu"), "CPU use of all nodes."),
         ("cluster_tasks_per_second", "tasks_per_s", "Finished tasks per second."),
@@ -265,67 +270,3 @@ METRICS = tuple(
     for source, rows in _ROWS.items()
     for name, value, text in rows
 )
-
-
-# -- metrics of programs -------------------------------------------------------------------------------------
-# The metrics of `rustray.util.metrics`. Clients report them to their node, and nodes to the leading head.
-
-SERIES = 10_000
-"""Maximum number of series. Further series are ignored."""
-
-
-class Series(NamedTuple):
-    """The values of one metric that have the same tags.
-
-    Attributes
-    ----------
-    kind: "counter", "gauge" or "histogram".
-    tags: sorted pairs of a name and a value.
-    value: the latest value of a gauge. For counters and histograms, the sum of all values.
-    bounds, counts: the upper bounds of a histogram's buckets, and the number of values in each bucket. The last bucket
-        has the values above all bounds.
-    """
-
-    name: str
-    kind: str
-    help: str
-    tags: tuple[tuple[str, str], ...]
-    value: float
-    bounds: tuple[float, ...] = ()
-    counts: tuple[int, ...] = ()
-
-
-class CustomMetrics:
-    """Combines the reports of several processes."""
-
-    def __init__(self) -> None:
-        self._series: dict[tuple[Any, ...], Series] = {}
-        self.changed = False
-
-    def add(self, rows: Iterable[Iterable[Any]]) -> None:
-        """Add a report. The rows have the fields of `Series`, with lists or tuples."""
-        for name, kind, text, tags, value, bounds, counts in rows:
-            new = Series(name, kind, text, tuple(map(tuple, tags)), value, tuple(bounds), tuple(counts))
-            key = name, kind, new.tags, new.bounds
-            old = self._series.get(key)
-            if old is not None and kind != "gauge":
-                added = tuple(sum(pair) for pair in zip(old.counts, new.counts, strict=True))
-                new = new._replace(value=old.value + value, counts=added)
-            if old is not None or len(self._series) < SERIES:
-                self._series[key] = new
-                self.changed = True
-
-    def rows(self) -> list[Series]:
-        self.changed = False
-        return list(self._series.values())
-
-    def take(self) -> list[tuple[Any, ...]]:
-        """Return all series as plain tuples for a message, and remove them."""
-        rows = list(map(tuple, self.rows()))
-        self._series.clear()
-        return rows
-
-    def replace(self, rows: Iterable[Iterable[Any]]) -> None:
-        """Replace all series by the series of another head."""
-        self._series.clear()
-        self.add(rows)

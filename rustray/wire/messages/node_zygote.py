@@ -1,0 +1,56 @@
+"""The messages between a node and its zygote, the process that forks workers."""
+
+from rustray.model.ids import ClientNumber
+from rustray.wire.messages import Message
+from rustray.wire.messages.specs import Environment
+
+
+class NodeToZygote(Message):
+    """From a node to its zygote."""
+
+
+class ZygoteToNode(Message):
+    """From a zygote to its node."""
+
+
+class Fork(NodeToZygote):
+    """Start a worker. The message has the worker's socket to the node. `log` is a path."""
+
+    worker: ClientNumber
+    driver: ClientNumber
+    environment: Environment
+    log: str
+
+
+class Forked(ZygoteToNode):
+    """The worker has a process."""
+
+    worker: ClientNumber
+    pid: int
+
+
+class NotForked(ZygoteToNode):
+    """The fork has failed."""
+
+    worker: ClientNumber
+    errno: int
+
+
+class WorkerExited(ZygoteToNode):
+    """The process of a worker has ended. The exit code is negative if a signal has ended it."""
+
+    worker: ClientNumber
+    pid: int
+    exit_code: int
+
+
+class Reap(NodeToZygote):
+    """The node no longer uses this pid. Until now the pid was reserved, so the node could send signals to it."""
+
+    pid: int
+
+
+class KillLeftovers(NodeToZygote):
+    """Kill the processes that tasks of this job have left behind."""
+
+    job: str

@@ -1,0 +1,171 @@
+"""The records inside messages that describe jobs, scheduling classes, actors, placement groups and nodes.
+
+Heads store some of them in their journals. A receiver drops the keys that are not declared here.
+"""
+
+from collections.abc import Sequence
+from typing import Annotated, Any, Literal, NamedTuple, NotRequired, TypedDict
+
+from rustray.errors.error_packing import is_packed_error
+from rustray.model.ids import ClientNumber, JobNumber, NodeNumber
+from rustray.model.option_checks import MOST_URGENT
+from rustray.model.resources import Match
+from rustray.model.structs import Amount, Count, Id, Int, Meta, Text
+from rustray.runtime_env import Filter, PreparedEnv
+
+Amounts = dict[Text, Amount]
+"""Resources by name, such as {"CPU": 2.0}."""
+Payload = bytes | tuple[bytes, tuple[bytes, ...]] | None
+"""A small value: a pickle, or a pickle with its buffers. An error is packed in bytes. An actor has None."""
+Row = dict[str, Any]
+"""A row of a table for people and dashboards. docs/metrics.md has the columns."""
+Description = dict[str, Any]
+"""The state of a task. `client.describe` and `head.queries` list the fields of each state."""
+HandleSpec = dict[str, Any]
+"""What a handle knows about its actor. Only clients read it: see `api.actors`."""
+
+
+def check_error(error: bytes | None) -> None:
+    """Refuse a message with an error that another process could not unpack."""
+    if error is not None and not is_packed_error(error):
+        raise ValueError("Expected the bytes of a packed exception - at `error`")
+
+
+class Location(NamedTuple):
+    """The place of a value in the object store, in bytes."""
+
+    segment: Count
+    offset: Count
+    size: Count
+
+
+class Environment(TypedDict):
+    """What the workers of a job get from its driver. `env` has the environment variables."""
+
+    env: dict[str, str]
+    cwd: str
+    sys_path: list[str]
+    runtime_env: PreparedEnv | None
+    warnings: list[Filter] | None
+
+
+class JobOptions(TypedDict, total=False):
+    """See `scheduler.events.JobAdded`."""
+
+    weight: Amount
+    priority: Int
+    min_cpus: Amount
+    max_cpus: Amount
+
+
+class JobSpec(TypedDict, total=False):
+    """A driver. Without `prestart=False`, workers start at once. `gateway` is true for clients of the gRPC service."""
+
+    environment: Environment
+    pid: Count
+    name: Text
+    namespace: Text | None
+    options: JobOptions
+    prestart: bool
+    gateway: bool
+
+
+class SessionInfo(TypedDict):
+    """The facts about its node and its job that a new client receives. Only workers get the last three."""
+
+    node: str
+    folder: str
+    store_bytes: int
+    job: JobNumber
+    namespace: str
+    driver: ClientNumber
+    runtime_env: NotRequired[PreparedEnv | None]
+    env_key: NotRequired[bytes]
+    gpus: NotRequired[list[int | str]]
+
+
+class ConstraintSpec(TypedDict, total=False):
+    """The fields of `scheduler.events.Constraint` that differ from their defaults."""
+
+    spread: bool
+    node: Text
+    soft: bool
+    hard: Sequence[Match]
+    preferred: Sequence[Match]
+    group: bytes
+    bundle: Int
+    fallbacks: Sequence[Sequence[Match]]
+
+
+class PlacingSpec(TypedDict, total=False):
+    """Where and how urgently tasks or an actor run: see `scheduler.events.ClassAdded`. Defaults are left out.
+
+    `group` is the placement group, and whether it captures child tasks.
+    """
+
+    constraint: ConstraintSpec
+    group: tuple[Id, bool]
+    priority: Annotated[int, Meta(ge=-MOST_URGENT, le=MOST_URGENT)]
+    preemptible: bool
+    retriable: bool
+
+
+class ClassSpec(PlacingSpec):
+    """A scheduling class. `function` is a hash of the code, and `env_key` is a hash of the runtime environment."""
+
+    name: Text
+    resources: Amounts
+    env_key: bytes
+    runtime_env: NotRequired[PreparedEnv | None]
+    function: NotRequired[bytes]
+
+
+class ActorSpec(ClassSpec):
+    """An actor. For the scheduler, it is a class with one lease.
+
+    registered: the name for `get_actor`, or "".
+    groups: the number of threads of each concurrency group.
+    surroundings: the fields of `client.surroundings.Changes`.
+    arguments: the packed arguments of the constructor. They are missing while one of them is not ready.
+    incarnation: the number of earlier starts. The head adds it.
+    """
+
+    registered: Text
+    namespace: Text
+    detached: bool
+    get_if_exists: bool
+    max_restarts: Int
+    concurrency: Count
+    groups: dict[str, Count]
+    asynchronous: bool
+    surroundings: tuple[str, str, bool, Sequence[tuple[str, str | None]], str]
+    code: bytes
+    handle: HandleSpec
+    arguments: NotRequired[bytes]
+    incarnation: NotRequired[Count]
+
+
+class GroupSpec(TypedDict):
+    """A placement group: see `head.records.PlacementGroup`."""
+
+    bundles: list[Amounts]
+    selectors: list[dict[Text, Text]]
+    strategy: Literal["PACK", "SPREAD", "STRICT_PACK", "STRICT_SPREAD"]
+    name: Text
+    namespace: Text
+    detached: bool
+    actor: bytes
+
+
+class NodeSpec(TypedDict):
+    """A node. `number` is 0 before it has joined. An embedded node has a `socket`, and no address."""
+
+    name: Text
+    number: NodeNumber
+    resources: Amounts
+    labels: dict[Text, Text]
+    address: Text
+    hostname: Text
+    pid: Count
+    gateway: bool
+    socket: NotRequired[str]
