@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import inspect
+import pickle
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterator, Mapping, Sequence
 from typing import (
     TYPE_CHECKING,
@@ -23,8 +24,9 @@ from typing import (
 from rustray import serialization
 from rustray.api.functions import changed_surroundings, class_environment, placement_fields
 from rustray.client.functions import OF_EVERY_ACTOR, Method
-from rustray.client.records import ERROR, Entry, Task
+from rustray.client.records import Entry, failed_argument, returns_of, with_dependencies
 from rustray.client.session import Session, auto_init, current
+from rustray.client.tasks import PackedArguments
 from rustray.errors import OptionError, PendingCallsLimitExceeded
 from rustray.model import ids
 from rustray.model.generic import T_co
@@ -33,10 +35,11 @@ from rustray.serialization.annotations import lazy_signature
 from rustray.wire.messages.client_node import ActorArguments, ActorFailed, ActorUnreferenced, CreateActor
 from rustray.wire.messages.queries import FoundActor
 from rustray.wire.messages.specs import ActorSpec
+from rustray.wire.messages.tasks import Call
 
 if TYPE_CHECKING:
     from rustray.api import signatures as typed
-    from rustray.client.actors import ActorChannel
+    from rustray.client.actors import ActorTarget
     from rustray.client.objects import ObjectRef
     from rustray.client.streams import ObjectRefGenerator
 
@@ -242,30 +245,9 @@ def create_actor(
     signature: Callable[..., object],
 ) -> ActorHandle:
     """Create an actor from its pickled class: see `ActorClass.remote`. Errors name the parameters of `signature`."""
-    ahead = options._actor_generator_backpressure_num_objects
-    methods = {name: method.with_limit(ahead) for name, method in cls.methods.items()}
-    for name, method in methods.items():
-        _check_group(cls.name, name, method.group, options.concurrency_groups)
     actor = ids.make_object_id(session.client, session.link.next_number(), 0)
-    threads = options.max_concurrency or (ASYNC_CONCURRENCY if cls.asynchronous else 1)
-    concurrent = threads > 1 or cls.asynchronous
-    if concurrent and options.allow_out_of_order_execution is False:
-        raise OptionError(
-            f"allow_out_of_order_execution=False is not allowed for the actor {cls.name}, because this actor "
-            "runs several calls at once. Remove this option, or use max_concurrency=1 and no async methods."
-        )
-    concurrent = concurrent or bool(options.concurrency_groups)
     env, env_key = class_environment(session, options.runtime_env)
-    handle: dict[str, Any] = {
-        "name": cls.name,
-        "methods": {name: tuple(method) for name, method in methods.items()},
-        "ahead": max(0, ahead or 0),
-        "retries": options.max_task_retries,
-        "concurrent": concurrent,
-        "out_of_order": concurrent or bool(options.allow_out_of_order_execution),
-        "limits": {"": threads, **options.concurrency_groups},
-        "max_pending": options.max_pending_calls,
-    }
+    handle = describe_handle(cls, options)
     spec: ActorSpec = {
         "name": cls.name,
         "registered": options.name or "",
@@ -273,7 +255,7 @@ def create_actor(
         "detached": options.lifetime == "detached",
         "get_if_exists": options.get_if_exists,
         "max_restarts": options.max_restarts,
-        "concurrency": threads,
+        "concurrency": handle["limits"][""],
         "groups": dict(options.concurrency_groups),
         "asynchronous": cls.asynchronous,
         "resources": options.resource_request(),
@@ -284,17 +266,18 @@ def create_actor(
         "handle": handle,
         **placement_fields(session, options),  # type: ignore[typeddict-item]
     }
-    task = Task(0, _Constructor(cls.name), "__init__", b"", 1, 0, None)
-    if args or kwargs:
-        session.tasks.arguments.pack(task, args, kwargs, signature)
-    if code.refs:
-        captured = session.sharing.share(code.refs)
-        session.objects.pin(captured)
-        task.pins = (*task.pins, *captured)
-    missing = [entry for _at, entry in task.deps if not entry.ready]
-    failed = _failed_argument(task)
+    arguments = (
+        session.tasks.arguments.pack(args, kwargs, signature, cls.name)
+        if args or kwargs
+        else PackedArguments()
+    )
+    captured = session.sharing.share(code.refs) if code.refs else ()
+    session.objects.pin(captured)
+    pins = (*arguments.pins, *captured)
+    missing = [entry for _at, entry in arguments.deps if not entry.ready]
+    failed = failed_argument(arguments.deps)
     if not missing and failed is None:
-        spec["arguments"] = task.packed_arguments()
+        spec["arguments"] = _constructor_call(arguments)
     try:
         if spec["registered"]:
             call = f"The actor {spec['registered']!r}"
@@ -303,25 +286,42 @@ def create_actor(
             )
             if found.actor != actor:
                 return ActorHandle.of(session, found.actor, found.handle, weak=True)
-        made = ActorHandle(session, session.actors.new_entry(actor, task.pins), handle)
+        made = ActorHandle(session, session.actors.new_entry(actor, pins), handle)
     except KeyboardInterrupt:
         session.send(ActorUnreferenced(actor))  # the head may have created it, and nobody gets a handle
         raise
     finally:
-        session.objects.unpin(task.pins)  # the entry of a new actor keeps the arguments alive
+        session.objects.unpin(pins)  # the entry of a new actor keeps the arguments alive
     if not spec["registered"]:
         session.send(CreateActor(0, actor, spec))
     if failed is not None:
         session.send(ActorFailed(actor, failed))
     elif missing:
-        _complete_later(session, actor, task, missing)
+        _complete_later(session, actor, arguments, missing)
     return made
 
 
-class _Constructor(NamedTuple):
-    """The target of a constructor call. Errors about its arguments contain the name."""
-
-    name: str
+def describe_handle(cls: ClassFacts, options: ActorOptions) -> dict[str, Any]:
+    """Return what each handle of an actor knows. Raises OptionError if the options do not fit the class."""
+    for name, method in cls.methods.items():
+        _check_group(cls.name, name, method.group, options.concurrency_groups)
+    threads = options.max_concurrency or (ASYNC_CONCURRENCY if cls.asynchronous else 1)
+    concurrent = threads > 1 or cls.asynchronous
+    if concurrent and options.allow_out_of_order_execution is False:
+        raise OptionError(
+            f"allow_out_of_order_execution=False is not allowed for the actor {cls.name}, because this actor "
+            "runs several calls at once. Remove this option, or use max_concurrency=1 and no async methods."
+        )
+    concurrent = concurrent or bool(options.concurrency_groups)
+    return {
+        "name": cls.name,
+        "methods": {name: tuple(method) for name, method in cls.methods.items()},
+        "retries": options.max_task_retries,
+        "concurrent": concurrent,
+        "out_of_order": concurrent or bool(options.allow_out_of_order_execution),
+        "limits": {"": threads, **options.concurrency_groups},
+        "max_pending": options.max_pending_calls,
+    }
 
 
 def _check_group(actor: str, method: str, group: str, groups: Collection[str]) -> None:
@@ -333,31 +333,27 @@ def _check_group(actor: str, method: str, group: str, groups: Collection[str]) -
         )
 
 
-def _failed_argument(task: Task) -> bytes | None:
-    return next((entry.payload for _at, entry in task.deps if entry.state == ERROR), None)
+def _constructor_call(arguments: PackedArguments) -> bytes:
+    """Return the arguments as the actor's worker reads them. Nodes and heads only pass these bytes on."""
+    return pickle.dumps(with_dependencies(Call(0, "__init__", arguments.args), arguments.deps))
 
 
-def _complete_later(session: Session, actor: bytes, task: Task, missing: list[Entry]) -> None:
-    session.objects.want(missing)
+def _complete_later(session: Session, actor: bytes, arguments: PackedArguments, missing: list[Entry]) -> None:
+    left = len(missing)
 
     def on_ready() -> None:
-        # Called under the lock.
-        task.missing -= 1
-        if task.missing:
-            return
-        failed = _failed_argument(task)
-        if failed is not None:
-            session.send(ActorFailed(actor, failed))
-        else:
-            session.send(ActorArguments(actor, task.packed_arguments()))
+        nonlocal left
+        with session.objects.lock:
+            left -= 1
+            if left:
+                return
+            if (failed := failed_argument(arguments.deps)) is not None:
+                session.send(ActorFailed(actor, failed))
+            else:
+                session.send(ActorArguments(actor, _constructor_call(arguments)))
 
-    with session.objects.lock:
-        task.missing = 1
-        for entry in missing:
-            if not entry.ready:
-                task.missing += 1
-                entry.add_waiter(on_ready)
-        on_ready()
+    for entry in missing:
+        session.objects.when_ready(entry, on_ready)
 
 
 class ActorMethod:
@@ -371,7 +367,7 @@ class ActorMethod:
         self._method = method
         self._function = f"{name}@{method.group}" if method.group else name
         self._retries: int = handle._handle["retries"] if method.retries is None else method.retries
-        self._retry_exceptions = method.retry_exceptions and method.retried_exceptions()
+        self._retry_exceptions = bool(method.retry_exceptions) and method.retried_exceptions()
 
     def remote(self, *args: object, **kwargs: object) -> Any:
         """Call the method and return at once.
@@ -402,7 +398,7 @@ class ActorMethod:
             self._function,
             args,
             kwargs,
-            method.returns,
+            1 if method.num_returns == 1 else returns_of(method.num_returns, method.ahead),
             self._retries,
             self._retry_exceptions,
             _signature,
@@ -459,7 +455,7 @@ class ActorHandle(Generic[T_co]):
         with session.objects.lock:
             session.objects.pin((entry,))
             self._entry = entry
-            self._channel: ActorChannel = session.actors.channel(entry, handle)
+            self._channel: ActorTarget = session.actors.channel(entry, handle)
 
     @classmethod
     def of(cls, session: Session, actor: bytes, handle: dict[str, Any], weak: bool = False) -> ActorHandle:

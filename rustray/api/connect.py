@@ -14,6 +14,7 @@ from typing import Any, Literal
 from rustray import runtime_env as runtime_envs
 from rustray import serialization
 from rustray.api.functions import driver_environment
+from rustray.client.node_backend import NodeBackend
 from rustray.client.session import Session, current, current_or_none, set_auto_init, set_current
 from rustray.client.surroundings import Surroundings
 from rustray.clusters import discovery, processes, registry
@@ -324,20 +325,20 @@ def _connect(
         hello["environment"]["runtime_env"] = prepared
     output = Output(terminal.take if log_to_driver else None, has_logs=True)
     exit_reason = None if _server is None else _server.exit_reason
-    session = Session(sock, Hello(builds.VERSIONS, "driver", hello), output, exit_reason=exit_reason)
+    session = Session(NodeBackend(sock, Hello(builds.VERSIONS, "driver", hello), exit_reason), output)
     if log_to_driver:
         wait_warnings.attach(session)  # before `start`, because `start` may wait for a head
     session.start(CONNECT_TIMEOUT_S)
     session.info["runtime_env"] = hello["environment"]["runtime_env"]
     session.info["socket"] = path
-    session.surroundings = surroundings
+    session.surroundings, session.has_own_server = surroundings, _server is not None
     _attach(session, log_to_driver)
     return session
 
 
 def _connect_engine(address: str, options: dict[str, Any], log_to_driver: bool) -> Session:
     """Connect to a cluster of Ray or Dask."""
-    engines = importlib.import_module("rustray.engines.session")  # only now, because it imports Ray or Dask
+    engines = importlib.import_module("rustray.engines.backend")  # only now, because it imports Ray or Dask
     output = Output(terminal.take if log_to_driver else None, has_logs=True)
     session: Session = engines.open_session(address, options, output)
     # Register it again, so that it runs before Ray's own function. Ray ends the process if a thread uses it later.

@@ -385,7 +385,7 @@ def cancel(ref: Any, *, force: bool = False, recursive: bool = True) -> None:
                 return other.cancel(ref, force, recursive)
             session.send(CancelObject(ref.binary(), force, recursive))
     if task is not None:
-        if force and task.target.kind == "actor":
+        if force and task.target.is_actor:
             raise ValueError(
                 "cancel(force=True) is not for methods of an actor. Use kill(actor) to end the actor."
             )

@@ -146,7 +146,7 @@ def explain(
     if isinstance(task, str):
         return Explanation(session.requests.query(ExplainTask(str(task))))
     if isinstance(task, ActorHandle):
-        details: dict[str, Any] = {"state": "actor", "actor": task._channel.id}
+        details: dict[str, Any] = {"state": "actor", "actor": task._channel.key}
     elif isinstance(task, PlacementGroup):
         rows = session.requests.query(ListGroups(task.id.binary()))
         row = rows[0] if rows else {"state": "unknown", "reason": ""}

@@ -16,10 +16,9 @@ from rustray.client import session as this_process
 from rustray.client import surroundings
 from rustray.client.functions import Code, LimitedCalls, ModuleEdits, signature_of
 from rustray.client.objects import ObjectRef
-from rustray.client.records import count_of, limited
+from rustray.client.records import Target, num_returns_of, returns_of
 from rustray.client.session import Session
 from rustray.client.surroundings import UNCHANGED, Changes
-from rustray.client.task_queue import SchedulingClass
 from rustray.integrations import call_settings
 from rustray.model.options import ActorOptions, TaskOptions
 from rustray.model.strategies import PlacementGroupSchedulingStrategy, constraint_of
@@ -56,13 +55,12 @@ class RemoteFunction:
         self._options = options
         qualname = str(getattr(function, "__qualname__", repr(function)))
         self._name: str = options.name or qualname.rpartition("<locals>.")[2]
-        returns = count_of(options.num_returns, function)
-        self._returns = limited(returns, options._generator_backpressure_num_objects)
+        returns = num_returns_of(options.num_returns, function)
+        self._returns = returns_of(returns, options._generator_backpressure_num_objects)
         self._session: Session | None = None
         self._placement_group: tuple[bytes, bool] | None = None
-        self._target: tuple[call_settings.Watch, SchedulingClass | None] = call_settings.EXPIRED, None
+        self._target: tuple[call_settings.Watch, Target | None] = call_settings.EXPIRED, None
         """The settings of libraries and their class. Threads have their own settings, so this is one value."""
-        self._key = b""
         self._origin: RemoteFunction | None = None  # the function whose `options()` has created this one
         self._pickled: _Pickled | None = None  # only the origin has it
         self._bindings: Bindings | None = None
@@ -124,7 +122,7 @@ class RemoteFunction:
         options = self._options
         return session.tasks.submit(
             target,  # type: ignore[arg-type]
-            self._key,
+            "",
             args,
             kwargs,
             self._returns,
@@ -142,7 +140,7 @@ class RemoteFunction:
                     f"{self._name}.remote(): {error}. The parameters are {self._signature}."
                 ) from None
 
-    def _prepare(self) -> tuple[Session, SchedulingClass]:
+    def _prepare(self) -> tuple[Session, Target]:
         """Register the function with the session. This is repeated when something that its tasks use changes."""
         session = this_process.auto_init()
         session.check_open()
@@ -154,9 +152,7 @@ class RemoteFunction:
             pickled = origin._pickled = _Pickled(session, calls, code, Bindings(self._function))
             session.code.on_expiry(origin)
         watch = call_settings.watch()
-        self._key, target = scheduling_class(
-            session, pickled.code, self._name, self._options, code_hash(self._function)
-        )
+        target = scheduling_class(session, pickled.code, self._name, self._options, code_hash(self._function))
         self._target = watch, target
         self._session, self._placement_group = session, session.hooks.placement_group
         self._bindings, self._surroundings = pickled.bindings or None, revision
@@ -193,13 +189,14 @@ def scheduling_class(
     content: bytes | None = None,
     changes: ModuleEdits | None = None,
     place: Changes | None = None,
-) -> tuple[bytes, SchedulingClass]:
-    """Return the key of a function for `Tasks.submit`, and the scheduling class of its tasks.
+) -> Target:
+    """Return the scheduling class of a function's tasks, for `Tasks.submit`.
 
     `content` is the key under which the function's run times are kept: see `code_hash`. By default it is the hash of
     the pickle. `changes` are the edited modules of the program, and `place` is its changed working directory and
     variables. By default, both come from this process.
     """
+    session.backend.check_options(options)
     key = hashlib.sha1(code.pickle, usedforsecurity=False).digest()[:KEY_BYTES]
     if code.refs:
         session.sharing.share(code.refs)
@@ -218,9 +215,7 @@ def scheduling_class(
         "env_key": env_key,
         **places,
     }
-    return key, session.leases.scheduling_class(
-        class_key, Code(key, code.pickle, name, tuple(code.refs), place), spec
-    )
+    return session.backend.function(class_key, Code(key, code.pickle, name, tuple(code.refs), place), spec)
 
 
 def placement_fields(session: Session, options: TaskOptions | ActorOptions) -> PlacingSpec:

@@ -97,7 +97,6 @@ class ActorKeywords(_PlacementKeywords, total=False):
     get_if_exists: bool | None
     concurrency_groups: Mapping[str, int] | None
     allow_out_of_order_execution: bool | None
-    _actor_generator_backpressure_num_objects: int | None
 
 class MethodKeywords(_CallKeywords, total=False):
     """The fields of `MethodOptions` as users write them, without `num_returns`."""

@@ -5,22 +5,44 @@ from __future__ import annotations
 import socket
 import time
 from collections import deque
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Sequence
 from enum import Enum
-from typing import Any, ClassVar
+from typing import Protocol
 
 from rustray.client import losses
 from rustray.client.borrowing import Sharing
 from rustray.client.functions import Method, call_name, group_of
 from rustray.client.objects import ObjectTable
 from rustray.client.reactor import Reactor
-from rustray.client.records import VALUE, Entry, Task, TaskMetrics, WorkerHooks
+from rustray.client.records import (
+    INTERRUPTED,
+    QUEUED,
+    SENT,
+    WAITING,
+    Entry,
+    Target,
+    Task,
+    TaskMetrics,
+    WorkerHooks,
+)
 from rustray.client.task_queue import BATCH, MAX_FRAME_BYTES
 from rustray.client.tasks import Tasks
 from rustray.errors import ActorDiedError, ActorUnavailableError, error_packing
 from rustray.model.ids import NO_CLIENT, ClientNumber, is_internal_code
-from rustray.wire.frames import Connection, Message
+from rustray.wire.frames import Connection
+from rustray.wire.messages import FieldError, Invalid
 from rustray.wire.messages.client_node import ActorDead, ActorUnreferenced, ConnectActor, KillActor
+from rustray.wire.messages.specs import Description, HandleSpec
+from rustray.wire.messages.tasks import (
+    Call,
+    CancelTask,
+    ItemsTaken,
+    Printed,
+    RunTasks,
+    StreamItem,
+    TasksDone,
+    ToSubmitter,
+)
 from rustray.wire.page import LeasePage
 
 MAX_IN_FLIGHT = 4096
@@ -40,8 +62,48 @@ class ChannelState(Enum):
 CLOSED, REQUESTED, RESTARTING, OPEN, KILLED, RELEASED = ChannelState
 
 
+class KeepAlive:
+    """Counts as a handle of an actor while a call is unanswered. Otherwise the actor could end before the call."""
+
+    def __init__(self, objects: ObjectTable, entry: Entry) -> None:
+        self._objects = objects
+        self._entry = entry
+        self.is_on = False
+
+    def switch(self, on: bool) -> None:
+        if on is not self.is_on:
+            self.is_on = on
+            (self._objects.pin if on else self._objects.unpin)((self._entry,))
+
+    def use_entry(self, entry: Entry) -> None:
+        """Replace the actor's entry. The caller has the lock."""
+        before, self._entry = self._entry, entry
+        if self.is_on and before is not entry:
+            self._objects.pin((entry,))
+            self._objects.unpin((before,))
+
+
+class ActorTarget(Target, Protocol):
+    """The calls of this process to one actor, on any backend."""
+
+    methods: dict[str, Method]
+    keep_alive: KeepAlive
+    worker: ClientNumber  # client number of the actor's process, also after its end; 0 if it is unknown
+    dead: bytes | None  # the packed error of all calls if the actor has died for good
+
+    @property
+    def unanswered(self) -> int: ...
+    def kill(self, no_restart: bool) -> None: ...
+
+    def on_dead(self, error: bytes) -> None:
+        """The actor has died and does not restart."""
+
+    def disconnect(self) -> None:
+        """This process no longer has a handle, or its session has ended."""
+
+
 class ActorChannel:
-    """The calls of this process to one actor.
+    """The calls of this process to one actor of RustRay's own cluster.
 
     A new call enters `queue`, and waits there for its arguments and for the actor. If the actor runs calls out of
     order, calls without all arguments wait in `incomplete` instead. A sent call is in `in_flight` until its result
@@ -49,19 +111,15 @@ class ActorChannel:
 
     If the actor's process dies, `max_task_retries` decides which calls are retried. The other calls fail as soon as the
     node reports whether the actor restarts (ActorUnavailableError) or not (ActorDiedError).
-
-    An actor ends when it has no handles, even if calls are still waiting here. So the channel counts as a handle while
-    a call is unanswered.
     """
 
-    kind = "actor"
-    ordered = True
+    is_actor = True
 
-    def __init__(self, actors: Actors, entry: Entry, handle: dict[str, Any]) -> None:
+    def __init__(self, actors: Actors, entry: Entry, handle: HandleSpec) -> None:
         self._actors = actors
         self._lock = actors.lock
-        self._entry = entry
-        self.id = entry.id
+        self.keep_alive = KeepAlive(actors.objects, entry)
+        self.id = self.key = entry.id
         self.name: str = handle["name"]
         self.is_internal = is_internal_code(self.name)
         self.concurrent: bool = handle["concurrent"]
@@ -78,10 +136,8 @@ class ActorChannel:
         self._state = CLOSED
         self._connection: Connection | None = None
         self._page: LeasePage | None = None
-        self.worker = NO_CLIENT  # client number of the actor's process, also after its end
-        self._pinned = False
-        """Whether the channel counts as a handle."""
-        self.dead: bytes | None = None  # the packed error of all calls if the actor has died for good
+        self.worker = NO_CLIENT
+        self.dead: bytes | None = None
         self.metrics: dict[str, TaskMetrics] = {}
 
     @property
@@ -107,11 +163,9 @@ class ActorChannel:
                 self.queue.extend(self.incomplete.values())
                 self.incomplete.clear()
                 while self.queue:
-                    task = self.queue.popleft()
-                    if not task.cancelled:
-                        self._actors.tasks.fail(task, self.dead)
+                    self._actors.tasks.fail(self.queue.popleft(), self.dead)
             elif self._connection is None:
-                while self.queue and self.queue[0].cancelled:
+                while self.queue and self.queue[0].ended:
                     self.queue.popleft()
                 if self._state is RESTARTING:
                     self._fail_queue()
@@ -119,46 +173,39 @@ class ActorChannel:
                     self._connect()
             elif self._state is OPEN:
                 self._send_queue(self._connection)
-            if self._pinned is not bool(self.in_flight or self.queue or self._interrupted or self.incomplete):
-                self._pinned = not self._pinned
-                if self._pinned:
-                    self._actors.objects.pin((self._entry,))
-                else:
-                    self._actors.objects.unpin((self._entry,))
+            self.keep_alive.switch(bool(self.in_flight or self.queue or self._interrupted or self.incomplete))
 
     def _send_queue(self, connection: Connection) -> None:
         queue, in_flight = self.queue, self.in_flight
-        batch: list[Any] = []
+        batch: list[Call] = []
         size = 0
         while queue and len(in_flight) < MAX_IN_FLIGHT:
             task = queue[0]
-            if task.cancelled:
-                queue.popleft()
-                continue
-            if task.missing:
+            if task.state is WAITING:
                 if not self._out_of_order:
                     break
                 self.incomplete[task.number] = queue.popleft()
                 continue
-            queue.popleft()
-            task.sent_to = self
+            if queue.popleft().state is not QUEUED:
+                continue  # it was cancelled, or an argument has failed
+            task.move(SENT, self)
             in_flight[task.number] = task
-            batch.append(task.message())
+            batch.append(task.call())
             size += task.weight
             if size >= MAX_FRAME_BYTES:
-                connection.send([("run", batch)])
+                connection.send([RunTasks(batch)])
                 batch, size = [], 0
         if batch:
-            connection.send([("run", batch)])
+            connection.send([RunTasks(batch)])
 
     def _fail_queue(self) -> None:
         """Fail the calls that must not wait for the restarted actor. The caller has the lock."""
         queue = self.queue
         for _ in range(len(queue)):  # reuse the deque, because another thread may be appending to it
             task = queue.popleft()
-            if task.retries or task.missing or task.number in self._retried:
+            if task.retries or task.state is WAITING or task.number in self._retried:
                 queue.append(task)
-            elif not task.cancelled:
+            elif not task.ended:
                 error = ActorUnavailableError(
                     f"The actor is restarting, so {self.name_of(task)}() was not called. To let calls wait for "
                     "restarted actors, set max_task_retries.",
@@ -175,7 +222,7 @@ class ActorChannel:
     def retry(self, task: Task) -> None:
         """Send a call again, before the later calls: one of them may wait for its result. The caller has the lock."""
         position = 0
-        while not task.repeat and position < len(self.queue) and self.queue[position].number < task.number:
+        while not task.is_repeat and position < len(self.queue) and self.queue[position].number < task.number:
             position += 1
         self.queue.insert(position, task)
         self.dispatch()
@@ -185,7 +232,9 @@ class ActorChannel:
             return f"this process no longer has a handle to the actor {self.name}"
         for task in () if self.concurrent else (*self.in_flight.values(), *self.queue):
             # The actor waits for the argument of such a call, and runs no other call in the meantime.
-            if not task.missing and any(entry in lost or not entry.ready for _place, entry in task.deps):
+            if task.state in (QUEUED, SENT) and any(
+                entry in lost or not entry.ready for _place, entry in task.deps
+            ):
                 return f"this needs the actor {self.name}, whose call {self.name_of(task)}() waits for a lost object"
         return ""
 
@@ -204,48 +253,35 @@ class ActorChannel:
             self._actors.send(KillActor(self.id, no_restart))
 
     def report_taken(self, task: Task, count: int) -> None:
-        """Report how many values of a generator were taken. The caller has the lock."""
         if self._connection is not None:
-            self._connection.send([("taken", task.number, count)])
+            self._connection.send([ItemsTaken(task.number, count)])
 
     def interrupt(self, task: Task, force: bool, recursive: bool) -> None:
-        """Cancel a call that was sent. The caller has the lock."""
         if self._connection is not None:
-            self._connection.send([("cancel", task.number, recursive)])
-
-    def use_entry(self, entry: Entry) -> None:
-        """Replace the actor's entry. Unanswered calls keep the new one alive. The caller has the lock."""
-        before, self._entry = self._entry, entry
-        if self._pinned and before is not entry:
-            self._actors.objects.pin((entry,))
-            self._actors.objects.unpin((before,))
-
-    def method_name(self, function: str) -> str:
-        """Return the name of a call for messages, such as "Counter.add"."""
-        return call_name(self.name, function)
+            self._connection.send([CancelTask(task.number, recursive)])
 
     def name_of(self, task: Task) -> str:
-        return self.method_name(task.function)
+        return call_name(self.name, task.method)
 
-    def is_running(self, task: Task) -> bool:
-        """Return whether the actor runs a call that was sent. The caller has the lock."""
-        return self.concurrent or next(iter(self.in_flight), None) == task.number
+    def run_s(self, task: Task) -> float | None:
+        return 0.0 if self.concurrent or next(iter(self.in_flight), None) == task.number else None
 
     def metrics_of(self, task: Task) -> TaskMetrics:
-        metrics = self.metrics.get(task.function)
+        metrics = self.metrics.get(task.method)
         if metrics is None:  # calls with a name of their own count as calls of their method
-            metrics = self.metrics.setdefault(task.function.partition("@")[0], TaskMetrics())
+            metrics = self.metrics.setdefault(task.method.partition("@")[0], TaskMetrics())
         return metrics
 
-    def find(self, number: int) -> Task | None:
-        """Return the call with this number if it has no result. The caller has the lock."""
-        waiting = (*self._interrupted, *self.queue, *self.incomplete.values())
-        return self.in_flight.get(number) or next((task for task in waiting if task.number == number), None)
+    def withdraw(self, tasks: Container[Task]) -> list[Task]:
+        return []
 
-    def describe(self, task: Task) -> dict[str, Any]:
-        """Describe where a call is. `client.describe` lists the fields. The caller has the lock."""
-        details: dict[str, Any] = {"actor": self.id, "function": self.name_of(task)}
-        if task in self._interrupted:
+    def unfinished(self) -> list[Task]:
+        calls = (*self.queue, *self.incomplete.values(), *self.in_flight.values(), *self._interrupted)
+        return [task for task in calls if not task.ended]
+
+    def describe(self, task: Task) -> Description:
+        details: Description = {"actor": self.id, "function": self.name_of(task)}
+        if task.state is INTERRUPTED:
             return details | {"state": "waiting for its actor", "interrupted": True}
         present = self.in_flight.get(self._page.started) if self._page is not None else None
         if present is not None and present is not task:
@@ -255,7 +291,7 @@ class ActorChannel:
             first = self.queue[0] if self.queue else task
             state = "waiting for its actor" if self._connection is None else "queued"
             details |= {"state": state, "position": position, "queued": len(self.queue)}
-            if self._connection is not None and first.missing:
+            if self._connection is not None and first.state is WAITING:
                 details["blocked_by"] = [entry.id.hex() for _position, entry in first.deps if not entry.ready]
             return details
         started, pid = self._page.started, self._page.pid
@@ -263,8 +299,8 @@ class ActorChannel:
         behind = numbers.index(task.number) - (numbers.index(started) if started in self.in_flight else 0)
         has_started = started in self.in_flight and behind <= 0
         if self.concurrent:
-            group = group_of(task.function)
-            others = [other for other in self.in_flight.values() if group_of(other.function) == group]
+            group = group_of(task.method)
+            others = [other for other in self.in_flight.values() if group_of(other.method) == group]
             behind = max(0, others.index(task) + 1 - self._limits[group])
             has_started = behind == 0
         details |= {"worker": self.worker, "pid": pid, "behind": 0 if has_started else behind}
@@ -321,37 +357,33 @@ class ActorChannel:
 
     # -- messages from the actor -----------------------------------------------------------------------
 
-    def _on_messages(self, messages: list[Message]) -> None:
+    def _on_messages(self, messages: Sequence[object]) -> None:
         actors, in_flight = self._actors, self.in_flight
         with self._lock:
             for message in messages:
-                op = message[0]
-                if op == "done":
-                    self._on_results(message[1], message[2])
-                elif op == "yield":
-                    task = in_flight.get(message[1])
-                    if task is not None:
-                        actors.tasks.take_yield(task, self.worker, *message[2:])
-                elif op == "log":
-                    stream, text, number, pid = message[1:]
-                    actors.on_output(in_flight.get(number), stream, text, number, pid, self.name)
+                match message:
+                    case TasksDone():
+                        self._on_done(message)
+                    case StreamItem() if task := in_flight.get(message.number):
+                        actors.tasks.take_item(task, message, self.worker)
+                    case Printed():
+                        task = in_flight.get(message.number)
+                        actors.on_output(task, message.kind, message.text, message.pid, self.name)
+                    case Invalid():
+                        raise FieldError(message.problem)
             if self.queue or not in_flight:
                 self.dispatch()
 
-    def _on_results(self, results: list[Any], elapsed: float) -> None:
-        """Publish the results of calls that ran for `elapsed` seconds together. The caller has the lock."""
+    def _on_done(self, done: TasksDone) -> None:
+        """Publish the results of some calls. The caller has the lock."""
         in_flight, tasks = self.in_flight, self._actors.tasks
-        first = in_flight.get(results[0][0])
+        first = in_flight.get(done.answers[0].number)
         if first is not None and not self.concurrent:  # the start of concurrent calls is unknown
-            self.metrics_of(first).answered(first, len(results), elapsed, time.monotonic())
-        for result in results:
-            task = in_flight.pop(result[0], None)
-            if task is None:
-                continue  # a repeated result, or one that is no longer needed
-            if result[1] == VALUE and len(result) == 3 and not self.is_internal:
-                tasks.take_value(task, result[2])
-            else:
-                tasks.take_result(task, result, self.worker)
+            self.metrics_of(first).answered(first, len(done.answers), done.seconds, time.monotonic())
+        for answer in done.answers:
+            task = in_flight.pop(answer.number, None)
+            if task is not None:  # otherwise the answer is repeated, or no longer needed
+                tasks.take_answer(task, answer, self.worker)
 
     # -- the end of a connection -----------------------------------------------------------------------
 
@@ -383,22 +415,26 @@ class ActorChannel:
         self._retried = {task.number for task in self.in_flight.values() if task.retries}
         self._retried.update(task.number for task in after_kill)
         again, cancelled, lost = losses.of_actor(self.in_flight, self._page, self.concurrent)
+        for task in lost:
+            task.move(INTERRUPTED)
         for task in again:
+            task.move(QUEUED)
             if task.number == started:
                 self.metrics_of(task).retried += 1
         self._page.close()
         self._page = None
         if failing := (*cancelled, *lost):
             self._actors.tasks.retract_soon(failing)
-        for task in cancelled:
-            self._actors.tasks.fail(task, losses.cancelled(task))
         self._interrupted += lost
         self.in_flight.clear()
         self.queue.extendleft(reversed(again))
+        for task in cancelled:
+            self._actors.tasks.fail(task, losses.cancelled(task))
 
     def disconnect(self) -> None:
-        """Close the connection, because this process no longer has a handle. The caller has the lock."""
+        """Close the connection, and forget the calls that were sent. The caller has the lock."""
         self._state = RELEASED
+        self.in_flight.clear()
         connection, self._connection = self._connection, None
         if connection is not None:
             assert self._page is not None
@@ -406,17 +442,9 @@ class ActorChannel:
             self._page.close()
             self._page = None
 
-    def close(self, error: bytes) -> None:
-        with self._lock:
-            self.disconnect()
-            for task in list(self.in_flight.values()):
-                self._actors.tasks.fail(task, error)
-            self.in_flight.clear()
-            self.on_dead(error)
-
 
 class Actors:
-    channel_type: ClassVar[type[ActorChannel]] = ActorChannel
+    """The actors that one session uses. `new_target` is the method `actor` of its `Backend`."""
 
     def __init__(
         self,
@@ -427,7 +455,9 @@ class Actors:
         reactor: Reactor,
         on_output: Callable[..., None],
         hooks: WorkerHooks,
+        new_target: Callable[[Entry, HandleSpec], ActorTarget],
     ) -> None:
+        self._new_target = new_target
         self.send = send
         self.lock = objects.lock
         self.objects = objects
@@ -436,20 +466,28 @@ class Actors:
         self.reactor = reactor
         self.on_output = on_output
         self._hooks = hooks
-        self._channels: dict[bytes, ActorChannel] = {}
+        self._channels: dict[bytes, ActorTarget] = {}
         self._owned: set[bytes] = set()
         self._weak: dict[bytes, Entry] = {}
         """Entries for handles that do not keep their actor alive. The node does not know them."""
 
-    def channel(self, entry: Entry, handle: dict[str, Any]) -> ActorChannel:
+    def channel(self, entry: Entry, handle: HandleSpec) -> ActorTarget:
         """Return the channel to an actor. All handles in this process use the same one. The caller has the lock."""
         channel = self._channels.get(entry.id)
         if channel is None:
-            channel = self._channels[entry.id] = self.channel_type(self, entry, handle)
-            self.objects.on_forgotten[entry.id] = lambda: self._on_forgotten(entry.id)
+            channel = self._new_target(entry, handle)
+            self.add(channel)
         elif entry is not self._weak.get(entry.id):
-            channel.use_entry(entry)
+            channel.keep_alive.use_entry(entry)
         return channel
+
+    def add(self, channel: ActorTarget) -> None:
+        """Keep a new channel until the last handle of its actor is gone. The caller has the lock."""
+        self._channels[channel.key] = channel
+        self.objects.on_forgotten[channel.key] = lambda: self._on_forgotten(channel.key)
+
+    def find(self, actor: bytes) -> ActorTarget | None:
+        return self._channels.get(actor)
 
     def _on_forgotten(self, actor: bytes) -> None:
         """The last strong handle or the last weak handle is gone. The caller has the lock."""
@@ -461,10 +499,10 @@ class Actors:
         if left is None:
             self._channels.pop(actor).disconnect()
         else:
-            self._channels[actor].use_entry(left)
+            self._channels[actor].keep_alive.use_entry(left)
             self.objects.on_forgotten[actor] = lambda: self._on_forgotten(actor)
 
-    def channels(self) -> list[ActorChannel]:
+    def channels(self) -> list[ActorTarget]:
         return list(self._channels.values())
 
     def entry_of(self, actor: bytes, weak: bool = False) -> Entry:
@@ -497,11 +535,11 @@ class Actors:
 
     def on_channel(self, actor: bytes, worker: ClientNumber, socket_fd: int, page_fd: int) -> None:
         """The node has connected this process to an actor. The descriptors are a socket and the process's page."""
-        connection = Connection(socket.socket(fileno=socket_fd))
+        connection = Connection(socket.socket(fileno=socket_fd), ToSubmitter)
         page = LeasePage.received(page_fd)
         with self.lock:
             channel = self._channels.get(actor)
-            if channel is not None:
+            if isinstance(channel, ActorChannel):
                 channel.on_channel(worker, connection, page)
                 return
         connection.close()  # the last handle was released meanwhile
@@ -509,7 +547,7 @@ class Actors:
 
     def on_restarting(self, actor: bytes, text: str) -> None:
         channel = self._channels.get(actor)
-        if channel is not None:
+        if isinstance(channel, ActorChannel):
             channel.on_restarting(text)
 
     def on_dead(self, message: ActorDead) -> None:
@@ -532,5 +570,10 @@ class Actors:
                 channel.on_dead(error_packing.pack_system_error(ActorDiedError(text, actor_id=actor)))
 
     def fail_all(self, error: bytes) -> None:
-        for channel in list(self._channels.values()):
-            channel.close(error)
+        with self.lock:
+            for channel in self.channels():
+                calls = channel.unfinished()
+                channel.disconnect()
+                channel.on_dead(error)
+                for task in calls:
+                    self.tasks.fail(task, error)

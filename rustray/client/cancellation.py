@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from rustray.client.records import Task
@@ -84,7 +84,7 @@ class Stop:
     def kill(self) -> None:
         """Kill the workers of tasks that have not ended. Actors are not killed."""
         for task in self.left():
-            if task.target.kind == "function":
+            if not task.target.is_actor:
                 self._killed.add(task.number)
                 with contextlib.suppress(UnsupportedError):
                     self._session.tasks.cancel(task, True, True)
@@ -95,7 +95,7 @@ class Stop:
     def outcome(self) -> Stopped:
         tasks = self.left()
         left = {task.number for task in tasks}
-        functions = sorted({task.target.name for task in tasks if task.target.kind == "function"})
+        functions = sorted({task.target.name for task in tasks if not task.target.is_actor})
         ended = {task.number for task in self._tasks} - left
         killed = len(ended & self._killed)
         interrupted = len(ended & self._running - self._killed)
@@ -124,29 +124,13 @@ def _wait(done: Callable[[], bool], deadline: float) -> bool:
 
 def unfinished_tasks(session: Session) -> list[Task]:
     with session.objects.lock:
-        tasks = dict(_submitted(session))
-    return [task for task in tasks.values() if not task.ended]
+        return session.describer.unfinished()
 
 
 def awaits_results(session: Session) -> bool:
     """Return whether this process has unfinished tasks, or has requested an object that is not in the node's store."""
     objects = session.objects
     with objects.lock:
-        return any(not task.ended for _number, task in _submitted(session)) or (
+        return bool(session.describer.unfinished()) or (
             not session.waits.for_node and any(entry.asked for entry in tuple(objects.entries.values()))
         )
-
-
-def _submitted(session: Session) -> Iterator[tuple[int, Task]]:
-    """Yield all waiting and running tasks with their numbers. A task may occur twice. The caller has the lock.
-
-    The queues are copied, because other threads append to them without the lock.
-    """
-    for target in session.leases.classes():
-        yield from [(task.number, task) for task in tuple(target.queue)]
-        for lease in target.leases:
-            yield from tuple(lease.in_flight.items())
-    for channel in session.actors.channels():
-        calls = (*channel.queue, *channel.incomplete.values(), *channel.in_flight.values())
-        yield from ((task.number, task) for task in calls)
-    yield from session.tasks.arguments.waiting.items()

@@ -23,16 +23,17 @@ from __future__ import annotations
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, islice
 from typing import Any
 
-from rustray.client.actors import ActorChannel, Actors
+from rustray.client.actors import ActorChannel
+from rustray.client.functions import call_name
 from rustray.client.leases import LeaseManager
 from rustray.client.node_link import NodeLink, Requests
 from rustray.client.objects import ObjectTable
-from rustray.client.records import ERROR, PENDING, Entry, Target, Task
+from rustray.client.records import ERROR, PENDING, WAITING, Entry, Target, Task
 from rustray.client.task_queue import SchedulingClass
 from rustray.client.tasks import Tasks
 from rustray.errors import RustRayError
@@ -54,12 +55,19 @@ ASK_HEAD_FROM_S = 0.5
 
 @dataclass(eq=False, repr=False)
 class TaskDescriber:
+    """Finds and describes the tasks of one session. `_without_worker` is a method of its `Backend`."""
+
     _link: NodeLink
     _requests: Requests
     _objects: ObjectTable
     _tasks: Tasks
-    _leases: LeaseManager
-    _actors: Actors
+    _targets: Callable[[], Sequence[Target]]
+    _without_worker: Callable[[], list[Task]]
+
+    def unfinished(self) -> list[Task]:
+        """Return all tasks that have not ended. The caller has the lock."""
+        taken = [task for target in self._targets() for task in target.unfinished()]
+        return [*taken, *self._tasks.arguments.waiting.values()]
 
     def on_explain(self, token: int, number: int) -> None:
         self._link.send(TaskDescribed(token, self.of_number(number)))
@@ -76,9 +84,7 @@ class TaskDescriber:
     def of_number(self, number: int) -> Description:
         """Describe the task with this number in its id."""
         with self._objects.lock:
-            targets: list[Target] = [*self._leases.classes(), *self._actors.channels()]
-            waiting = self._tasks.arguments.waiting.get(number)
-            task = waiting or next(filter(None, (target.find(number) for target in targets)), None)
+            task = next((task for task in self.unfinished() if task.number == number), None)
             if task is not None:
                 return self.of_task(task)
             oid = ids.make_object_id(self._link.client, number, 0)
@@ -93,7 +99,7 @@ class TaskDescriber:
         oid = ids.make_object_id(self._link.client, task.number, 0)
         details: Description = {"task": ids.task_of(oid).hex(), "function": task.target.name}
         details |= {"client": self._link.client, **task.target.describe(task)}
-        if task.sent_to is None and task.missing:
+        if task.state is WAITING:
             missing = [entry.id.hex() for _at, entry in task.deps if entry.state == PENDING]
             details |= {"state": "waiting for arguments", "missing": missing}
         if task.cancelled:
@@ -107,8 +113,9 @@ class TaskDescriber:
         """
         head = self._requests.head
         with self._objects.lock:
-            tasks = (entry.task for entry in entries if self._has_no_worker(entry.task))
-            task = next(tasks, None)
+            stuck = {task.target for task in self._without_worker()}
+            tasks = (entry.task for entry in entries if entry.task is not None)
+            task = next((task for task in tasks if task.target in stuck and not task.is_running), None)
             details = None if task is None else self.of_task(task)
         if details is None:
             return ""
@@ -122,15 +129,6 @@ class TaskDescriber:
             )
         except RustRayError:
             return ""
-
-    def _has_no_worker(self, task: Any) -> bool:
-        target = getattr(task, "target", None)
-        if target is None:
-            return False  # the task belongs to another process
-        if task.sent_to is not None:
-            # A page without a process id means that the worker process has not started.
-            return target.kind == "function" and not task.sent_to.page.pid
-        return target in self._leases.waiting or getattr(target, "connected", True) is False
 
 
 def _settled(entry: Entry) -> Description:
@@ -166,7 +164,7 @@ class MetricsReporter:
     _lock: threading.RLock
     _tasks: Tasks
     _leases: LeaseManager
-    _actors: Actors
+    _channels: Callable[[], list[ActorChannel]]
     _due: float = 0.0
     _had_tasks: bool = False
 
@@ -178,7 +176,7 @@ class MetricsReporter:
     def report(self) -> None:
         """Send the unfinished tasks, and the counters since the last report. Send nothing if nothing has changed."""
         with self._lock:
-            classes, channels = self._leases.cache.classes(), self._actors.channels()
+            classes, channels = self._leases.cache.classes(), self._channels()
             present: dict[str, _Present] = {}
             for target in classes:
                 _add_class(present, target)
@@ -195,7 +193,7 @@ class MetricsReporter:
             has_tasks = bool(rows)
             of_classes = ((target.name, target.metrics) for target in classes)
             of_methods = (
-                (channel.method_name(method), metrics)
+                (call_name(channel.name, method), metrics)
                 for channel in channels
                 for method, metrics in channel.metrics.items()
             )
@@ -233,7 +231,7 @@ def _add_calls(present: dict[str, _Present], channel: ActorChannel) -> None:
     oldest = next(chain(channel.in_flight.values(), channel.queue, channel.incomplete.values()), None)
     if oldest is None:
         return
-    function = present.setdefault(channel.method_name(oldest.function), _Present())
+    function = present.setdefault(channel.name_of(oldest), _Present())
     running = len(channel.in_flight) if channel.concurrent else min(1, len(channel.in_flight))
     if running:
         function.running[ids.node_of(channel.worker)] += running

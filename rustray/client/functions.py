@@ -23,7 +23,7 @@ import cloudpickle
 
 from rustray import serialization
 from rustray.client.objects import ObjectRef
-from rustray.client.records import GATHERED, STREAM, count_of, limited
+from rustray.client.records import RetryOn, num_returns_of
 from rustray.client.surroundings import UNCHANGED, Changes, note_change, working_directory
 from rustray.errors import SerializationError
 from rustray.integrations.logging import LoggerSettings, read_loggers, use_loggers
@@ -43,7 +43,7 @@ class Code(NamedTuple):
     key: bytes
     pickle: bytes
     name: str
-    refs: tuple[Any, ...] = ()
+    refs: tuple[ObjectRef, ...] = ()
     surroundings: Changes = UNCHANGED
     """The working directory and the environment variables of its tasks."""
 
@@ -51,7 +51,7 @@ class Code(NamedTuple):
 class LastCall(BaseException):
     """The last call of a `LimitedCalls` raises this exception. The worker sends the result and ends its process."""
 
-    def __init__(self, value: Any, error: BaseException | None = None) -> None:
+    def __init__(self, value: object, error: BaseException | None = None) -> None:
         self.value = value
         self.error = error
 
@@ -59,12 +59,12 @@ class LastCall(BaseException):
 class LimitedCalls:
     """A function with the option `max_calls`. Each worker has its own copy, which counts the calls."""
 
-    def __init__(self, function: Callable[..., Any], limit: int) -> None:
+    def __init__(self, function: Callable[..., object], limit: int) -> None:
         functools.update_wrapper(self, function)
         self._function = function
         self._left = limit
 
-    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+    def __call__(self, *args: object, **kwargs: object) -> Any:
         self._left -= 1
         value, error = None, None
         try:
@@ -84,7 +84,7 @@ class StoredCode:
     def __init__(self, ref: ObjectRef) -> None:
         self._ref = ref
 
-    def __reduce__(self) -> Any:
+    def __reduce__(self) -> tuple[object, ...]:
         return load_stored, (self._ref,)
 
 
@@ -105,7 +105,7 @@ class _WithLoggers(NamedTuple):
     settings: LoggerSettings
     code: bytes
 
-    def __reduce__(self) -> Any:
+    def __reduce__(self) -> tuple[object, ...]:
         return _load_with_loggers, tuple(self)
 
 
@@ -250,9 +250,10 @@ def code_of(module: str, attributes: dict[str, Any]) -> list[CodeType]:
 
 
 class CodePacker:
-    """Pickles the functions and actor classes of one session."""
+    """Pickles the functions and actor classes of one session. `by_value` is described at `ModuleChanges`."""
 
-    def __init__(self, store: Callable[[serialization.Packed], ObjectRef]) -> None:
+    def __init__(self, store: Callable[[serialization.Packed], ObjectRef], by_value: bool = False) -> None:
+        self._by_value = by_value
         self._store = store
         self._packed: WeakSet[Expiring] = WeakSet()
         self._modules: ModuleChanges | None = None
@@ -260,12 +261,9 @@ class CodePacker:
         """The `_import_state`, and the modules that were edited then. None after a reload or a new cell."""
         self._path = list(sys.path)
 
-    def watch_modules(self, by_value: bool = False) -> Callable[[], None]:
-        """Notice when the program edits its modules or adds folders for them. Return a function that stops this.
-
-        `by_value` is described at `ModuleChanges`.
-        """
-        modules = self._modules = ModuleChanges(by_value)
+    def watch_modules(self) -> Callable[[], None]:
+        """Notice when the program edits its modules or adds folders for them. Return a function that stops this."""
+        modules = self._modules = ModuleChanges(self._by_value)
         finder: Any = self
         sys.meta_path.insert(0, finder)
 
@@ -275,7 +273,7 @@ class CodePacker:
 
         return stop
 
-    def find_spec(self, _name: str, _path: Any = None, target: Any = None) -> None:
+    def find_spec(self, _name: str, _path: object = None, target: object = None) -> None:
         """Return None, but notice a reload, or an import after a change of `sys.path`.
 
         Only `importlib.reload` passes `target`.
@@ -285,7 +283,7 @@ class CodePacker:
             self.expire()
 
     def module_changes(self) -> ModuleEdits:
-        if self._modules is None:
+        if self._modules is None or self._by_value:
             return [], []
         if self._edits is None or self._edits[0] != _import_state():
             self._edits = _import_state(), self._modules.edited()
@@ -303,7 +301,7 @@ class CodePacker:
         for owner in packed:
             owner.expire_code()
 
-    def pack(self, value: Any, name: str, stacklevel: int) -> serialization.Packed:
+    def pack(self, value: object, name: str, stacklevel: int) -> serialization.Packed:
         """Pickle a function or class. `name` describes it in messages, for example "function f".
 
         Raises SerializationError if a captured value cannot be pickled, or if the pickle is too large.
@@ -333,7 +331,7 @@ class CodePacker:
         return packed._replace(refs=code.refs)
 
 
-def signature_of(function: Callable[..., Any]) -> tuple[inspect.Signature | None, float, float]:
+def signature_of(function: Callable[..., object]) -> tuple[inspect.Signature | None, float, float]:
     """Return the signature, and the minimum and maximum number of positional arguments.
 
     A call without keywords needs no further check if its number of arguments is in this range. The signature is None
@@ -377,7 +375,7 @@ _DEFAULT = MethodOptions()
 class Method(NamedTuple):
     """The facts about a method that callers need, as plain values."""
 
-    returns: int = 1  # the number of results: see `records.count_of`
+    num_returns: int | str = 1
     retries: int | None = None  # `max_task_retries` of the method, None to use the actor's value
     group: str = ""  # the name of its concurrency group
     retry_exceptions: bool | str = False  # or the pickled exception types in hexadecimal
@@ -385,6 +383,7 @@ class Method(NamedTuple):
     most: float = math.inf
     # Name, kind (see `inspect.Parameter`) and whether there is a default, or None if the parameters are unknown.
     parameters: tuple[tuple[str, int, bool], ...] | None = None
+    ahead: int = -1  # the option `_generator_backpressure_num_objects`
 
     @classmethod
     def of(cls, member: Any) -> Method:
@@ -394,11 +393,11 @@ class Method(NamedTuple):
         parameters = [*signature.parameters.values()] if signature is not None else []
         if not isinstance(member, staticmethod):
             if not parameters or parameters[0].kind > inspect.Parameter.POSITIONAL_OR_KEYWORD:
-                return cls(count_of(options.num_returns, function)).changed(options)
+                return cls(num_returns_of(None, function)).changed(options)
             del parameters[0]  # self or cls
             least, most = max(0, least - 1), most - 1
         described = tuple((each.name, int(each.kind), each.default is not each.empty) for each in parameters)
-        method = cls(count_of(options.num_returns, function), None, "", False, least, most, described)
+        method = cls(num_returns_of(None, function), None, "", False, least, most, described)
         return method.changed(options)
 
     def changed(self, options: MethodOptions) -> Method:
@@ -410,29 +409,22 @@ class Method(NamedTuple):
             ).pickle.hex()
         elif options.retry_exceptions is not None:
             retry_exceptions = options.retry_exceptions
-        returns = self.returns if options.num_returns is None else count_of(options.num_returns)
         return self._replace(
-            returns=limited(returns, options._generator_backpressure_num_objects),
+            num_returns=self.num_returns if options.num_returns is None else options.num_returns,
+            ahead=options._generator_backpressure_num_objects or self.ahead,
             retries=self.retries if options.max_task_retries is None else options.max_task_retries,
             group=options.concurrency_group or self.group,
             retry_exceptions=retry_exceptions,
         )
 
-    def with_limit(self, ahead: int | None) -> Method:
-        """Return this method with the actor's limit for generators, unless the method has a lower limit."""
-        own = GATHERED - self.returns
-        if ahead is None or ahead < 0 or 0 < own <= ahead:
-            return self
-        return self._replace(returns=limited(STREAM if own > 0 else self.returns, ahead))
-
-    def check(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+    def check(self, args: tuple[object, ...], kwargs: dict[str, object]) -> None:
         """Raise TypeError if the method does not accept these arguments."""
         if self.parameters is not None:
             _signature(tuple(map(tuple, self.parameters))).bind(*args, **kwargs)
 
-    def retried_exceptions(self) -> Any:
+    def retried_exceptions(self) -> RetryOn:
         chosen = self.retry_exceptions
-        return pickle.loads(bytes.fromhex(chosen)) if isinstance(chosen, str) else chosen
+        return tuple(pickle.loads(bytes.fromhex(chosen))) if isinstance(chosen, str) else chosen
 
 
 _KINDS = (

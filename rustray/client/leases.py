@@ -7,26 +7,48 @@ worker. `task_queue` chooses the tasks, and only this module changes leases and 
 from __future__ import annotations
 
 import os
+import pickle
 import socket
 import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Any
 from weakref import WeakValueDictionary, ref
 
 from rustray.client import losses
 from rustray.client.functions import Code
 from rustray.client.node_link import NodeLink
 from rustray.client.reactor import NEVER, Reactor
-from rustray.client.records import BLOCKED, CLOSED, OPEN, REVOKED, STALLED, VALUE, LeaseState, Task
-from rustray.client.task_queue import SchedulingClass
+from rustray.client.records import BLOCKED, CLOSED, OPEN, QUEUED, REVOKED, SENT, STALLED, LeaseState, Task
+from rustray.client.task_queue import SchedulingClass, first_of
 from rustray.client.tasks import Tasks
 from rustray.errors import InfeasibleError, error_packing
 from rustray.model.ids import ClientNumber, LeaseNumber, NodeNumber, node_of
-from rustray.wire.frames import Connection, Message
-from rustray.wire.messages.client_node import AddClass, ClassesUnused, Measured, MeasuredRunTimes, ReturnLease
+from rustray.wire.frames import Connection
+from rustray.wire.messages import FieldError, Invalid
+from rustray.wire.messages.client_node import (
+    AddClass,
+    ClassesUnused,
+    KillWorker,
+    Measured,
+    MeasuredRunTimes,
+    ReturnLease,
+)
 from rustray.wire.messages.specs import ClassSpec
+from rustray.wire.messages.tasks import (
+    CancelTask,
+    ItemsTaken,
+    Printed,
+    ReturnTasks,
+    RunTasks,
+    StreamItem,
+    TaskAnswer,
+    TasksDone,
+    TasksReturned,
+    TaskWaits,
+    ToSubmitter,
+    UseFunction,
+)
 from rustray.wire.page import LeasePage
 
 MAX_FALSE_STARTS = 5
@@ -49,6 +71,7 @@ class Lease:
     connection: Connection
     page: LeasePage  # shows which task the worker started last, also after the worker's death
     next_number: int  # tasks with a smaller number are older than the lease
+    to_node: Callable[..., None]
     node: NodeNumber = field(init=False)
     has_function: bool = False  # whether this client has sent the code of the function on this lease
     state: LeaseState = OPEN
@@ -69,21 +92,43 @@ class Lease:
             target.idle -= 1
         batch = []
         for task in tasks:
-            task.sent_to = self
+            task.move(SENT, self)
             in_flight[task.number] = task
-            batch.append(task.message())
+            batch.append(task.call())
         if self.has_function:
-            self.connection.send([("run", batch)])
+            self.connection.send([RunTasks(batch)])
         else:
             self.has_function, code = True, target.code
-            function = "function", code.key, code.pickle, code.name, target.key, tuple(code.surroundings)
-            self.connection.send([function, ("run", batch)])
+            function = UseFunction(
+                code.key, code.pickle, code.name, target.key, pickle.dumps(code.surroundings)
+            )
+            self.connection.send([function, RunTasks(batch)])
 
-    def answered(self, results: Iterable[Any], now: float) -> list[tuple[Task, Any]]:
-        """Return each result with its task. Ignore repeated results and results that are no longer needed."""
+    def run_s(self, task: Task) -> float | None:
+        if self.page.started != task.number:
+            return None
+        return time.monotonic() - self.oldest_since if self.oldest == task.number else 0.0
+
+    def report_taken(self, task: Task, count: int) -> None:
+        self.connection.send([ItemsTaken(task.number, count)])
+
+    def interrupt(self, task: Task, force: bool, recursive: bool) -> None:
+        if force and self.page.started == task.number:
+            self.to_node(KillWorker(self.worker, "cancelled with force=True"))
+        elif self.suspended:
+            self.kill_suspended()
+        else:
+            self.connection.send([CancelTask(task.number, recursive)])
+
+    def kill_suspended(self) -> None:
+        """Kill a suspended worker, because it cannot receive a cancellation. Its other tasks are retried elsewhere."""
+        self.to_node(KillWorker(self.worker, "cancelled while it was suspended"))
+
+    def answered(self, answers: Iterable[TaskAnswer], now: float) -> list[tuple[Task, TaskAnswer]]:
+        """Return each answer with its task. Ignore repeated answers and answers that are no longer needed."""
         in_flight = self.in_flight
         answered = [
-            (task, result) for result in results if (task := in_flight.pop(result[0], None)) is not None
+            (task, answer) for answer in answers if (task := in_flight.pop(answer.number, None)) is not None
         ]
         if answered:
             if self.state is STALLED:
@@ -114,7 +159,7 @@ class Lease:
             self.oldest, self.oldest_since = first, now
         elif len(self.in_flight) > 1 and self.state is OPEN:
             self.state = STALLED
-            self.connection.send([("return_tasks",)])
+            self.connection.send([ReturnTasks()])
 
     def running_s(self) -> float:
         """Return the minimum number of seconds for which the worker has been running its present task."""
@@ -161,9 +206,13 @@ class LeaseManager:
     def classes(self) -> list[SchedulingClass]:
         return list(self._classes.values())
 
-    def not_started(self) -> list[Lease]:
-        """Return the leases that have tasks, but no worker process yet. The caller has the lock."""
-        return [lease for lease in self._leases.values() if lease.in_flight and not lease.page.pid]
+    def without_worker(self) -> list[Task]:
+        """Return the first task of each class whose tasks have no worker process yet. The caller has the lock."""
+        unstarted = (lease for lease in self._leases.values() if lease.in_flight and not lease.page.pid)
+        tasks = [next(iter(lease.in_flight.values())) for lease in unstarted]
+        for target in self.waiting:
+            tasks += [task for task in first_of(target.queue) if not task.ended][:1]
+        return tasks
 
     # -- messages from the node ------------------------------------------------------------------------
 
@@ -177,9 +226,9 @@ class LeaseManager:
             os.close(page_fd)
             self.send(ReturnLease(number))
             return
-        connection = Connection(socket.socket(fileno=socket_fd))
+        connection = Connection(socket.socket(fileno=socket_fd), ToSubmitter)
         page = LeasePage.received(page_fd)
-        lease = Lease(number, target, worker, connection, page, self._link.next_number())
+        lease = Lease(number, target, worker, connection, page, self._link.next_number(), self.send)
         with self.lock:
             self._leases[number] = lease
             target.leases.append(lease)
@@ -201,7 +250,7 @@ class LeaseManager:
                 return
             lease.state = REVOKED
             if lease.in_flight:
-                lease.connection.send([("return_tasks",)])
+                lease.connection.send([ReturnTasks()])
             else:
                 self._return(lease)
 
@@ -217,7 +266,7 @@ class LeaseManager:
                     lease.state = STALLED
                 lease.target.stop_collecting()
                 if any(task.cancelled for task in lease.in_flight.values()):
-                    lease.target.kill_suspended(lease)  # the worker may not have received the cancellation
+                    lease.kill_suspended()  # the worker may not have received the cancellation
             elif lease.state is STALLED:
                 lease.state = OPEN
                 lease.target.dispatch()
@@ -254,26 +303,25 @@ class LeaseManager:
 
     # -- messages from a worker ------------------------------------------------------------------------
 
-    def _on_messages(self, lease: Lease, messages: list[Message]) -> None:
+    def _on_messages(self, lease: Lease, messages: Sequence[object]) -> None:
         with self.lock:
             for message in messages:
-                op = message[0]
-                if op == "done":
-                    self._on_results(lease, message[1], message[2])
-                elif op == "yield":
-                    task = lease.in_flight.get(message[1])
-                    if task is not None:
-                        self.tasks.take_yield(task, lease.worker, *message[2:])
-                elif op == "log":
-                    self._on_output(lease.in_flight.get(message[3]), *message[1:])
-                elif op == "returned":
-                    self._requeue(lease.target, lease.returned(message[1]))
-                elif op == "blocked":
-                    if lease.state in (OPEN, STALLED):
+                match message:
+                    case TasksDone():
+                        self._on_done(lease, message)
+                    case StreamItem() if task := lease.in_flight.get(message.number):
+                        self.tasks.take_item(task, message, lease.worker)
+                    case Printed():
+                        task = lease.in_flight.get(message.number)
+                        self._on_output(task, message.kind, message.text, message.pid)
+                    case TasksReturned():
+                        self._requeue(lease.target, lease.returned(message.numbers))
+                    case TaskWaits(waits=True) if lease.state in (OPEN, STALLED):
                         lease.state = BLOCKED
-                elif op == "unblocked":
-                    if lease.state is BLOCKED:
+                    case TaskWaits(waits=False) if lease.state is BLOCKED:
                         lease.state = OPEN
+                    case Invalid():
+                        raise FieldError(message.problem)
             target = lease.target
             if lease.state is REVOKED and not lease.in_flight:
                 self._return(lease)
@@ -281,35 +329,33 @@ class LeaseManager:
                 target.lower_demand()
             target.stop_collecting()
 
-    def _on_results(self, lease: Lease, results: list[Any], elapsed: float) -> None:
-        """Publish the results of tasks that ran for `elapsed` seconds together. The caller has the lock."""
+    def _on_done(self, lease: Lease, done: TasksDone) -> None:
+        """Publish the results of some tasks. The caller has the lock."""
         now = time.monotonic()
         # Mark the lease as idle first: the results wake threads, which may submit more tasks to it.
-        answered = lease.answered(results, now)
+        answered = lease.answered(done.answers, now)
         if not answered:
             return
         target, tasks = lease.target, self.tasks
-        target.metrics.answered(answered[0][0], len(results), elapsed, now)
-        for task, _result in answered:
+        first, _answer = answered[0]
+        target.metrics.answered(first, len(done.answers), done.seconds, now)
+        for task, _answer in answered:
             if task.cancelled:
                 break  # its run time is not typical
         else:
-            target.run_times.add(len(results), elapsed)
+            target.run_times.add(len(done.answers), done.seconds)
         target.false_starts = 0
         if not lease.in_flight and self._reactor.alarm == NEVER:
             self._reactor.alarm = now + OFFER_AFTER_S
-        for task, result in answered:
-            if result[1] == VALUE and len(result) == 3:
-                tasks.take_value(task, result[2])
-            else:
-                tasks.take_result(task, result, lease.worker)
+        for task, answer in answered:
+            tasks.take_answer(task, answer, lease.worker)
 
     def _requeue(self, target: SchedulingClass, tasks: Sequence[Task]) -> None:
         for task in reversed(tasks):
-            task.sent_to = None
             if task.cancelled:
                 self.tasks.fail(task, losses.cancelled(task))
             else:
+                task.move(QUEUED)
                 target.queue.appendleft(task)
 
     # -- the end of a lease ----------------------------------------------------------------------------

@@ -26,7 +26,9 @@ from rustray.client.borrowing import Sharing
 from rustray.client.functions import Code
 from rustray.client.node_link import NodeLink
 from rustray.client.objects import ObjectTable
-from rustray.client.records import BLOCK, PENDING, UNKNOWN_BYTES, Entry, Place, Repeat, Target, Task
+from rustray.client.records import BLOCK, PENDING, UNKNOWN_BYTES, WAITING, Entry, Place, Target, Task
+from rustray.wire.messages.specs import Location
+from rustray.wire.messages.tasks import NeededResult, Selected, Stored
 
 STORE_SHARE = 0.1
 """The limit as a share of the object store of this process's node, but at least MIN_BYTES and at most MAX_BYTES."""
@@ -105,7 +107,7 @@ class Lineage:
             if entry.state != BLOCK or entry.id in self._recipe_of:
                 continue
             recipe = self._followed.get(task)
-            if task.repeat is None and (recipe is None or not recipe.users):
+            if not task.is_repeat and (recipe is None or not recipe.users):
                 recipe = None
                 if task.retries:
                     recipe = self._followed[task] = self._describe(task)
@@ -153,10 +155,10 @@ class Lineage:
                     deps.append((place, entry))
         copy = _copy(task, task.number)
         copy.deps, copy.pins = tuple(deps), tuple(pins)
-        is_stored = type(task.args) is tuple and task.args[0] == BLOCK
+        is_stored = isinstance(task.args, Stored)
         size = RECORD_BYTES + (RECORD_BYTES * len(arguments) if is_stored else task.weight)
         recipe = Recipe(
-            task.target.name_of(task), task.target.kind == "actor", copy, tuple(inputs), size, task.retries
+            task.target.name_of(task), task.target.is_actor, copy, tuple(inputs), size, task.retries
         )
         self._recipes[recipe] = None
         self._size += size
@@ -168,10 +170,11 @@ class Lineage:
 
     def end(self, task: Task) -> None:
         """A task has ended, and will release its arguments."""
-        if task.repeat is None:
+        if not isinstance(task.returns, Selected):
             self.add(task, enumerate(task.entries))
         elif task in self._followed:
-            self.add(task, zip(task.repeat.positions, task.entries, strict=True))
+            positions = (output.position for output in task.returns.outputs)
+            self.add(task, zip(positions, task.entries, strict=True))
             self._release(self._followed[task])
         self._followed.pop(task, None)
 
@@ -261,9 +264,9 @@ class Lineage:
             task = _copy(step.task, self._link.next_number())
             step.users += 1
             self._followed[task] = step
-            task.repeat = Repeat(step.task.returns == 1, [result.position for result in results])
+            outputs = [NeededResult(result.position, result.entry.id) for result in results]
+            task.returns = Selected(outputs, is_single=step.task.returns == 1)
             task.entries = tuple(result.entry for result in results)
-            task.returns = len(results)
             for entry in task.entries:
                 self._objects.await_again(entry, task)
             tasks.append(task)
@@ -314,9 +317,16 @@ class Lineage:
 
 def _copy(task: Task, number: int) -> Task:
     copy = Task(
-        number, task.target, task.function, task.args, task.returns, task.retries, task.retry_exceptions
+        number,
+        task.target,
+        task.method,
+        task.returns,
+        task.retries,
+        task.retry_exceptions,
+        task.thread,
+        state=WAITING,
     )
-    copy.thread, copy.weight = task.thread, task.weight
+    copy.args, copy.weight = task.args, task.weight
     return copy
 
 
@@ -332,7 +342,7 @@ def _bytes(entry: Entry) -> int:
     """Return the size of a value, as far as this process knows."""
     payload = entry.payload
     if entry.state in (PENDING, BLOCK):  # on other engines, the payload of a block is no location
-        return payload[2] if type(payload) is tuple else entry.size or UNKNOWN_BYTES
+        return payload.size if isinstance(payload, Location) else entry.size or UNKNOWN_BYTES
     if type(payload) is tuple:
         return len(payload[0]) + sum(map(len, payload[1]))
     return len(payload or b"")

@@ -84,7 +84,6 @@ def of_actor(
     for number, task in in_flight.items():
         has_started = started
         started = started and (any_started or number != last)
-        task.sent_to = None
         if task.cancelled:
             cancelled.append(task)
         elif not has_started or task.retries != 0:

@@ -1,23 +1,21 @@
-"""The connection of a client to its node: messages, requests, waiting, and the loss of the head."""
+"""The link of a client to its backend: messages, requests, waiting, and the loss of the head."""
 
 from __future__ import annotations
 
 import itertools
 import os
-import socket
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, TypeVar
 
-from rustray.client.reactor import Awaited, Reactor, Waiters
+from rustray.client.reactor import Awaited, Reactor
 from rustray.errors import OutcomeUnknownError, RustRayError, SessionError, error_packing
 from rustray.model.ids import NO_CLIENT
+from rustray.model.waiters import Waiters
 from rustray.wire.codec import from_plain
-from rustray.wire.frames import Connection
 from rustray.wire.messages import client_node
-from rustray.wire.messages.directions import ClientToNode, NodeToClient
 from rustray.wire.messages.queries import DriverQuery, HeadQuery, Query, StoreStats
 
 T = TypeVar("T")
@@ -27,10 +25,10 @@ LEND_AFTER_S = 0.002
 
 
 class NodeLink:
-    """The connection to the node, and the facts that the node has sent at the start."""
+    """Who this client is, and whether its session is open. `send` is the method of its `Backend`."""
 
-    def __init__(self, sock: socket.socket) -> None:
-        self.connection = Connection(sock, NodeToClient, takes_fds=True)
+    def __init__(self, send: Callable[..., None]) -> None:
+        self.send = send
         self.client = NO_CLIENT  # the number of this client in the cluster
         self.id_prefix = b""  # the start of the id of each object that this client creates
         # Details of the node and the job, such as "job", "node", "namespace" and "folder".
@@ -44,14 +42,6 @@ class NodeLink:
         self.client = message.client
         self.id_prefix = message.client.to_bytes(6, "big")
         self.info = dict(message.info)
-
-    def send(self, *messages: ClientToNode) -> None:
-        """Send messages to the node. Does not block."""
-        self.connection.send(messages)
-
-    def take_fd(self) -> int:
-        """Return the next file descriptor that came with the message being handled."""
-        return self.connection.fds.popleft()
 
     def new_object_id(self) -> bytes:
         return self.id_prefix + (self.next_number() << 16).to_bytes(10, "big")
@@ -82,11 +72,12 @@ class UserWaits:
         reactor: Reactor,
         requests: Requests,
         lend: Callable[[], AbstractContextManager[None]] | None,
+        wait: Wait,
     ) -> None:
         self.check_open = link.check_open
         self.poll_now = reactor.poll_now
         self.for_node: set[object] = set()
-        self._wait = reactor.wait
+        self._wait = wait
         self._requests = requests
         self._lend = lend
 
@@ -289,8 +280,7 @@ class Requests:
             raise SessionError(f"The program has not answered {type(query).__name__} within {timeout:g} s.")
         return reply.result(query.result_type)
 
-    def on_response(self, response: client_node.Response) -> None:
-        fd = self._link.take_fd() if isinstance(response, client_node.SegmentOpened) else -1
+    def on_response(self, response: client_node.Response, fd: int = -1) -> None:
         reply = self._open.pop(response.request, None)
         if reply is None:
             self._discard(response, fd)

@@ -64,6 +64,7 @@ class ObjectTable:
         self.lost: set[bytes] = set()  # pending objects that the store has lost
         # For an object's id, the function to call when the last local reference is gone.
         self.on_forgotten: dict[bytes, Callable[[], None]] = {}
+        self.on_removed: Callable[[bytes], None] | None = None  # called with each id that leaves `entries`
         self.on_failure: list[Callable[[Entry], object]] = []  # called with each object that fails
         self.delegated_tasks: list[DelegatedTasks] = []
         self.read = read
@@ -77,7 +78,7 @@ class ObjectTable:
             entry.count += 1
         return ObjectRef(self, entry)
 
-    def add_value(self, payload: Any, contains: tuple[Entry, ...] = ()) -> ObjectRef:
+    def add_value(self, payload: object, contains: tuple[Entry, ...] = ()) -> ObjectRef:
         """Create an object with a small value in the form of `records.inline`. The node does not know it yet."""
         entry = Entry(self._link.new_object_id(), True, None, 1)
         entry.state, entry.payload = VALUE, payload
@@ -85,7 +86,7 @@ class ObjectTable:
             self.set_contents(entry, contains)
         return ObjectRef(self, entry)
 
-    def add_block(self, oid: bytes, location: Any, contains: tuple[Entry, ...]) -> Entry:
+    def add_block(self, oid: bytes, location: object, contains: tuple[Entry, ...]) -> Entry:
         """Create an object for a block that this process has sealed. The caller has the lock."""
         entry = Entry(oid, owned=True)
         entry.state, entry.payload, entry.reading = BLOCK, location, True
@@ -128,6 +129,8 @@ class ObjectTable:
     def _remove(self, entry: Entry) -> None:
         if self.entries.get(entry.id) is entry:
             del self.entries[entry.id]
+        if self.on_removed is not None and entry.id not in self.entries:  # an actor may have another entry
+            self.on_removed(entry.id)
 
     def pin(self, entries: Iterable[Entry]) -> None:
         with self.lock:
@@ -246,7 +249,7 @@ class ObjectTable:
             entry.payload, entry.task = None, task
             entry.reading = entry.asked = False
 
-    def settle_value(self, entry: Entry, payload: Any) -> None:
+    def settle_value(self, entry: Entry, payload: object) -> None:
         """Do the same as `settle` for a small value without references, but faster. The caller has the lock."""
         if entry.known:
             self.settle(entry, VALUE, payload)
@@ -257,7 +260,7 @@ class ObjectTable:
         if entry.waiters:
             entry.settle(VALUE, payload)
 
-    def settle(self, entry: Entry, state: int, payload: Any, contains: Sequence[bytes] = ()) -> None:
+    def settle(self, entry: Entry, state: int, payload: object, contains: Sequence[bytes] = ()) -> None:
         """Set the value of an owned object.
 
         The sender has counted a hold for this process on each object in `contains`. For a BLOCK, it has also counted a
@@ -303,7 +306,7 @@ class ObjectTable:
             if entry.count == 0:
                 self.forget(entry)
 
-    def on_object(self, oid: bytes, state: int, payload: Any) -> None:
+    def on_object(self, oid: bytes, state: int, payload: object) -> None:
         with self.lock:
             entry, was_lost = self.entries.get(oid), oid in self.lost
             if entry is None or entry.state != PENDING:
@@ -484,7 +487,7 @@ class ObjectRef(Generic[T_co]):
     def __await__(self) -> Generator[Any, None, T_co]:
         return self.as_future().__await__()
 
-    def __reduce__(self) -> Any:
+    def __reduce__(self) -> tuple[object, ...]:
         serialization.note_ref(self)
         return _load_ref, (self._entry.id,)
 

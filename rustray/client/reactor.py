@@ -15,7 +15,6 @@ The background thread polls only while no other thread waits.
 
 from __future__ import annotations
 
-import contextlib
 import os
 import selectors
 import threading
@@ -44,26 +43,6 @@ class Awaited(Protocol):
     def ready(self) -> bool: ...
     def add_waiter(self, wake: Callable[[], object]) -> None: ...
     def remove_waiter(self, wake: Callable[[], object]) -> None: ...
-
-
-class Waiters:
-    """Base class for objects that threads can wait for. Call `wake` when the object is ready."""
-
-    def __init__(self) -> None:
-        self._waiters: list[Callable[[], object]] = []
-
-    def add_waiter(self, wake: Callable[[], object]) -> None:
-        """Call `wake()` when the object is ready. Check `ready` afterwards, because it may be ready already."""
-        self._waiters.append(wake)
-
-    def remove_waiter(self, wake: Callable[[], object]) -> None:
-        with contextlib.suppress(ValueError):  # another thread may have called `wake` in the meantime
-            self._waiters.remove(wake)
-
-    def wake(self) -> None:
-        waiters, self._waiters = self._waiters, []
-        for wake in waiters:
-            wake()
 
 
 class Reactor:

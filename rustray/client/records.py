@@ -1,22 +1,33 @@
-"""Records of the client core: objects, tasks, the states of leases, and packed values."""
+"""Records of the client core: objects, tasks and their states, and packed values."""
 
 from __future__ import annotations
 
 import inspect
-import marshal
 import threading
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from enum import Enum
+from enum import Enum, IntEnum
 from time import monotonic
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
 from rustray import serialization
 from rustray.metrics.histogram import Histogram
-from rustray.model.ids import NO_NODE, NodeNumber
+from rustray.model.ids import NO_NODE, ClientNumber, NodeNumber
+from rustray.model.options import NumReturns
 from rustray.wire.messages import Dispatcher
-from rustray.wire.messages.specs import ActorSpec
+from rustray.wire.messages.specs import ActorSpec, Description
+from rustray.wire.messages.tasks import (
+    Call,
+    Dependency,
+    Pickled,
+    Plain,
+    Returns,
+    Selected,
+    Stored,
+    Streamed,
+    Value,
+)
 
 PENDING, VALUE, BLOCK, ERROR = range(4)
 """The states of an `Entry`. Messages contain them as numbers."""
@@ -46,7 +57,7 @@ class Entry:
 
     id: bytes
     owned: bool
-    task: Any = None  # the `Task` that creates a pending object
+    task: Task | None = None  # the task that creates a pending object
     count: int = 0
     """Number of `ObjectRef` instances, arguments of unfinished tasks, values that contain the object, and views."""
     state: int = PENDING
@@ -86,7 +97,7 @@ class Entry:
             if waiters is not None and wake in waiters:
                 waiters.remove(wake)
 
-    def settle(self, state: int, payload: Any) -> None:
+    def settle(self, state: int, payload: object) -> None:
         self.payload = payload
         self.state = state
         waiters, self.waiters = self.waiters, None
@@ -98,11 +109,42 @@ Place = int | str | bytes
 """Where a call has a reference: the position or keyword of an argument, or the id under which it is in the pickle."""
 
 
-class Repeat(NamedTuple):
-    """What a task stores if it runs again because of a lost result. See `client.lineage`."""
+class TaskState(IntEnum):
+    """Where a task is, as its owner sees it. Only `Task.move` changes the state."""
 
-    is_single: bool  # whether the function returns one result, and not a sequence of results
-    positions: list[int]  # the results that are needed, in ascending order
+    WAITING = 0
+    """An argument is not ready. The task is in `Arguments.waiting`. A call waits in the queue of its actor instead."""
+    QUEUED = 1
+    """The task is in the queue of its target, and needs only a worker."""
+    SENT = 2
+    """`Task.sent_to` has the task. It may be running."""
+    WITHDRAWN = 3
+    """A stop has taken the task from its queue, and cancels it in a moment."""
+    INTERRUPTED = 4
+    """The actor died during the call. The call fails when the node reports whether the actor restarts."""
+    FINISHED = 5
+    FAILED = 6
+    CANCELLED = 7
+    """The task has ended with an error after the program cancelled it."""
+
+
+WAITING, QUEUED, SENT, WITHDRAWN, INTERRUPTED, FINISHED, FAILED, CANCELLED = TaskState
+
+TRANSITIONS: Mapping[TaskState, tuple[TaskState, ...]] = {
+    WAITING: (QUEUED, FAILED, CANCELLED),
+    QUEUED: (SENT, WITHDRAWN, FAILED, CANCELLED),
+    # A sent task is queued again for a retry, or if its worker returns it. It waits again if an argument is lost.
+    SENT: (FINISHED, QUEUED, WAITING, INTERRUPTED, FAILED, CANCELLED),
+    WITHDRAWN: (CANCELLED,),
+    INTERRUPTED: (FAILED, CANCELLED),
+    FINISHED: (),
+    FAILED: (),
+    CANCELLED: (),
+}
+"""The states that may follow each state."""
+
+RetryOn = bool | tuple[type[BaseException], ...]
+"""The option `retry_exceptions`."""
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -112,76 +154,84 @@ class Task:
     Parameters
     ----------
     number: identifies the task at this client, and is part of the ids of its results.
-    target: the `Target`: a scheduling class or an actor.
-    function: key of the function's code, or name of the actor's method.
-    args: the packed (args, kwargs), b"" for none, or (BLOCK, id) of an object that contains them. A list contains
-        positional arguments that need no pickle: see `plain_size`.
-    returns: the number of results, or `STREAM` or `GATHERED`.
+    method: the method of an actor, see `functions.call_name`. "" for a function.
     retries: how often the task may still be retried; -1 for no limit.
-    retry_exceptions: False, True, or a tuple of exception types.
     thread: number of the thread that submitted the task: see `number_of`.
+    output: receives the output of the task, instead of the sink of the session.
     """
 
     number: int
-    target: Any
-    function: Any
-    args: Any
-    returns: int
-    retries: int
-    retry_exceptions: Any
+    target: Target
+    method: str = ""
+    returns: Returns = 1
+    retries: int = 0
+    retry_exceptions: RetryOn = False
     thread: int = 0
+    output: Sink | None = None
+    state: TaskState = QUEUED
+    args: Plain | Value | None = None
     deps: tuple[tuple[Place, Entry], ...] = ()
     """The objects that must be ready before the task starts. They are the last of its `pins`."""
     pins: tuple[Entry, ...] = ()  # entries that the task keeps alive until it has ended
     entries: tuple[Entry, ...] = ()  # the results; none for a stream
-    missing: int = 0  # number of arguments that are not ready
+    missing: int = 0  # in the state WAITING, the number of arguments that are not ready
     weight: int = 256  # approximate size of its message in bytes
-    sent_to: Any = None  # the lease or actor channel; None while the task is waiting in this process
+    sent_to: Runner | None = None  # only in the state SENT
     bound: NodeNumber = NO_NODE  # the number of the node to which its large arguments are being copied
     submitted: float = field(default_factory=monotonic)
     parent: tuple[int, int] | None = None
     """Lease and number of the task in this worker that submitted this one."""
-    cancelled: bool = False
-    stream: Any = None  # the `Stream` of a generator task
-    repeat: Repeat | None = None
+    cancelled: bool = False  # whether the program has cancelled the task; a sent task may still finish
+    stream: ItemReceiver | None = None  # only if `returns` is `Streamed`
+
+    def move(self, state: TaskState, sent_to: Runner | None = None) -> None:
+        """Change the state. Raises RuntimeError if `TRANSITIONS` does not allow it."""
+        if state not in TRANSITIONS[self.state]:
+            raise RuntimeError(
+                f"task {self.number} of {self.target.name} cannot change from {self.state.name} to {state.name}"
+            )
+        self.state = state
+        self.sent_to = sent_to
 
     @property
     def ended(self) -> bool:
-        if self.stream is not None:
-            return bool(self.stream.ended)
-        # all() takes four times as long. Cancelling 100,000 tasks reads this property several times for each task.
-        for entry in self.entries:
-            if entry.state == PENDING:
-                return False
-        return True
+        return self.state >= FINISHED
+
+    @property
+    def is_repeat(self) -> bool:
+        """Whether the task computes lost results again: see `client.lineage`."""
+        return type(self.returns) is Selected
 
     @property
     def is_running(self) -> bool:
         """Whether a worker runs the task now. The caller has the lock."""
-        return self.sent_to is not None and self.target.is_running(self)
+        return self.sent_to is not None and self.sent_to.run_s(self) is not None
 
-    def packed_arguments(self) -> bytes:
-        """Return the arguments of an actor's constructor, for `ActorSpec`."""
-        return marshal.dumps(self.message()[2:4])
-
-    def message(self) -> tuple[Any, ...]:
-        """Return the task as a worker receives it.
-
-        The fields are number, function, args, deps, returns, and whether the task must not run twice. A retried stream
-        omits the results that have already arrived. For a repeat, returns is (is_single, [(position, id), ...]).
-        """
-        deps = [(place, *_dep(place, entry)) for place, entry in self.deps] if self.deps else None
-        returns: object = self.returns if self.stream is None else self.stream.wanted
-        if self.repeat is not None:
-            oids = [entry.id for entry in self.entries]
-            returns = self.repeat.is_single, list(zip(self.repeat.positions, oids, strict=True))
-        return self.number, self.function, self.args, deps, returns, self.retries == 0
+    def call(self) -> Call:
+        """Return the task as a worker receives it. A retried stream omits the values that have already arrived."""
+        returns = self.returns if self.stream is None else self.stream.wanted
+        call = Call(self.number, self.method, self.args, returns, self.retries == 0)
+        return with_dependencies(call, self.deps) if self.deps else call
 
 
-def _dep(place: Place, entry: Entry) -> tuple[int, Any]:
+def with_dependencies(call: Call, deps: Sequence[tuple[Place, Entry]]) -> Call:
+    """Add the arguments that are references to a call."""
+    call.deps = tuple(
+        Dependency(place, _value(entry)) for place, entry in deps if not isinstance(place, bytes)
+    )
+    call.renamed = {place: entry.id for place, entry in deps if isinstance(place, bytes)} or None
+    return call
+
+
+def _value(entry: Entry) -> Value:
     # The worker asks the node for everything that is not a small value. A block may be moved to disk, or be lost and
     # created again, at any time.
-    return (VALUE, entry.payload) if entry.state == VALUE and type(place) is not bytes else (BLOCK, entry.id)
+    return small_value(entry.payload) if entry.state == VALUE else Stored(entry.id)
+
+
+def failed_argument(deps: Iterable[tuple[Place, Entry]]) -> bytes | None:
+    """Return the packed error of the first argument that has failed, or None."""
+    return next((entry.payload for _place, entry in deps if entry.state == ERROR), None)
 
 
 class LeaseState(Enum):
@@ -194,32 +244,19 @@ class LeaseState(Enum):
 
 OPEN, STALLED, BLOCKED, REVOKED, CLOSED = LeaseState
 
-STREAM = -1
-"""The call returns a generator of references. Each one is available when its value is ready."""
-GATHERED = -2
-"""The call returns one reference. Its value contains the references of all generated values."""
+
+def num_returns_of(num_returns: NumReturns, function: object = None) -> int | str:
+    """Return the option `num_returns`. If it is None, the kind of `function` decides."""
+    if num_returns is not None:
+        return num_returns
+    return "streaming" if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function) else 1
 
 
-LIMIT = 1 << 40
-"""See `Stream.wanted`."""
-
-
-def limited(returns: int, ahead: int | None) -> int:
-    """Return a number that stands for both the number of results and the limit `ahead` of a generator task.
-
-    The generator waits while `ahead` values are not taken. -1 means no limit. Other tasks keep their number.
-    """
-    if ahead is None or returns >= 0 or returns == GATHERED:
-        return returns
-    return STREAM if ahead < 0 else GATHERED - ahead
-
-
-def count_of(num_returns: Any, function: Any = None) -> int:
-    """Return the number of results for the option `num_returns`. If it is None, the kind of `function` decides."""
-    if num_returns is None:
-        generates = inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
-        return STREAM if generates else 1
-    return {"streaming": STREAM, "dynamic": GATHERED}.get(num_returns) or int(num_returns)
+def returns_of(num_returns: int | str, ahead: int | None) -> Returns:
+    """Return `Task.returns`. A stream waits while `ahead` values are not taken. None and -1 mean no limit."""
+    if isinstance(num_returns, int):
+        return num_returns
+    return Streamed(gathered=True) if num_returns == "dynamic" else Streamed(ahead=max(0, ahead or 0))
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -248,26 +285,60 @@ class TaskMetrics:
 
 
 class Target(Protocol):
-    """The scheduling class or actor that runs tasks."""
+    """The function or actor that runs tasks. Each backend has its own targets.
 
+    Any thread may call `enqueue` and `name_of`. The callers of the other methods have the lock.
+    """
+
+    key: bytes  # the key of the scheduling class, or the id of the actor
     name: str
-    kind: str  # "function" or "actor"
-    ordered: bool  # whether tasks run in the order of submission, so that they wait for the arguments of earlier tasks
+    is_actor: bool  # calls of actors run in order, so they wait for the arguments of earlier calls
     is_internal: bool  # whether this is code of RustRay itself, whose tasks are not counted
+
+    def enqueue(self, task: Task) -> None:
+        """Take a task that is QUEUED. An actor also takes calls that are WAITING."""
+
+    def retry(self, task: Task) -> None:
+        """Take a task that runs again. It goes before later calls of an actor, because they may need its results."""
+
+    def resume(self, task: Task) -> None:
+        """Continue, because a task in the queue has ended or is no longer WAITING."""
+
+    def withdraw(self, tasks: Container[Task]) -> list[Task]:
+        """Remove `tasks` from the queue of a function, and return the tasks that were in it."""
+
+    def unfinished(self) -> list[Task]:
+        """Return the tasks that this target has taken and that have not ended."""
 
     def why_not_repeat(self, lost: Container[Entry]) -> str:
         """Return why no task can run here to compute the `lost` objects again, or "" if it can."""
 
-    def enqueue(self, task: Task) -> None: ...
-    def retry(self, task: Task) -> None: ...
-    def resume(self, task: Task) -> None: ...
-    def report_taken(self, task: Task, count: int) -> None: ...
-    def interrupt(self, task: Task, force: bool, recursive: bool) -> None: ...
-    def is_running(self, task: Task) -> bool: ...
     def name_of(self, task: Task) -> str: ...
-    def find(self, number: int) -> Task | None: ...
-    def describe(self, task: Task) -> dict[str, Any]: ...
+    def describe(self, task: Task) -> Description: ...
     def metrics_of(self, task: Task) -> TaskMetrics: ...
+
+
+class Runner(Protocol):
+    """Has tasks that were sent: a lease, the channel to an actor, or an engine. The callers have the lock."""
+
+    def run_s(self, task: Task) -> float | None:
+        """Return the minimum number of seconds for which a task has been running, or None if it is not running."""
+
+    def interrupt(self, task: Task, force: bool, recursive: bool) -> None:
+        """Cancel a task. Its answer or the loss of its worker follows."""
+
+    def report_taken(self, task: Task, count: int) -> None:
+        """Report how many values of a generator were taken."""
+
+
+class ItemReceiver(Protocol):
+    """Receives the values of a generator task. See `streams.Stream`."""
+
+    @property
+    def wanted(self) -> Streamed: ...
+    def add(self, entry: Entry, state: int, payload: object, contains: Sequence[bytes]) -> None: ...
+    def end(self) -> None: ...
+    def fail(self, error: bytes) -> None: ...
 
 
 INLINE_LIMIT = 100 * 1024
@@ -284,6 +355,11 @@ def inline(packed: serialization.Packed) -> Packed:
     return packed.pickle
 
 
+def small_value(payload: Packed) -> bytes | Pickled:
+    """Return the payload of an entry in the form that messages to and from workers have."""
+    return Pickled(*payload) if isinstance(payload, tuple) else payload
+
+
 NUMBERS = frozenset({int, float, bool, type(None)})
 """The types of the most frequent small values. They are pickled directly."""
 MAX_PLAIN = 256
@@ -293,16 +369,16 @@ MAX_PLAIN = 256
 def plain_size(values: tuple[Any, ...]) -> int:
     """Return the approximate bytes of `values` in a message, or -1 if they must be pickled.
 
-    Messages can contain numbers and short texts themselves. These values cannot change while their task waits.
+    Messages can contain numbers and short ASCII texts themselves. These values cannot change while their task waits.
     """
     size = 0
     for value in values:
         kind = type(value)
         if kind is str:
-            if len(value) > MAX_PLAIN:
+            if len(value) > MAX_PLAIN or not value.isascii():
                 return -1
             size += len(value)
-        elif kind not in NUMBERS or kind is int and value.bit_length() > 64:
+        elif kind not in NUMBERS or kind is int and value.bit_length() > 63:
             return -1
         size += 8
     return size if len(values) <= MAX_PLAIN else -1
@@ -318,12 +394,14 @@ def packed_size(packed: serialization.Packed) -> int:
 # The parts of a session that differ between drivers and workers.
 
 
-class OutputReceiver:
-    """Receives the output of tasks. This base class discards it."""
+Sink = Callable[[str, str, str, int, Task | None], None]
+"""Shows output. Called with kind, text, function name, process id, and the task if it is known."""
 
-    def take(
-        self, task: Task | None, kind: str, text: str, number: int, pid: int, name: str | None = None
-    ) -> None:
+
+class OutputReceiver(Protocol):
+    """Receives the output of tasks."""
+
+    def take(self, task: Task | None, kind: str, text: str, pid: int, name: str | None = None) -> None:
         """Receive printed text ("stdout", "stderr") or a Jupyter message as JSON.
 
         `name` is the name of the function if the task is unknown.
@@ -333,6 +411,26 @@ class OutputReceiver:
         """Called about ten times a second."""
 
 
+class OutputChannel(Protocol):
+    """Takes the output of a running task to its submitter `client`. `resources` are reserved for the task."""
+
+    client: ClientNumber
+    lease: int
+    resources: dict[str, float]
+
+    def log(self, kind: str, text: str, number: int, pid: int = 0) -> None: ...
+    def flush(self) -> None: ...
+
+
+@dataclass(slots=True, eq=False)
+class Running:
+    """A task that this process runs, and the channel to its submitter."""
+
+    channel: OutputChannel
+    number: int
+    name: str
+
+
 @dataclass(eq=False, slots=True)
 class WorkerHooks:
     """The functions and the state that a worker process adds to its session. A driver has the defaults.
@@ -340,9 +438,9 @@ class WorkerHooks:
     The functions are passed to the constructor. The worker updates the last four fields while it runs.
     """
 
-    running: Callable[[], Any] = lambda: None
-    """Returns the task that the calling thread runs, a `worker.channel.Running`, or None."""
-    interrupted: Callable[[], Any] = lambda: None
+    running: Callable[[], Running | None] = lambda: None
+    """Returns the task that the calling thread runs, or None."""
+    interrupted: Callable[[], Running | None] = lambda: None
     """Returns the task that was interrupted last, because it was cancelled, or None."""
     function_name: Callable[[], str | None] = lambda: None
     """Returns the module and the name of the running function, such as "module.Class.method"."""

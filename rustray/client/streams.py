@@ -5,18 +5,22 @@ from __future__ import annotations
 import contextlib
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
-from typing import Any, Generic, Self
+from typing import Generic, Self
 
 from rustray import serialization
 from rustray.client.borrowing import Sharing
 from rustray.client.node_link import NodeLink, UserWaits
 from rustray.client.objects import ObjectRef, ObjectTable
-from rustray.client.reactor import Waiters
-from rustray.client.records import ERROR, LIMIT, PENDING, VALUE, Entry, Task, inline
+from rustray.client.records import ERROR, PENDING, VALUE, Entry, Task, inline
 from rustray.errors.error_packing import read_summary
 from rustray.model import ids
 from rustray.model.generic import T_co
+from rustray.model.waiters import Waiters
 from rustray.text import counted
+from rustray.wire.messages.tasks import Streamed
+
+ALL = 1 << 62
+"""More values than a generator can yield."""
 
 
 class Stream(Waiters):
@@ -24,35 +28,37 @@ class Stream(Waiters):
 
     def __init__(
         self,
+        task: Task,
+        returns: Streamed,
         link: NodeLink,
         objects: ObjectTable,
         sharing: Sharing,
         waits: UserWaits,
-        abandoned: deque[Task],
-        gathered: bool = False,
-        ahead: int = 0,
+        abandoned: deque[Stream],
     ) -> None:
         super().__init__()
+        self.task = task
         self._link = link
         self.objects = objects
         self._sharing = sharing
         self._user_waits = waits
         self._abandoned = abandoned
-        self._gathered = gathered
-        self._ahead = ahead  # the generator waits while this many values are not taken; 0 for no limit
+        self._gathered = returns.gathered
+        self._ahead = (
+            returns.ahead
+        )  # the generator waits while this many values are not taken; 0 for no limit
         self._taken = 0
         self._whole: Entry | None = None
         self._failure: bytes | None = None
         """The error that ended the task, if the user's code did not raise it."""
         self._refs: deque[ObjectRef] = deque()
         self._dropped = False
-        self.received = 0  # a retried task sends only the later values
+        self._received = 0  # a retried task sends only the later values
         self.ended = False
 
     @property
-    def wanted(self) -> int:
-        """The number of values to omit and the limit `ahead`, encoded as one negative number for the worker."""
-        return -1 - self.received - self._ahead * LIMIT
+    def wanted(self) -> Streamed:
+        return Streamed(self._ahead, self._received, self._gathered)
 
     @property
     def ready(self) -> bool:
@@ -71,12 +77,12 @@ class Stream(Waiters):
     def exhausted(self) -> bool:
         return self.ended and not self._refs
 
-    def add(self, entry: Entry, state: int, payload: Any, contains: Sequence[bytes]) -> None:
-        self.received += 1
+    def add(self, entry: Entry, state: int, payload: object, contains: Sequence[bytes]) -> None:
+        self._received += 1
         self._append(entry, state, payload, contains)
         self.wake()
 
-    def _append(self, entry: Entry, state: int, payload: Any, contains: Sequence[bytes]) -> None:
+    def _append(self, entry: Entry, state: int, payload: object, contains: Sequence[bytes]) -> None:
         if not self._dropped:
             self._refs.append(self.objects.new_ref(entry))
         self.objects.settle(entry, state, payload, contains)
@@ -95,23 +101,26 @@ class Stream(Waiters):
             self._failure = error
         self.end()
 
-    def drop(self, task: Task) -> None:
+    def drop(self) -> None:
         """Discard all values, because the program can no longer take them. As in Ray, the task continues.
 
         The caller has the lock.
         """
         self._dropped = True
         self._refs.clear()
-        if self._ahead and task.sent_to is not None:
-            task.target.report_taken(task, LIMIT)
+        self._report_taken(ALL)
         self._ahead = 0
 
-    def whole(self, task: Task) -> ObjectRef:
+    def _report_taken(self, count: int) -> None:
+        if self._ahead and self.task.sent_to is not None:
+            self.task.sent_to.report_taken(self.task, count)
+
+    def whole(self) -> ObjectRef:
         """Return a reference that is ready when the task has ended.
 
         Its value is a `DynamicObjectRefGenerator` if the stream is gathered, and None otherwise.
         """
-        objects = self.objects
+        objects, task = self.objects, self.task
         with objects.lock:
             entry = self._whole
             if entry is None or entry.count == 0 and entry.state != PENDING:
@@ -140,19 +149,18 @@ class Stream(Waiters):
         objects.set_contents(entry, contains)
         objects.settle(entry, VALUE, inline(packed))
 
-    def abandon(self, task: Task) -> None:
+    def abandon(self) -> None:
         """The generator was garbage-collected. `Tasks.tick` calls `drop`, because this method may run at any moment."""
         if not self.exhausted:
-            self._abandoned.append(task)
+            self._abandoned.append(self)
 
-    def take(self, task: Task) -> ObjectRef | None:
+    def take(self) -> ObjectRef | None:
         """Return the next reference, or None if another thread has taken it or the stream has ended."""
         with self.objects.lock:
             if not self._refs:
                 return None
             self._taken += 1
-            if self._ahead and task.sent_to is not None:
-                task.target.report_taken(task, self._taken)
+            self._report_taken(self._taken)
             return self._refs.popleft()
 
     def wait(self) -> None:
@@ -184,16 +192,16 @@ class ObjectRefGenerator(Iterator[ObjectRef[T_co]], AsyncIterator[ObjectRef[T_co
         print(rustray.get(ref))
     """
 
-    def __init__(self, stream: Stream, task: Task) -> None:
+    def __init__(self, stream: Stream) -> None:
         self.stream = stream
-        self.task = task
+        self.task = stream.task
 
     def completed(self) -> ObjectRef[None]:
         """Return a reference that is ready when the task has ended. Its value is None.
 
         `get` of it raises an error only if the task was cancelled or its worker died.
         """
-        return self.stream.whole(self.task)
+        return self.stream.whole()
 
     def next_ready(self) -> bool:
         """Return whether the next reference is available without waiting. False at the end."""
@@ -207,7 +215,7 @@ class ObjectRefGenerator(Iterator[ObjectRef[T_co]], AsyncIterator[ObjectRef[T_co
 
     def __del__(self) -> None:
         # Called in any thread at any moment, so it must not take a lock.
-        self.stream.abandon(self.task)
+        self.stream.abandon()
 
     def __iter__(self) -> Self:
         return self
@@ -215,7 +223,7 @@ class ObjectRefGenerator(Iterator[ObjectRef[T_co]], AsyncIterator[ObjectRef[T_co
     def __next__(self) -> ObjectRef[T_co]:
         while not self.stream.exhausted:
             self.stream.wait()
-            if (ref := self.stream.take(self.task)) is not None:
+            if (ref := self.stream.take()) is not None:
                 return ref
         raise StopIteration
 
@@ -225,7 +233,7 @@ class ObjectRefGenerator(Iterator[ObjectRef[T_co]], AsyncIterator[ObjectRef[T_co
     async def __anext__(self) -> ObjectRef[T_co]:
         while not self.stream.exhausted:
             await self._wait_async()
-            if (ref := self.stream.take(self.task)) is not None:
+            if (ref := self.stream.take()) is not None:
                 return ref
         raise StopAsyncIteration
 

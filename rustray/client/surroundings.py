@@ -13,7 +13,7 @@ import functools
 import os
 import sys
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from rustray.wire.security import TOKEN_VARIABLE
 
@@ -91,11 +91,11 @@ def note_change() -> None:
     revision += 1
 
 
-def counted(function: Callable[..., Any], module: str) -> Callable[..., Any]:
+def counted(function: Callable[..., object], module: str) -> Callable[..., object]:
     """Return a replacement for a function of `module` that also increases `revision`."""
 
     @functools.wraps(function)
-    def replacement(*args: Any, **kwargs: Any) -> Any:
+    def replacement(*args: object, **kwargs: object) -> object:
         try:
             return function(*args, **kwargs)
         finally:

@@ -12,13 +12,23 @@ from collections import Counter, deque
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from rustray.client.functions import Code
-from rustray.client.records import BLOCK, CLOSED, OPEN, REVOKED, UNKNOWN_BYTES, Entry, Task, TaskMetrics
+from rustray.client.records import (
+    BLOCK,
+    CLOSED,
+    OPEN,
+    REVOKED,
+    UNKNOWN_BYTES,
+    Entry,
+    Task,
+    TaskMetrics,
+)
 from rustray.model.ids import NO_NODE, NodeNumber, owner_node_of
-from rustray.wire.messages.client_node import KillWorker, NeedLeases, PrefetchOn
-from rustray.wire.messages.specs import ClassSpec
+from rustray.wire.messages.client_node import NeedLeases, PrefetchOn
+from rustray.wire.messages.specs import ClassSpec, Description
+from rustray.wire.messages.tasks import Stored
 
 if TYPE_CHECKING:
     from rustray.client.leases import Lease, LeaseManager
@@ -38,8 +48,7 @@ MAX_DEMAND = 4096
 class SchedulingClass:
     """Tasks with the same function, resources and environment: their queue, and the demand for workers."""
 
-    kind = "function"
-    ordered = False
+    is_actor = False
     is_internal = False
 
     def __init__(self, manager: LeaseManager, key: bytes, code: Code, spec: ClassSpec) -> None:
@@ -86,13 +95,13 @@ class SchedulingClass:
                     self.dispatch()
                 self.raise_demand()
 
-    retry = resume = enqueue
+    retry = enqueue
 
     @property
     def queued(self) -> int:
         return max(0, len(self.queue) - self._cancelled)
 
-    def on_cancelled(self) -> None:
+    def resume(self, task: Task) -> None:
         """A task in the queue was cancelled. The caller has the lock."""
         self._cancelled += 1
         queue = self.queue
@@ -104,7 +113,7 @@ class SchedulingClass:
         if 2 * self._needed() <= self.demand:
             self.lower_demand()
 
-    def remove(self, tasks: Container[Task]) -> list[Task]:
+    def withdraw(self, tasks: Container[Task]) -> list[Task]:
         """Remove `tasks` from the queue, and return the tasks that were in it. The caller has the lock."""
         removed = self._remove(tasks)
         self.lower_demand()
@@ -237,53 +246,25 @@ class SchedulingClass:
         if prefetch:
             self._manager.send(PrefetchOn(lease.node, prefetch))
 
-    def report_taken(self, task: Task, count: int) -> None:
-        """Report how many values of a generator were taken. The caller has the lock."""
-        lease: Lease = task.sent_to
-        lease.connection.send([("taken", task.number, count)])
-
-    def interrupt(self, task: Task, force: bool, recursive: bool) -> None:
-        """Cancel a task that was sent to a worker. The caller has the lock."""
-        lease: Lease = task.sent_to
-        if force and lease.page.started == task.number:
-            self._manager.send(KillWorker(lease.worker, "cancelled with force=True"))
-        elif lease.suspended:
-            self.kill_suspended(lease)
-        else:
-            lease.connection.send([("cancel", task.number, recursive)])
-
-    def kill_suspended(self, lease: Lease) -> None:
-        """Kill a suspended worker, because it cannot receive a cancellation. Its other tasks are retried elsewhere."""
-        self._manager.send(KillWorker(lease.worker, "cancelled while it was suspended"))
-
     def why_not_repeat(self, lost: Container[Entry]) -> str:
         return ""
 
-    def metrics_of(self, _task: Task) -> TaskMetrics:
+    def metrics_of(self, task: Task) -> TaskMetrics:
         return self.metrics
 
-    def name_of(self, _task: Task) -> str:
+    def name_of(self, task: Task) -> str:
         return self.name
 
-    def is_running(self, task: Task) -> bool:
-        """Return whether a worker runs a task that was sent. The caller has the lock."""
-        lease: Lease = task.sent_to
-        return lease.page.started == task.number
+    def unfinished(self) -> list[Task]:
+        sent = (task for lease in self.leases for task in lease.in_flight.values())
+        return [task for task in (*tuple(self.queue), *sent) if not task.ended]
 
-    def find(self, number: int) -> Task | None:
-        """Return the task with this number if it is waiting or running. The caller has the lock."""
-        for lease in self.leases:
-            if number in lease.in_flight:
-                return lease.in_flight[number]
-        return next((task for task in tuple(self.queue) if task.number == number), None)
-
-    def describe(self, task: Task) -> dict[str, Any]:
-        """Describe where a task is. `client.describe` lists the fields. The caller has the lock."""
-        lease: Lease | None = task.sent_to
-        if lease is None or task.number not in lease.in_flight:
+    def describe(self, task: Task) -> Description:
+        lease = next((lease for lease in self.leases if task.number in lease.in_flight), None)
+        if lease is None:
             waiting = (other for other in tuple(self.queue) if not other.cancelled)
             position = next((index for index, other in enumerate(waiting, 1) if other is task), 0)
-            details: dict[str, Any] = {
+            details: Description = {
                 "class": self.key,
                 "state": "queued" if self.leases else "waiting for a lease",
                 "position": position,
@@ -375,7 +356,7 @@ def first_of(queue: Iterable[Task]) -> list[Task]:
     return list(islice(queue, FIRST_TASKS))  # the interpreter does not switch threads inside this call
 
 
-def node_with(entry: Entry) -> int:
+def node_with(entry: Entry) -> NodeNumber:
     """Return the number of a node that has a copy, as far as this process knows."""
     return entry.node or owner_node_of(entry.id)
 
@@ -397,14 +378,14 @@ def missing_arguments(task: Task, node: NodeNumber) -> list[bytes]:
     missing = [
         entry.id for _position, entry in task.deps if entry.state == BLOCK and node_with(entry) != node
     ]
-    if type(task.args) is tuple and task.args[0] == BLOCK and owner_node_of(task.args[1]) != node:
-        missing.append(task.args[1])
+    if isinstance(task.args, Stored) and owner_node_of(task.args.id) != node:
+        missing.append(task.args.id)
     return missing
 
 
 def has_big(task: Task) -> bool:
     """Return whether an argument may be in an object store."""
-    return bool(task.deps) or type(task.args) is tuple and bool(task.args) and task.args[0] == BLOCK
+    return bool(task.deps) or type(task.args) is Stored
 
 
 def _nearest(task: Task) -> NodeNumber:
@@ -451,7 +432,9 @@ def bind_to_nodes(queue: Iterable[Task], leases: Mapping[NodeNumber, int]) -> di
         for task in tasks:
             if task.bound:
                 continue
-            node = _nearest(task) if to_arguments else next((node for node in free if free[node] > 0), 0)
+            node = (
+                _nearest(task) if to_arguments else next((node for node in free if free[node] > 0), NO_NODE)
+            )
             if free[node] <= 0:
                 continue
             task.bound = node

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from time import monotonic
-from typing import Any
+from typing import Any, NamedTuple
 
 from rustray import serialization
 from rustray.client.borrowing import Sharing
@@ -19,17 +19,28 @@ from rustray.client.node_link import NodeLink, Requests, UserWaits
 from rustray.client.objects import ObjectRef, ObjectTable, published
 from rustray.client.records import (
     BLOCK,
+    CANCELLED,
     ERROR,
-    GATHERED,
+    FAILED,
+    FINISHED,
     INLINE_LIMIT,
     PENDING,
+    QUEUED,
+    VALUE,
+    WAITING,
+    WITHDRAWN,
     Entry,
     Place,
+    RetryOn,
+    Running,
+    Sink,
     Target,
     Task,
+    failed_argument,
     inline,
     packed_size,
     plain_size,
+    small_value,
 )
 from rustray.client.streams import ObjectRefGenerator, Stream
 from rustray.client.threads import present
@@ -39,6 +50,23 @@ from rustray.model import ids
 from rustray.model.ids import ClientNumber
 from rustray.wire.messages.client_node import Publish, Retract, TaskCounts
 from rustray.wire.messages.queries import FindLost
+from rustray.wire.messages.tasks import (
+    Failure,
+    InStore,
+    Outcome,
+    Pickled,
+    Plain,
+    Result,
+    Returns,
+    Several,
+    Stored,
+    Streamed,
+    StreamEnd,
+    StreamItem,
+    TaskAnswer,
+    Unstarted,
+    Value,
+)
 
 _SETTLE_DROPS_EVERY = 256
 VISIT_EVERY = 256
@@ -46,16 +74,10 @@ VISIT_EVERY = 256
 COUNT_EVERY_S = 0.1
 """Seconds between two reports of ended tasks. `node.monitor` measures less often, so its rates are smooth."""
 DROPPED_AT_ONCE = 1000
-MULTIPLE, FINISHED, UNSTARTED = 4, 5, 6
-"""Kinds of answers in addition to VALUE, BLOCK and ERROR.
-
-MULTIPLE: several results. FINISHED: the end of a stream. UNSTARTED: an argument is lost, so the worker has not called
-the function.
-"""
 
 
 class Tasks:
-    """The tasks of one session."""
+    """The tasks of one session. `prepare_stream` and `awaits_arguments` are methods of its `Backend`."""
 
     def __init__(
         self,
@@ -66,7 +88,9 @@ class Tasks:
         writer: Writer,
         waits: UserWaits,
         visit: Callable[[], None],
-        running: Callable[[], Any],
+        running: Callable[[], Running | None],
+        prepare_stream: Callable[[Streamed], None],
+        awaits_arguments: Callable[[Task], bool],
     ) -> None:
         self._link = link
         self._requests = requests
@@ -76,9 +100,10 @@ class Tasks:
         self._waits = waits
         self._visit = visit
         self._running = running
-        self.arguments = Arguments(objects, sharing, writer, self.fail)
-        self._abandoned_streams: deque[Task] = deque()
-        """Generator tasks whose generators were garbage-collected."""
+        self._prepare_stream = prepare_stream
+        self.arguments = Arguments(objects, sharing, writer, self.fail, awaits_arguments)
+        self._abandoned_streams: deque[Stream] = deque()
+        """Streams whose generators were garbage-collected."""
         self.finished = 0  # since the start, without RustRay's own tasks
         self.failed = 0
         self._counted = (0, 0, 0.0)
@@ -90,13 +115,14 @@ class Tasks:
     def submit(
         self,
         target: Target,
-        function: Any,
-        args: tuple[Any, ...],
-        kwargs: dict[str, Any],
-        returns: int,
+        method: str,
+        args: tuple[object, ...],
+        kwargs: dict[str, object],
+        returns: Returns,
         retries: int,
-        retry_exceptions: Any,
-        signature: Callable[..., Any],
+        retry_exceptions: RetryOn,
+        signature: Callable[..., object],
+        output: Sink | None = None,
     ) -> Any:
         """Submit a task. Return a reference, a list of references, None, or a generator, depending on `returns`.
 
@@ -108,30 +134,33 @@ class Tasks:
         number = self._link.next_number()
         if not number % VISIT_EVERY:
             self._visit()
-        task = Task(number, target, function, b"", returns, retries, retry_exceptions, present.number)
+        if type(returns) is Streamed:
+            self._prepare_stream(returns)
+        task = Task(number, target, method, returns, retries, retry_exceptions, present.number, output)
         if args and not kwargs and (size := plain_size(args)) >= 0:
-            task.args = list(args)
+            task.args = Plain(args)  # type: ignore[arg-type]  # `plain_size` has checked the types
             task.weight += size
         elif args or kwargs:
-            self.arguments.pack(task, args, kwargs, signature)
+            task.args, task.deps, task.pins, size = self.arguments.pack(args, kwargs, signature, target.name)
+            task.weight += size
+            if task.deps:
+                task.state = WAITING
         prefix = self._link.id_prefix
         if returns == 1:
             entry = Entry(prefix + (number << 16).to_bytes(10, "big"), True, task, 1)
             task.entries = (entry,)
-            result: Any = ObjectRef(objects, entry)
-        elif returns >= 0:
-            entries = []
-            for index in range(returns):
-                entry = Entry(prefix + (number << 16 | index).to_bytes(10, "big"), True, task, 1)
-                entries.append(entry)
-            task.entries = tuple(entries)
-            result = [ObjectRef(objects, entry) for entry in entries] or None
+            result: object = ObjectRef(objects, entry)
+        elif isinstance(returns, int):
+            oids = (ids.make_object_id(self._link.client, number, index) for index in range(returns))
+            task.entries = tuple(Entry(oid, True, task, 1) for oid in oids)
+            result = [ObjectRef(objects, entry) for entry in task.entries] or None
         else:
-            gathered, ahead = returns == GATHERED, max(0, GATHERED - returns)
-            task.stream = Stream(
-                self._link, objects, self._sharing, self._waits, self._abandoned_streams, gathered, ahead
+            assert isinstance(returns, Streamed)
+            stream = Stream(
+                task, returns, self._link, objects, self._sharing, self._waits, self._abandoned_streams
             )
-            result = task.stream.whole(task) if returns == GATHERED else ObjectRefGenerator(task.stream, task)
+            task.stream = stream
+            result = stream.whole() if returns.gathered else ObjectRefGenerator(stream)
         parent = self._running()
         if parent is not None and parent.number:
             task.parent = parent.channel.lease, parent.number
@@ -143,81 +172,78 @@ class Tasks:
             target.enqueue(task)
         return result
 
-    def take_result(self, task: Task, result: Sequence[Any], worker: ClientNumber) -> None:
-        """Publish the result (number, kind, payload[, contains[, borrowed]]) from a worker. The caller has the lock."""
-        if len(result) > 4 and result[4]:
+    def take_answer(self, task: Task, answer: TaskAnswer, worker: ClientNumber) -> None:
+        """Publish the results of a task that was sent to `worker`, or retry the task. The caller has the lock."""
+        if answer.borrowed:
             # The worker still uses these references. Hold them for it before the task releases its arguments.
-            self._sharing.hold_for(worker, result[4])
-        task.sent_to = None
-        kind = result[1]
-        if kind == ERROR:
-            if not self._retry_on(task, result[2]):
-                self.fail(task, result[2])
-            return
-        if kind == UNSTARTED:
-            self._wait_for_lost(task, result[2])
-            return
-        error = None
-        if kind == MULTIPLE:  # a task may have failed after its first values
-            error = next((payload for state, payload, _contains in result[2] if state == ERROR), None)
-            if error is not None:
-                if self._retry_on(task, error):
-                    return
-                self._count_failure(task)
-        if error is None:
+            self._sharing.hold_for(worker, list(answer.borrowed))
+        outcome = answer.outcome
+        if isinstance(outcome, bytes):  # the most frequent case
+            task.move(FINISHED)
             self.finished += not task.target.is_internal
-        objects = self._objects
-        in_store = kind == BLOCK
-        if kind == MULTIPLE:
-            for entry, (state, payload, contains) in zip(task.entries, result[2], strict=True):
-                in_store = in_store or state == BLOCK
-                objects.settle(entry, state, payload, contains)
-        elif kind == FINISHED:
-            task.stream.end()
+            self._objects.settle_value(task.entries[0], outcome)
+            if task.pins or task.parent:
+                self._finish(task, False)
+        elif isinstance(outcome, Unstarted):
+            self._wait_for_lost(task, outcome.argument)
+        elif isinstance(outcome, Failure):
+            if not self._retry_on(task, outcome.error):
+                self.fail(task, outcome.error)
         else:
-            objects.settle(task.entries[0], kind, result[2], result[3] if len(result) > 3 else ())
-        if in_store and ids.node_of(worker) != ids.node_of(self._link.client):
-            for entry in task.entries:
-                entry.node = ids.node_of(worker)
-        self._finish(task, in_store)
+            self._take_results(task, results_of(outcome), worker)
+
+    def _take_results(self, task: Task, results: Sequence[Result], worker: ClientNumber) -> None:
+        # A task may have failed after its first values.
+        error = next((result.error for result in results if isinstance(result, Failure)), None)
+        if error is None:
+            task.move(FINISHED)
+            self.finished += not task.target.is_internal
+        elif self._retry_on(task, error):
+            return
+        else:
+            self._mark_failed(task)
+        for entry, result in zip(task.entries, results, strict=True):
+            self._objects.settle(entry, *self._received(entry, result, worker))
+        if task.stream is not None:
+            task.stream.end()
+        self._finish(task, any(isinstance(result, InStore) for result in results))
+
+    def take_item(self, task: Task, item: StreamItem, worker: ClientNumber) -> None:
+        """Publish a value of a generator task. The caller has the lock."""
+        assert task.stream is not None
+        entry = Entry(ids.make_stream_id(self._link.client, task.number, item.index), owned=True)
+        task.stream.add(entry, *self._received(entry, item.result, worker))
+        self.lineage.add(task, [(item.index, entry)])
+
+    def _received(
+        self, entry: Entry, result: Result, worker: ClientNumber
+    ) -> tuple[int, object, Sequence[bytes]]:
+        """Return the arguments of `ObjectTable.settle` for a result. Record the node of a block on another node."""
+        if isinstance(result, InStore) and ids.node_of(worker) != ids.node_of(self._link.client):
+            entry.node = ids.node_of(worker)
+            return BLOCK, result.location.size, ()
+        return unpack_result(result)
 
     def _wait_for_lost(self, task: Task, oid: bytes) -> None:
         """Send a task again when its lost argument exists again. Until then, the task uses no worker."""
         if task.cancelled:
             self.fail(task, cancelled(task))
             return
+        task.move(WAITING)
         for _position, entry in task.deps:
             if entry.id == oid and entry.state == BLOCK and not entry.owned and not entry.reading:
                 self._objects.await_again(entry)
         self.arguments.enqueue_when_ready(task)
 
-    def take_value(self, task: Task, payload: Any) -> None:
-        """Publish the only result, a small value. This is the most frequent case. The caller has the lock."""
-        self.finished += 1
-        self._objects.settle_value(task.entries[0], payload)
-        if task.pins or task.parent:
-            self._finish(task, False)
-
-    def take_yield(
-        self,
-        task: Task,
-        worker: ClientNumber,
-        index: int,
-        state: int,
-        payload: Any,
-        contains: Sequence[bytes],
-    ) -> None:
-        entry = Entry(ids.make_stream_id(self._link.client, task.number, index), owned=True)
-        task.stream.add(entry, state, payload, contains)
-        if state == BLOCK:
-            if ids.node_of(worker) != ids.node_of(self._link.client):
-                entry.node = ids.node_of(worker)
-            self.lineage.add(task, [(index, entry)])
-
     def fail(self, task: Task, error: bytes) -> None:
-        """End a task with a packed error, which becomes the value of all its pending results."""
+        """End a task with a packed error, which becomes the value of all its pending results.
+
+        A task that has ended stays as it is. For example, it may be cancelled while its actor dies.
+        """
         with self._objects.lock:
-            self._count_failure(task)
+            if task.ended:
+                return
+            self._mark_failed(task)
             self.arguments.waiting.pop(task.number, None)
             for entry in task.entries:
                 if entry.state == PENDING:
@@ -226,7 +252,8 @@ class Tasks:
                 task.stream.fail(error)
             self._finish(task, False)
 
-    def _count_failure(self, task: Task) -> None:
+    def _mark_failed(self, task: Task) -> None:
+        task.move(CANCELLED if task.cancelled else FAILED)
         metrics = task.target.metrics_of(task)
         if task.cancelled:
             metrics.cancelled += 1
@@ -242,7 +269,7 @@ class Tasks:
                 if not siblings:
                     del self.children[task.parent]
             task.parent = None
-        if in_store or task.repeat or task.stream:
+        if in_store or task.is_repeat or task.stream:
             self.lineage.end(task)
         if task.pins:
             pins, task.pins = task.pins, ()
@@ -254,11 +281,12 @@ class Tasks:
         if not wanted or task.retries == 0 or task.cancelled:
             return False
         cause = error_packing.user_exception(error)
-        if cause is None or not (wanted is True or isinstance(cause, tuple(wanted))):
+        if cause is None or isinstance(wanted, tuple) and not isinstance(cause, wanted):
             return False
         if task.retries > 0:
             task.retries -= 1
         task.target.metrics_of(task).retried += 1
+        task.move(QUEUED)
         task.target.retry(task)
         return True
 
@@ -280,7 +308,7 @@ class Tasks:
         for task in tasks:
             stored += [entry.id for entry in task.entries if entry.id not in results]
             if task.stream is not None:
-                stored.append(ids.make_stream_id(self._link.client, task.number, task.stream.received))
+                stored.append(ids.make_stream_id(self._link.client, task.number, task.stream.wanted.skip))
         return stored
 
     def tick(self) -> None:
@@ -288,10 +316,8 @@ class Tasks:
         with self._objects.lock:
             self.lineage.tick(monotonic())
         while self._abandoned_streams:
-            task = self._abandoned_streams.popleft()
             with self._objects.lock:
-                if task.stream is not None:
-                    task.stream.drop(task)
+                self._abandoned_streams.popleft().drop()
         if self._retract_next or self._to_retract:
             with self._objects.lock:
                 due, self._retract_next, self._to_retract = self._retract_next, self._to_retract, []
@@ -371,7 +397,7 @@ class Tasks:
         """Another process, which has received a reference, cancels the task of this object."""
         entry = self._objects.entries.get(oid)
         if entry is not None and entry.task is not None:
-            self.cancel(entry.task, force and entry.task.target.kind != "actor", recursive)
+            self.cancel(entry.task, force and not entry.task.target.is_actor, recursive)
 
     def cancel(self, task: Task, force: bool, recursive: bool) -> None:
         """Cancel a task. A waiting task fails at once, and a running one is interrupted.
@@ -379,40 +405,62 @@ class Tasks:
         With `force`, its worker is killed. With `recursive`, the tasks that it has submitted are cancelled too.
         """
         with self._objects.lock:
-            if task.cancelled and not force or (task.entries or task.stream) and task.ended:
+            if task.ended or task.cancelled and not force:
                 return
-            is_queued = not task.cancelled and task.number not in self.arguments.waiting
             task.cancelled = True
             task.retries = 0
             if task.sent_to is not None:
-                task.target.interrupt(task, force, recursive)
+                task.sent_to.interrupt(task, force, recursive)
                 return
+            is_in_queue = task.state is QUEUED or task.target.is_actor
             self.fail(task, cancelled(task))
-            if task.target.ordered:
-                task.target.resume(task)  # later calls may have waited for this one
-            elif is_queued:
-                task.target.on_cancelled()
+            if is_in_queue:
+                task.target.resume(task)
 
     def take_from_queues(self, tasks: Iterable[Task]) -> list[Task]:
         """Remove `tasks` from the queues, so that they cannot start. The caller must `drop` the returned tasks."""
-        waiting: dict[Any, set[Task]] = {}
+        waiting: dict[Target, set[Task]] = {}
         with self._objects.lock:
             for task in tasks:
-                if task.sent_to is None and not task.cancelled and task.target.kind == "function":
+                if task.state is QUEUED:
                     waiting.setdefault(task.target, set()).add(task)
-            removed = [task for target, wanted in waiting.items() for task in target.remove(wanted)]
+            removed = [task for target, wanted in waiting.items() for task in target.withdraw(wanted)]
             for task in removed:
+                task.move(WITHDRAWN)
                 task.cancelled = True
                 task.retries = 0
         return removed
 
     def drop(self, tasks: Sequence[Task]) -> None:
-        """Fail cancelled tasks that are in no queue. Release the lock regularly if there are very many."""
+        """Cancel withdrawn tasks. Release the lock regularly if there are very many."""
         for first in range(0, len(tasks), DROPPED_AT_ONCE):
             with self._objects.lock:
                 for task in tasks[first : first + DROPPED_AT_ONCE]:
-                    if not task.ended:
-                        self.fail(task, cancelled(task))
+                    self.fail(task, cancelled(task))
+
+
+def results_of(outcome: Outcome) -> Sequence[Result]:
+    if isinstance(outcome, Several):
+        return outcome.results
+    return () if isinstance(outcome, StreamEnd | Unstarted) else (outcome,)
+
+
+def unpack_result(result: Result) -> tuple[int, object, Sequence[bytes]]:
+    """Return the state and the payload of the entry for a result, and the ids of the references in its value."""
+    if isinstance(result, Pickled):
+        return VALUE, (result.pickle, result.buffers) if result.buffers else result.pickle, result.contains
+    if isinstance(result, InStore):
+        return BLOCK, result.location, ()
+    return (ERROR, result.error, ()) if isinstance(result, Failure) else (VALUE, result, ())
+
+
+class PackedArguments(NamedTuple):
+    """The fields of a `Task` that describe its arguments."""
+
+    args: Value | None = None
+    deps: tuple[tuple[Place, Entry], ...] = ()
+    pins: tuple[Entry, ...] = ()
+    weight: int = 0
 
 
 class Arguments:
@@ -422,8 +470,14 @@ class Arguments:
     """
 
     def __init__(
-        self, objects: ObjectTable, sharing: Sharing, writer: Writer, fail: Callable[[Task, bytes], None]
+        self,
+        objects: ObjectTable,
+        sharing: Sharing,
+        writer: Writer,
+        fail: Callable[[Task, bytes], None],
+        is_awaited_by_backend: Callable[[Task], bool],
     ) -> None:
+        self._is_awaited_by_backend = is_awaited_by_backend
         self._objects = objects
         self._sharing = sharing
         self._writer = writer
@@ -432,9 +486,9 @@ class Arguments:
         self.waiting: dict[int, Task] = {}
 
     def pack(
-        self, task: Task, args: tuple[Any, ...], kwargs: dict[str, Any], signature: Callable[..., Any]
-    ) -> None:
-        """Pack the arguments of a task, and keep the objects that they refer to alive until the task ends.
+        self, args: tuple[object, ...], kwargs: dict[str, object], signature: Callable[..., object], name: str
+    ) -> PackedArguments:
+        """Pack the arguments of a call of `name`, and pin the objects that they refer to.
 
         `signature` is a function with the same parameters. Errors name the parameter that cannot be pickled.
         """
@@ -445,38 +499,36 @@ class Arguments:
             self._check(args)
             args = tuple(None if type(value) is ObjectRef else value for value in args)
         if kwargs:
-            in_kwargs = [(name, value._entry) for name, value in kwargs.items() if type(value) is ObjectRef]
+            in_kwargs = [(key, value._entry) for key, value in kwargs.items() if type(value) is ObjectRef]
             if in_kwargs:
                 self._check(kwargs.values())
                 deps += in_kwargs
-                kwargs = {name: None if type(value) is ObjectRef else value for name, value in kwargs.items()}
-        packed = serialization.serialize_call(args, kwargs, signature, task.target.name)
+                kwargs = {key: None if type(value) is ObjectRef else value for key, value in kwargs.items()}
+        packed = serialization.serialize_call(args, kwargs, signature, name)
         size = packed_size(packed)
         pins: tuple[Entry, ...] = ()
         if packed.refs:
             pins = self._sharing.share(packed.refs)
         if size >= INLINE_LIMIT:
             big = self._writer.put_packed(packed, pins)
-            task.args = (BLOCK, big.id)
+            together: Value = Stored(big.id)
             pins = (*pins, big)
         else:
-            task.args = inline(packed)
+            together = small_value(inline(packed))
         if deps:
-            task.deps = tuple(deps)
             pins = (*pins, *(entry for _position, entry in deps))
         if pins:
             self._objects.pin(pins)
-            task.pins = pins
-        task.weight += size + len(deps) * 1024
+        return PackedArguments(together, tuple(deps), pins, size + len(deps) * 1024)
 
-    def _check(self, values: Iterable[Any]) -> None:
+    def _check(self, values: Iterable[object]) -> None:
         if any(type(value) is ObjectRef and value._table is not self._objects for value in values):
             raise SessionError.shut_down("remote()")
 
     def enqueue_when_ready(self, task: Task) -> None:
-        """Pass a task to its target when all its arguments are ready. The task fails if one of them is an error."""
-        objects, ordered = self._objects, task.target.ordered and not task.repeat
-        entries = [entry for _position, entry in task.deps]
+        """Pass a WAITING task to its target when all its arguments are ready. It fails if one of them is an error."""
+        objects = self._objects
+        entries = [] if self._is_awaited_by_backend(task) else [entry for _position, entry in task.deps]
         objects.want(entry for entry in entries if entry.state == PENDING)
 
         def on_ready() -> None:
@@ -486,14 +538,16 @@ class Arguments:
                 self._on_ready(task)
 
         with objects.lock:
+            if task.ended:
+                return  # its parent was cancelled meanwhile
             for entry in entries:
                 if entry.state == PENDING:
                     task.missing += 1
                     entry.add_waiter(on_ready)
             if task.missing == 0:
-                if not self._has_failed(task):
+                if self._end_wait(task):
                     _enqueue(task)
-            elif ordered:
+            elif _waits_in_queue(task):
                 task.target.enqueue(task)  # the call enters the queue now, so that later calls wait behind it
             else:
                 self.waiting[task.number] = task
@@ -511,26 +565,29 @@ class Arguments:
 
     def _start(self, task: Task) -> None:
         self.waiting.pop(task.number, None)
-        if task.cancelled:
+        if task.ended:
             return
-        has_failed = self._has_failed(task)
-        if task.target.ordered and not task.repeat:
+        can_run = self._end_wait(task)
+        if _waits_in_queue(task):
             task.target.resume(task)
-        elif not has_failed:
+        elif can_run:
             _enqueue(task)
 
-    def _has_failed(self, task: Task) -> bool:
-        """Fail the task if one of its arguments is an error."""
-        for _position, entry in task.deps:
-            if entry.state == ERROR:
-                self._fail(task, entry.payload)
-                task.cancelled = True  # the queue of an actor skips cancelled calls
-                return True
-        return False
+    def _end_wait(self, task: Task) -> bool:
+        """Let the task fail if one of its arguments is an error. Otherwise it is QUEUED, and the result is True."""
+        if (error := failed_argument(task.deps)) is not None:
+            self._fail(task, error)
+            return False
+        task.move(QUEUED)
+        return True
+
+
+def _waits_in_queue(task: Task) -> bool:
+    return task.target.is_actor and not task.is_repeat
 
 
 def _enqueue(task: Task) -> None:
-    if task.repeat:
-        task.target.retry(task)  # before the waiting calls of an actor, because they may need its results
+    if task.is_repeat:
+        task.target.retry(task)
     else:
         task.target.enqueue(task)

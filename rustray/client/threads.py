@@ -6,7 +6,6 @@ import itertools
 import threading
 from _signal import SIGINT, getsignal, signal  # type: ignore[import-not-found]
 from collections.abc import Callable
-from typing import Any
 
 # Numbers of the threads. The system may reuse the idents of threads, but not these numbers.
 
@@ -57,9 +56,9 @@ class Shield:
     def __init__(self, on_signal: Callable[[], None]) -> None:
         self._on_signal = on_signal
         self._depth = 0
-        self._handler: Callable[[int, Any], Any] | None = None
+        self._handler: Callable[[int, object], object] | None = None
         self._installed = self._on_sigint  # kept, because each access creates a new bound method
-        self.pending: list[tuple[int, Any]] = []
+        self.pending: list[tuple[int, object]] = []
 
     def __enter__(self) -> None:
         if threading.get_ident() == _main_thread:
@@ -76,14 +75,14 @@ class Shield:
             while self._depth == 0 and self.pending:
                 self._call(*self.pending.pop())
 
-    def _on_sigint(self, number: int, frame: Any) -> None:
+    def _on_sigint(self, number: int, frame: object) -> None:
         if self._depth:
             self.pending.append((number, frame))
             self._on_signal()
         else:
             self._call(number, frame)
 
-    def _call(self, number: int, frame: Any) -> None:
+    def _call(self, number: int, frame: object) -> None:
         if self._handler is not None:
             self._handler(number, frame)
 

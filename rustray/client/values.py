@@ -11,18 +11,19 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from rustray import serialization
 from rustray.client.losses import failures_text
 from rustray.client.node_link import LEND_AFTER_S, NodeLink, Reply, Requests, UserWaits, Wait
 from rustray.client.objects import ObjectRef, ObjectTable
-from rustray.client.reactor import Awaited, Waiters
+from rustray.client.reactor import Awaited
 from rustray.client.records import BLOCK, ERROR, INLINE_LIMIT, PENDING, VALUE, Entry, inline, packed_size
 from rustray.client.streams import ObjectRefGenerator, Stream
 from rustray.client.threads import Shield
 from rustray.errors import GetTimeoutError, error_packing
 from rustray.model.ids import ClientNumber
+from rustray.model.waiters import Waiters
 from rustray.serialization import Packed
 from rustray.store import shared_memory
 from rustray.store.copy_on_write import OnRelease
@@ -45,7 +46,7 @@ class Reader:
 
     _table: ObjectTable
     _sharing: Sharing
-    _blocks: Blocks
+    _blocks: Store
     _waits: UserWaits
     _why_not_started: Callable[[Sequence[Entry], float], str]
 
@@ -151,7 +152,7 @@ class Reader:
         with self._sharing.reading():
             return serialization.deserialize(data, buffers)
 
-    def block_parts(self, entry: Entry) -> tuple[memoryview, list[memoryview]] | None:
+    def block_parts(self, entry: Entry) -> tuple[bytes | memoryview, list[memoryview]] | None:
         """Return (pickle, buffers) of an object in shared memory, or None if the block is not there."""
         location = self._table.open_view(entry)
         if location is None:
@@ -338,7 +339,7 @@ class Writer:
     _link: NodeLink
     _table: ObjectTable
     _sharing: Sharing
-    _blocks: Blocks
+    _blocks: Store
     _shield: Shield
     _code: dict[bytes, Entry] = field(default_factory=dict)  # the stored code that is in use, by its hash
 
@@ -409,6 +410,25 @@ MAX_OPEN_SEGMENTS = 64
 """Maximum number of segments whose files a process keeps open. macOS allows 256 open files. Views need none."""
 
 
+class Store(Protocol):
+    """Keeps the large values of a backend. The methods are described at `Blocks`, the store of RustRay's own nodes."""
+
+    def write(self, packed: Packed) -> Location: ...
+    def write_results(self, values: Sequence[Packed]) -> list[Location]: ...
+    def read(
+        self, location: Location, on_release: OnRelease
+    ) -> tuple[bytes | memoryview, list[memoryview]]: ...
+    def seal(
+        self,
+        oid: bytes,
+        location: Location,
+        contains: Sequence[bytes],
+        holder: ClientNumber,
+        origin: str,
+        is_result: bool = False,
+    ) -> None: ...
+
+
 class Blocks:
     """The segments of the object store that this process has mapped."""
 
@@ -436,16 +456,21 @@ class Blocks:
             raise
         return Location(segment, offset, size)
 
-    def size_of(self, location: Location) -> int:
-        return location[2]
-
-    def request(self, values: Iterable[Packed]) -> None:
-        """Request the blocks for values that will be written next, in one message."""
-        with self._lock:
-            messages = [self._request(shared_memory.size_of(one.pickle, one.buffers)) for one in values]
-            self._last = time.monotonic()
-            if messages:
-                self._send(*messages)
+    def write_results(self, values: Sequence[Packed]) -> list[Location]:
+        """Write the results of a task. If one of them fails, abandon the blocks of the other results."""
+        if len(values) > 1:
+            with self._lock:
+                self._last = time.monotonic()
+                self._send(*[self._request(shared_memory.size_of(one.pickle, one.buffers)) for one in values])
+        locations: list[Location] = []
+        try:
+            for packed in values:
+                locations.append(self.write(packed))
+        except BaseException:
+            for segment, offset, _size in locations:
+                self._send(Abandon(segment, offset))
+            raise
+        return locations
 
     def _request(self, size: int, count: int = 1) -> Allocate:
         number, reply = self._requests.begin()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from typing import TypeVar
 
+from rustray.client.node_backend import NodeBackend
 from rustray.client.session import Session
 from rustray.clusters import discovery, processes
 from rustray.wire.builds import VERSIONS
@@ -41,7 +42,7 @@ class Contact:
         self._session: Session | None = None
         try:
             self._session = Session(
-                discovery.connect_to_node(path), Hello(VERSIONS, "asker", {"pid": os.getpid()})
+                NodeBackend(discovery.connect_to_node(path), Hello(VERSIONS, "asker", {"pid": os.getpid()}))
             )
             self._session.start(CONNECT_TIMEOUT_S)
         except BaseException:

@@ -13,10 +13,10 @@ import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, NamedTuple
 
-from rustray.client.records import OutputReceiver, Task
+from rustray.client.records import Sink, Task
 from rustray.console import bars
 from rustray.console.transcript import STREAMS, UNENDED, OutputSource, Shown, Transcript, counted
 from rustray.model.ids import is_internal_code
@@ -27,11 +27,8 @@ if TYPE_CHECKING:
 FILE_EVERY_S = 60.0
 """Seconds between two lines of a progress bar if the output goes to a file."""
 
-Sink = Callable[[str, str, str, int, Task | None], None]
-"""Called with kind, text, function name, process id, and the task if it is known."""
 
-
-class Output(OutputReceiver):
+class Output:
     """The output of one session's tasks. `sink` shows it. `internal_sink` shows the output of RustRay's own actors."""
 
     def __init__(self, sink: Sink | None = None, has_logs: bool = False) -> None:
@@ -41,9 +38,7 @@ class Output(OutputReceiver):
         self.bars = bars.OpenBars()
         self._has_logs = has_logs
 
-    def take(
-        self, task: Task | None, kind: str, text: str, _number: int, pid: int, name: str | None = None
-    ) -> None:
+    def take(self, task: Task | None, kind: str, text: str, pid: int, name: str | None = None) -> None:
         """Receive output. `name` is the function's name if the task is not known."""
         if task is not None and self._has_logs:
             self.logs.add(task.number, kind, text, pid)
@@ -59,6 +54,9 @@ class Output(OutputReceiver):
                     self._show(task, bars.UPDATE, text, 0, None)
 
     def _show(self, task: Task | None, kind: str, text: str, pid: int, name: str | None) -> None:
+        if task is not None and task.output is not None:
+            task.output(kind, text, task.target.name, pid, task)
+            return
         is_internal = task is not None and is_internal_code(task.target.name)
         sink = self.internal_sink if is_internal else self.sink
         if sink is None:

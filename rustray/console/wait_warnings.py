@@ -15,7 +15,6 @@ import time
 from collections.abc import Callable, Hashable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from rustray.client.task_queue import first_of
 from rustray.console import cells
 from rustray.text import text_of
 from rustray.wire.messages.queries import CompleteDescription
@@ -79,7 +78,7 @@ class WaitWarnings:
             self._queries.clear()
             self._warned.clear()
         with session.objects.lock:
-            stuck = self._stuck()
+            stuck = {task.target.key: task for task in session.backend.without_worker()}
         self._stuck_since = {key: self._stuck_since.get(key, now) for key in stuck}
         if stuck and session.head.lost_since is not None:
             self.on_head_wait(now, self._waiting_since)
@@ -99,23 +98,6 @@ class WaitWarnings:
                 f"{head.text(now)}. Running tasks continue. New tasks and actors start once there is a head"
             )
             self._warn(head.lost_since, text)
-
-    def _stuck(self) -> dict[bytes, Task]:
-        """Return the first task of each class and actor that has no worker, or whose worker process has not started."""
-        session = self._session
-        stuck = {
-            lease.target.key: next(iter(lease.in_flight.values())) for lease in session.leases.not_started()
-        }
-        stuck |= {
-            target.key: task
-            for target in session.leases.waiting
-            if (task := next((task for task in first_of(target.queue) if not task.cancelled), None))
-            is not None
-        }
-        for channel in session.actors.channels():
-            if channel.queue and not channel.connected:
-                stuck[channel.id] = channel.queue[0]
-        return stuck
 
     def _ask(self, key: bytes, task: Task, after_s: float) -> None:
         """Ask the head why a task has not started, without waiting for the answer."""

@@ -141,7 +141,7 @@ class _Updater:
         folder = session.info["folder"]
         title = registry.cluster_of(folder)
         self._cluster = title if registry.is_name(title) else ""
-        self._stops_with_session = session.exit_reason is not None and not registry.heads_of(folder)
+        self._stops_with_session = session.has_own_server and not registry.heads_of(folder)
         session.on_end.append(self._end)
         self._shell = kernel_shell()
         self._cell_began = None if self._shell is None else time.monotonic()

@@ -1,7 +1,7 @@
 """RustRay's API on clusters of Ray and Dask. `rustray.init("ray://HOST:PORT")` calls `connect`.
 
-The public functions, the notebook and the workers use the same classes as on RustRay's own clusters. But there is no
-RustRay node: `EngineSession` passes tasks, actors and large values to an `Engine`.
+The public functions, the notebook and the workers use the same `Session` as on RustRay's own clusters. But there is no
+RustRay node: `engines.backend` passes tasks, actors and large values to an `Engine`.
 """
 
 from __future__ import annotations
@@ -13,29 +13,12 @@ import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from importlib import metadata, util
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
-from rustray.errors import UnsupportedError, VersionMismatchError
+from rustray.engines.records import Events, Job, Native, Request
+from rustray.errors import RustRayError, UnsupportedError, VersionMismatchError
 from rustray.text.table import Column, Table
-
-Native = Any
-"""An object of the engine: a reference to a value, or a handle of an actor."""
-Outcome = Any
-"""The value of a ready reference, or the exception that the engine reports instead."""
-
-
-class Call(NamedTuple):
-    """A submitted task or a call of an actor.
-
-    `answer` refers to an `engines.worker.Status`. It is ready when the task or call has ended, and contains the small
-    results. `values` has one reference for each result. The value of this reference is None for a small result. If
-    `values` is empty, the answer also contains the references to large results.
-    """
-
-    answer: Native
-    values: tuple[Native, ...]
-    position: int | None = None
-    """If several tasks were sent together, `answer` refers to a list of statuses. This is the task's position in it."""
+from rustray.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
 
 
 class Engine(Protocol):
@@ -56,43 +39,48 @@ class Engine(Protocol):
 
     name: str
     can: frozenset[str]
-    event_address: Any
+    event_address: str | None
     runs_one_task: bool
 
     @property
     def lend(self) -> Callable[[], AbstractContextManager[None]] | None: ...
 
-    def function(self, name: str, code: bytes, spec: Mapping[str, Any]) -> Any:
+    def function(self, name: str, code: bytes, spec: ClassSpec) -> Native:
         """Prepare a function for `submit`. `spec` has its "resources", "runtime_env" and "constraint"."""
 
     def submit(
-        self, function: Any, payload: Any, needs: Sequence[Native], returns: int, retries: int
-    ) -> Call:
+        self,
+        function: Native,
+        payload: Request | list[Request],
+        needs: Sequence[Native],
+        returns: int,
+        retries: int,
+    ) -> Job:
         """Run `engines.worker.run_task` with the payload and the values of `needs`, when all of them are ready."""
 
-    def create(self, actor: bytes, spec: Mapping[str, Any], payload: Any) -> tuple[Native, Native]:
+    def create(self, actor: bytes, spec: ActorSpec, payload: Request) -> tuple[Native, Native]:
         """Create an actor. Return its handle and a reference.
 
         The value of the reference is the packed error of the constructor, or None if it succeeded.
         """
 
-    def call(self, actor: Native, payload: Any, returns: int) -> Call: ...
+    def call(self, actor: Native, payload: Request, returns: int) -> Job: ...
     def kill(self, actor: Native, no_restart: bool) -> None: ...
 
-    def find(self, name: str, namespace: str) -> tuple[Native, bytes, dict[str, Any]] | None:
+    def find(self, name: str, namespace: str) -> tuple[Native, bytes, HandleSpec] | None:
         """Return the handle, the id and the description of a named actor, or None. Blocks."""
 
-    def cancel(self, call: Call, force: bool, recursive: bool) -> None: ...
+    def cancel(self, job: Job, force: bool, recursive: bool) -> None: ...
 
-    def put(self, value: Any) -> Native: ...
+    def put(self, value: object) -> Native: ...
 
-    def get(self, ref: Native) -> Any:
+    def get(self, ref: Native) -> object:
         """Return a value. Blocks while it is copied to this machine. Raises the engine's own errors."""
 
-    def when_done(self, ref: Native, call: Callable[[Outcome], object]) -> None:
-        """Call `call(outcome)` once when a reference is ready, in any thread. `call` must not use the engine."""
+    def when_done(self, ref: Native, call: Callable[[object], object]) -> None:
+        """Call `call` once with the value or the exception of a reference, in any thread. It may not use Engine."""
 
-    def error(self, error: BaseException, name: str) -> BaseException:
+    def error(self, error: BaseException, name: str) -> RustRayError:
         """Return RustRay's error for an error of the engine. `name` is the function or actor that has failed."""
 
     def wait(self, refs: Sequence[Native], timeout: float) -> None:
@@ -101,10 +89,10 @@ class Engine(Protocol):
     def release(self, thread: int, refs: Sequence[Native]) -> None:
         """Let other tasks run, because the task in another thread waits for `refs`. Called ten times a second."""
 
-    def send_events(self, address: Any, events: Any) -> None:
+    def send_events(self, address: str, events: Events) -> None:
         """Send events to the `event_address` of a process, in order. Blocks until they are stored."""
 
-    def listen(self, take: Callable[[Any], object]) -> None:
+    def listen(self, take: Callable[[Events], object]) -> None:
         """Call `take(events)` for all events that are sent to this process, in any thread."""
 
     def nodes(self) -> list[dict[str, Any]]:
@@ -140,7 +128,7 @@ def unsupported(engine: Engine | type[Engine], what: str) -> UnsupportedError:
     )
 
 
-def check_scheduling(engine: Engine, spec: Mapping[str, Any]) -> None:
+def check_scheduling(engine: Engine, spec: ClassSpec) -> None:
     """Raise UnsupportedError if a task or actor has a scheduling option that the engine does not know."""
     if "priority" in spec:
         raise unsupported(engine, "The option priority")

@@ -23,11 +23,10 @@ class _Function(Protocol):
     """An `EngineFunction`."""
 
     name: str
+    begun: dict[int, float]
 
     @property
-    def queue(self) -> tuple[Any, ...]: ...
-    @property
-    def leases(self) -> list[Any]: ...
+    def waiting(self) -> int: ...
 
 
 @dataclass
@@ -40,7 +39,7 @@ class Activity:
     functions: returns the functions of the session.
     """
 
-    usage: Callable[[], dict[str, dict[str, Any]]]
+    usage: Callable[[], dict[str, dict[str, float]]]
     functions: Callable[[], Iterable[_Function]]
     clock: Callable[[], float] = time.time
     _events: TaskEvents = field(default_factory=TaskEvents)
@@ -91,15 +90,15 @@ class Activity:
         ended = sum(count for second, count in self._ended.items() if second >= now - TASKS_S)
         return {**total, "time": now, "tasks_per_s": ended / TASKS_S}
 
-    def _task_events(self, cursor: int) -> dict[str, Any]:
+    def _task_events(self, cursor: int) -> dict[str, object]:
         running = [
-            RunningTask(self.clock() - (time.monotonic() - place.oldest_since), "", 0, function.name, "")
+            RunningTask(self.clock() - (time.monotonic() - since), "", 0, function.name, "")
             for function in self.functions()
-            for place in function.leases
+            for since in list(function.begun.values())
         ]
         return {**self._events.since(cursor), "running": running}
 
-    def _function_metrics(self, histograms: bool) -> list[dict[str, Any]]:
+    def _function_metrics(self, histograms: bool) -> list[dict[str, object]]:
         functions = {function.name: function for function in self.functions()}
         rows = []
         for name in {**self._runs, **functions}:
@@ -108,7 +107,7 @@ class Activity:
                 runs = FunctionMetrics()
                 runs.last = self.clock()
             function = functions.get(name)
-            running, waiting = (0, 0) if function is None else (len(function.leases), len(function.queue))
+            running, waiting = (0, 0) if function is None else (len(function.begun), function.waiting)
             rows.append({**runs.row(name, running, waiting, histograms), "ahead": 0})
         return rows
 

@@ -1,26 +1,48 @@
-"""The tasks and actor calls that a process has submitted to another engine."""
+"""The tasks and actor calls that a process has submitted to another engine. Guarded by the lock of the session."""
 
 from __future__ import annotations
 
 import math
 import time
-from collections import deque
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
-from weakref import WeakValueDictionary
+from collections.abc import Callable, Container, Sequence
+from dataclasses import dataclass, replace
+from itertools import islice
 
-from rustray.client.actors import ActorChannel, Actors
-from rustray.client.functions import Code
+from rustray.client.actors import KeepAlive
+from rustray.client.functions import Code, Method, call_name
 from rustray.client.losses import cancelled
-from rustray.client.records import BLOCK, ERROR, VALUE, Entry, OutputReceiver, Task, TaskMetrics
-from rustray.client.tasks import MULTIPLE
-from rustray.engines import Call, check_scheduling
+from rustray.client.records import (
+    QUEUED,
+    SENT,
+    WAITING,
+    Entry,
+    Task,
+    TaskMetrics,
+    failed_argument,
+)
+from rustray.client.session import Session
+from rustray.client.tasks import results_of
+from rustray.engines import Engine, check_scheduling
+from rustray.engines.activity import Activity
+from rustray.engines.channel import EngineChannel
+from rustray.engines.objects import EngineStore
+from rustray.engines.records import (
+    Events,
+    Hosted,
+    Job,
+    Known,
+    Native,
+    Origin,
+    Promised,
+    Request,
+    Sources,
+    Status,
+    Yielded,
+)
 from rustray.errors import ActorDiedError, UnsupportedError, WorkerCrashedError, error_packing
-from rustray.wire.messages.client_node import CreateActor
-from rustray.wire.messages.specs import ActorSpec
-
-if TYPE_CHECKING:
-    from rustray.engines.session import EngineSession
+from rustray.model.ids import NO_CLIENT, is_internal_code
+from rustray.wire.messages.specs import ClassSpec, Description, HandleSpec
+from rustray.wire.messages.tasks import Call, Failure, InStore, Printed
 
 EVENTS_S = 2.0
 """Seconds to wait for the events of a finished task that have not arrived yet."""
@@ -35,434 +57,381 @@ PARTS, PART_S = 8, 0.02
 tasks are divided further."""
 
 
+@dataclass(slots=True, eq=False, repr=False)
+class Submission:
+    """One run of a task on the engine. `sources` keep the engine's objects of its arguments until it has ended."""
+
+    task: Task
+    target: EngineTarget
+    job: Job
+    sources: Sources
+    received: int = 0  # the number of messages with events that have arrived
+    status: Status | None = None  # if it has arrived before the events
+    due: float = 0.0  # the time until which `status` waits for the events
+
+
 class Calls:
-    """The tasks and actor calls of this process that run on the engine."""
+    """The submissions of one session that have no result yet. `when_done` is the method of `EngineBackend`."""
 
-    def __init__(self, session: EngineSession) -> None:
-        self._session = session
-        self._open: dict[int, Task] = {}
-        self._sources: dict[int, Any] = {}
-        """For each task, the engine's objects that its arguments refer to. They must exist until the task has ended."""
-        self._received: dict[int, int] = {}
-        """For each task, the number of messages with events that have arrived."""
-        self._held: dict[int, tuple[float, int, Callable[[], None]]] = {}
-        """Answers that arrived before their events: the deadline, the expected number of messages, and what to call."""
-
-    def unfinished(self) -> list[Any]:
-        """Return references to the answers of all unfinished tasks."""
-        with self._session.objects.lock:
-            answers = [task.sent_to.answer for task in self._open.values() if task.sent_to is not None]
-            asked = [entry.id for entry in self._session.objects.entries.values() if entry.asked]
-        sources = map(self._session.objects.sources.get, asked)
-        answers += [source[1] for source in sources if source is not None and len(source) == 4]
-        return list(dict.fromkeys(answers))
-
-    def payload(self, number: int, name: str, message: Any, entries: Sequence[Entry]) -> tuple[Any, ...]:
-        """Return the first argument of `engines.worker.run_task`."""
-        session = self._session
-        parent, address = session.hooks.running(), session.engine.event_address
-        # A worker receives events only after it has submitted a generator. Until then, the events of its
-        # tasks go to the program.
-        origin = (
-            (address, number, False)
-            if address is not None or parent is None
-            else (*parent.channel.origin[:2], True)
-        )
-        sources = session.objects.sources_of(entries)
-        return session.link.client, session.info["namespace"], origin, name, message, sources
-
-    def submit(
-        self, task: Task, refs: Sequence[Any], send: Callable[[Any, list[Any], int], Call], waits: bool
+    def __init__(
+        self,
+        session: Session,
+        engine: Engine,
+        store: EngineStore,
+        activity: Activity,
+        when_done: Callable[[Native, Callable[[object], object]], None],
     ) -> None:
-        """Send a task to the engine. `refs` are captured by its code. With `waits`, the engine waits for arguments."""
-        session = self._session
-        failed = next((entry for _position, entry in task.deps if entry.state == ERROR), None)
-        if failed is not None:
-            session.tasks.fail(task, failed.payload)
-            return
-        entries = dict.fromkeys((*task.pins, *(ref._entry for ref in refs)))
-        payload = self.payload(task.number, task.target.name_of(task), task.message(), list(entries))
-        sources = payload[-1]
-        deps = dict.fromkeys(entry.id for _position, entry in task.deps) if waits else {}
-        pending = [oid for oid in deps if len(sources.get(oid, ())) == 4]
-        large = [sources[oid][1] for oid in deps if sources.get(oid, (None,))[0] == BLOCK]
-        needs = [*(sources[oid][1] for oid in pending), *(sources[oid][3] for oid in pending), *large]
-        needs[len(pending) :] = [ref for ref in needs[len(pending) :] if ref is not None]
-        with session.reactor.shield:
-            self._open[task.number] = task
-            self._sources[task.number] = sources
-            call = task.sent_to = send((*payload, pending), needs, max(0, task.returns))
-        session.when_done(call.answer, lambda outcome: self._on_answer(task, call, outcome))
+        self.session = session
+        self.engine = engine
+        self.store = store
+        self._activity = activity
+        self._when_done = when_done
+        self.open: dict[int, Submission] = {}
+        self._early: set[Submission] = set()  # their status has arrived before their events
 
-    def submit_together(self, tasks: Sequence[Task], send: Callable[[Any, list[Any], int], Call]) -> None:
-        """Send short tasks without references as one task of the engine."""
-        session = self._session
-        target = tasks[0].target
-        payloads = [(*self.payload(task.number, target.name, task.message(), ()), ()) for task in tasks]
-        with session.reactor.shield:
-            answer = send(payloads, [], 0).answer
-            for position, task in enumerate(tasks):
-                self._open[task.number] = task
-                task.sent_to = Call(answer, (), position)
+    def awaited(self) -> list[Native]:
+        """Return references to the statuses of all tasks that this process is waiting for."""
+        objects = self.session.objects
+        with objects.lock:
+            jobs = [submission.job for submission in self.open.values()]
+            asked = (self.store.sources.get(entry.id) for entry in objects.entries.values() if entry.asked)
+            jobs += [source.job for source in asked if isinstance(source, Promised)]
+        return list(dict.fromkeys(job.status for job in jobs))
 
-        def on_answers(outcome: Any) -> None:
-            if isinstance(outcome, BaseException):
-                for task in tasks:  # one of them has ended the worker
-                    if task.cancelled:
-                        self._on_lost(task, outcome)
-                    elif not task.ended:
-                        target.submit(task)
-                return
-            for task, status in zip(tasks, outcome, strict=True):
-                if task.sent_to is not None:
-                    self._on_answer(task, task.sent_to, status)
+    def request(self, name: str, call: Call, entries: Sequence[Entry]) -> Request:
+        """Return the request for a call that refers to `entries`."""
+        session, origin = self.session, Origin(self.engine.event_address, call.number)
+        parent = session.hooks.running()
+        if origin.address is None and parent is not None and isinstance(parent.channel, EngineChannel):
+            # A worker receives events only after it has submitted a generator. Until then, they go to the program.
+            origin = replace(parent.channel.origin, is_nested=True)
+        return Request(
+            session.client, session.info["namespace"], origin, name, call, self.store.sources_of(entries)
+        )
 
-        session.when_done(answer, on_answers)
+    def track(self, target: EngineTarget, task: Task, job: Job, request: Request) -> Submission:
+        """Record that a task was sent. The caller passes the outcome of its job to `on_outcome`."""
+        task.move(SENT, target)
+        target.sent[task.number] = task
+        submission = self.open[task.number] = Submission(task, target, job, request.sources)
+        return submission
 
-    def _on_answer(self, task: Task, call: Call, outcome: Any) -> None:
+    def follow(self, submission: Submission) -> None:
+        self._when_done(submission.job.status, lambda outcome: self.on_outcome(submission, outcome))
+
+    def follow_batch(self, function: EngineFunction, batch: Sequence[Submission]) -> None:
+        def on_outcomes(outcomes: object) -> None:
+            for position, submission in enumerate(batch):
+                if isinstance(outcomes, list) or submission.task.cancelled:
+                    self.on_outcome(
+                        submission, outcomes[position] if isinstance(outcomes, list) else outcomes
+                    )
+                elif self._close(submission):  # one of the tasks has ended the worker
+                    submission.task.move(QUEUED)
+                    function.submit(submission.task)
+
+        self._when_done(batch[0].job.status, on_outcomes)
+
+    def on_outcome(self, submission: Submission, outcome: object) -> None:
         if isinstance(outcome, BaseException):
-            self._on_lost(task, outcome)
+            self._on_lost(submission, outcome)
             return
-        answer, sources, events, sent, run = outcome
-        task.target.on_run(task, answer[1] == ERROR, *run)
-        if sent > self._received.get(task.number, 0) and task.number in self._open:
-            due = time.monotonic() + EVENTS_S
-            self._held[task.number] = due, sent, lambda: self._finish(task, call, answer, sources, events)
+        assert isinstance(outcome, Status)
+        target, failed = submission.target, isinstance(outcome.answer.outcome, Failure)
+        if not target.is_internal:
+            self._activity.add(
+                target.name_of(submission.task),
+                outcome.began,
+                outcome.seconds,
+                outcome.host,
+                outcome.pid,
+                failed,
+            )
+        target.on_run(outcome.seconds)
+        submission.status, submission.due = outcome, time.monotonic() + EVENTS_S
+        if outcome.sent > submission.received:
+            self._early.add(submission)
         else:
-            self._finish(task, call, answer, sources, events)
+            self._finish(submission)
 
-    def _finish(self, task: Task, call: Call, answer: Any, sources: Any, events: Any) -> None:
-        session = self._session
-        if events:
-            self._take_events(task, events)
-        kind, payload = answer[1:3]
-        if kind == VALUE and len(answer) == 3 and not sources and not task.ended:
-            with session.objects.lock:
-                self._close(task)
-                session.tasks.take_value(task, payload)
+    def _finish(self, submission: Submission) -> None:
+        task, status = submission.task, submission.status
+        assert status is not None
+        self._early.discard(submission)
+        self._take_events(task, status.events)
+        for result, value in zip(results_of(status.answer.outcome), submission.job.values, strict=False):
+            if isinstance(result, InStore):
+                result.location = value
+        self.store.add_sources(status.sources)
+        if self._close(submission):
+            self.session.tasks.take_answer(task, status.answer, self.session.client)
+            submission.target.dispatch()
+
+    def _on_lost(self, submission: Submission, outcome: BaseException) -> None:
+        task, target = submission.task, submission.target
+        if not self._close(submission):
             return
-        if kind == BLOCK and call.values:
-            answer = (*answer[:2], call.values[0], *answer[3:])
-        elif kind == MULTIPLE:
-            results = [
-                (state, call.values[index] if state == BLOCK and call.values else value, contains)
-                for index, (state, value, contains) in enumerate(payload)
-            ]
-            answer = (*answer[:2], results, *answer[3:])
-        with session.objects.lock:
-            session.objects.add_sources(sources)
-            self._close(task)
-            if not task.ended:
-                session.tasks.take_result(task, answer, session.client)
+        error = self.engine.error(outcome, target.name_of(task))
+        if isinstance(error, WorkerCrashedError) and task.stream is not None and task.retries != 0:
+            task.retries -= task.retries > 0
+            task.move(QUEUED)
+            task.target.retry(task)
+            return
+        packed = error_packing.pack_system_error(error)
+        self.session.tasks.fail(task, cancelled(task) if task.cancelled else packed)
+        if isinstance(error, ActorDiedError) and isinstance(target, EngineActor):
+            target.on_dead(packed)
+        target.dispatch()
 
-    def _on_lost(self, task: Task, outcome: BaseException) -> None:
-        session = self._session
-        error = session.engine.error(outcome, task.target.name_of(task))
-        with session.objects.lock:
-            self._close(task)
-            if task.ended:
-                return
-            if isinstance(error, WorkerCrashedError) and task.stream is not None and task.retries != 0:
-                task.retries -= task.retries > 0
-                task.target.retry(task)
-                return
-            packed = error_packing.pack_system_error(error)  # type: ignore[arg-type]
-            session.tasks.fail(task, cancelled(task) if task.cancelled else packed)
-            if isinstance(error, ActorDiedError) and task.target.kind == "actor":
-                task.target.on_dead(packed)
-
-    def _close(self, task: Task) -> None:
-        self._open.pop(task.number, None)
-        self._sources.pop(task.number, None)
-        self._received.pop(task.number, None)
-        self._held.pop(task.number, None)
-        task.sent_to = None
-        task.target.on_answered(task)
+    def _close(self, submission: Submission) -> bool:
+        """Forget a submission. Return False if its task has ended with the session."""
+        number = submission.task.number
+        del self.open[number], submission.target.sent[number]
+        submission.target.begun.pop(number, None)
+        return not submission.task.ended
 
     # -- events: output and the values of generators ---------------------------------------------------
 
-    def on_events(self, message: Any) -> None:
-        """Handle events that a running task has sent. `number` is a task of this process.
-
-        `nested` is True if the events belong to a task that `number` has submitted.
-        """
-        number, nested, events = message
-        task = self._open.get(number)
-        self._take_events(task, events)
-        if nested or task is None:
+    def on_events(self, message: Events) -> None:
+        submission = self.open.get(message.origin.number)
+        self._take_events(None if submission is None else submission.task, message.events)
+        if submission is None or message.origin.is_nested:
             return
-        self._received[number] = received = self._received.get(number, 0) + 1
-        held = self._held.get(number)
-        if held is not None and received >= held[1]:
-            held[2]()
+        submission.received += 1
+        if submission.status is None:
+            submission.target.begun.setdefault(message.origin.number, time.monotonic())
+            submission.target.on_run(None)
+        elif submission.received >= submission.status.sent:
+            self._finish(submission)
 
-    def tick(self, now: float) -> None:
-        """Handle answers whose events were lost, for example because the worker has died."""
-        if self._held:
-            for due, _sent, finish in list(self._held.values()):
-                if now > due:
-                    self._session.do(finish)
+    def finish_overdue(self) -> None:
+        """Handle the statuses whose events were lost, for example because the worker has died."""
+        for submission in [one for one in self._early if time.monotonic() > one.due]:
+            self._finish(submission)
 
-    def _take_events(self, task: Task | None, events: Sequence[Any]) -> None:
-        session = self._session
-        for kind, content, pid in events:
-            if kind == "begin":
-                if task is not None:
-                    task.target.on_begun(task)
-            elif kind != "yield":
-                output = session.output if task is None else task.target.output
-                output.take(task, kind, content, 0 if task is None else task.number, pid)
-            elif task is not None:
-                index, state, payload, contains, sources = content
-                with session.objects.lock:
-                    session.objects.add_sources(sources)
-                    session.tasks.take_yield(task, session.client, index, state, payload, contains)
+    def _take_events(self, task: Task | None, events: Sequence[Printed | Yielded]) -> None:
+        for event in events:
+            if isinstance(event, Printed):
+                self.session.output.take(task, event.kind, event.text, event.pid)
+            elif task is not None and not task.ended:
+                self.store.add_sources(event.sources)
+                self.session.tasks.take_item(task, event.item, self.session.client)
 
 
-class _Place:
-    """A running task. It has the attributes of a lease."""
+class EngineTarget:
+    """The common part of functions and actors. It is the `Target` of its tasks, and the `Runner` of the sent ones."""
 
-    def __init__(self, task: Task) -> None:
-        self.in_flight = {task.number: task}
-        self.page = self
-        self.started = self.oldest = task.number
-        self.oldest_since = time.monotonic()
-
-
-class EngineFunction:
-    """The tasks of one function. It has the attributes of a `client.task_queue.SchedulingClass`."""
-
-    kind = "function"
-    ordered = False
-    is_internal = False
-
-    def __init__(self, session: EngineSession, key: bytes, code: Code, spec: dict[str, Any]) -> None:
-        check_scheduling(session.engine, spec)
-        self._session = session
+    def __init__(self, calls: Calls, key: bytes, name: str) -> None:
+        self._calls = calls
+        self._session = calls.session
         self.key = key
+        self.name = name
+        self.is_internal = False
+        self._metrics = TaskMetrics()
+        self.queue: dict[int, Task] = {}
+        self.sent: dict[int, Task] = {}
+        self.begun: dict[int, float] = {}
+        """The monotonic time at which each sent task was first seen running. Short tasks do not report this."""
+
+    def dispatch(self) -> None:
+        """Send the queued tasks that are due."""
+
+    def on_run(self, seconds: float | None) -> None:
+        """A task has ended after this many seconds, or it is still running."""
+
+    def resume(self, task: Task) -> None:
+        if task.ended:
+            self.queue.pop(task.number, None)
+        self.dispatch()
+
+    def withdraw(self, tasks: Container[Task]) -> list[Task]:
+        return []
+
+    def unfinished(self) -> list[Task]:
+        return [task for task in (*self.queue.values(), *self.sent.values()) if not task.ended]
+
+    def why_not_repeat(self, lost: Container[Entry]) -> str:
+        return ""
+
+    def name_of(self, task: Task) -> str:
+        return call_name(self.name, task.method) if task.method else self.name
+
+    def describe(self, task: Task) -> Description:
+        return {"function": self.name_of(task), "state": "running" if task.is_running else "sent"}
+
+    def metrics_of(self, task: Task) -> TaskMetrics:
+        return self._metrics
+
+    def run_s(self, task: Task) -> float | None:
+        return time.monotonic() - self.begun[task.number] if task.number in self.begun else None
+
+    def interrupt(self, task: Task, force: bool, recursive: bool) -> None:
+        self._calls.engine.cancel(self._calls.open[task.number].job, force, recursive)
+
+    def report_taken(self, task: Task, count: int) -> None:
+        """Do nothing. Generators are not limited."""
+
+
+class EngineFunction(EngineTarget):
+    """The tasks of one function. Many short tasks are sent together, as one task of the engine."""
+
+    is_actor = False
+
+    def __init__(self, calls: Calls, key: bytes, code: Code, spec: ClassSpec) -> None:
+        super().__init__(calls, key, code.name)
+        check_scheduling(calls.engine, spec)
         self.code = code
-        self.name = code.name
-        self.spec = spec
-        self.metrics = TaskMetrics()
-        self.output = session.output
-        self._native = session.engine.function(code.name, code.pickle, spec)
-        self._waiting: dict[int, Task] = {}
-        self._running: dict[int, _Place] = {}
-        self._held_back: deque[Task] = deque()
+        self._native = calls.engine.function(code.name, code.pickle, spec)
         self._run_s: float | None = None
-        """The run time of the last task in seconds. None until a task has ended or `on_begun` was called.
+        """The run time of the last task in seconds. None until a task has begun.
 
         The first task of a worker often runs longer than the others, so the value can fall again.
         """
 
     @property
-    def queue(self) -> tuple[Task, ...]:
-        return tuple(self._waiting.values())
-
-    @property
-    def leases(self) -> list[_Place]:
-        return list(self._running.values())
+    def waiting(self) -> int:
+        """The number of tasks that have not begun, here and in the engine."""
+        return len(self.queue) + len(self.sent) - len(self.begun)
 
     def enqueue(self, task: Task) -> None:
-        self._waiting[task.number] = task
-        is_plain = task.returns == 1 and not (task.deps or task.pins or self.code.refs)
-        if is_plain and len(self._waiting) > SENT_ALONE:
-            self._held_back.append(task)
-            if self._is_short() and len(self._held_back) >= SENT_TOGETHER:
-                self.send_held_back()
-        else:
-            self.submit(task)
+        with self._session.reactor.shield, self._session.objects.lock:
+            if task.returns != 1 or task.pins or self.code.refs or self.waiting < SENT_ALONE:
+                self.submit(task)
+                return
+            self.queue[task.number] = task
+            if len(self.queue) >= SENT_TOGETHER:
+                self.send_queue()
+
+    retry = enqueue
 
     def submit(self, task: Task) -> None:
+        """Send one task. The engine waits for its arguments, and copies the large ones to its worker."""
+        calls = self._calls
+        self.queue.pop(task.number, None)
+        if task.ended:
+            return
+        request = calls.request(self.name, task.call(), [*task.pins, *(ref._entry for ref in self.code.refs)])
+        sources = {entry.id: request.sources[entry.id] for _place, entry in task.deps}
+        jobs = {oid: source.job for oid, source in sources.items() if isinstance(source, Promised)}
+        known = (source.result for source in sources.values() if isinstance(source, Known))
+        needs = [job.status for job in jobs.values()] + [
+            value for job in jobs.values() for value in job.values
+        ]
+        needs += [result.location for result in known if isinstance(result, InStore)]
+        request.awaited = list(jobs)
         # If the engine repeated a generator, its first values would arrive twice.
-        retries = 0 if task.stream is not None else task.retries
-        self._session.calls.submit(task, self.code.refs, self._sender(retries), waits=True)
+        job = calls.engine.submit(
+            self._native, request, needs, len(task.entries), 0 if task.stream else task.retries
+        )
+        calls.follow(calls.track(self, task, job, request))
 
-    def _is_short(self) -> bool:
-        return self._run_s is not None and self._run_s < SHORT_S
+    def on_run(self, seconds: float | None) -> None:
+        was_short = self._run_s is not None and self._run_s < SHORT_S
+        if seconds is not None or self._run_s is None:
+            self._run_s = SHORT_S if seconds is None else seconds
+        if not was_short:
+            self.send_queue()
 
-    def send_held_back(self) -> None:
+    def send_queue(self) -> None:
         """Send the tasks that wait in this process, as soon as it is known whether they are short.
 
         All short tasks are sent. At most `SENT_ALONE` longer tasks wait for a worker at the same time.
         """
-        if self._run_s is None or not self._held_back:
+        calls, count = self._calls, len(self.queue)
+        if self._run_s is None or not count:
             return
-        is_short = self._is_short()
-        with self._session.objects.lock:
-            count = len(self._held_back)
-            if not is_short:
-                count = min(count, max(0, SENT_ALONE - len(self._waiting) + count))
-            held = [self._held_back.popleft() for _ in range(count)]
-        tasks = [task for task in held if not task.cancelled and task.sent_to is None]
-        if not is_short or len(tasks) < 2:
-            for task in tasks:
+        if self._run_s >= SHORT_S or count == 1:
+            for task in list(islice(self.queue.values(), max(0, SENT_ALONE - self.waiting + count))):
                 self.submit(task)
             return
-        parts = max(1, min(PARTS, int(len(tasks) * self._run_s / PART_S)))
-        together = min(SENT_TOGETHER, math.ceil(len(tasks) / parts))
+        parts = max(1, min(PARTS, int(count * self._run_s / PART_S)))
+        together = min(SENT_TOGETHER, math.ceil(count / parts))
+        tasks, self.queue = [task for task in self.queue.values() if not task.ended], {}
         for first in range(0, len(tasks), together):
             batch = tasks[first : first + together]
-            self._session.calls.submit_together(batch, self._sender(min(task.retries for task in batch)))
+            requests = [calls.request(self.name, task.call(), ()) for task in batch]
+            status = calls.engine.submit(
+                self._native, requests, [], 0, min(task.retries for task in batch)
+            ).status
+            calls.follow_batch(
+                self,
+                [calls.track(self, task, Job(status, (), at), requests[at]) for at, task in enumerate(batch)],
+            )
 
-    def _sender(self, retries: int) -> Callable[[Any, list[Any], int], Call]:
-        engine = self._session.engine
-        return lambda payload, needs, returns: engine.submit(self._native, payload, needs, returns, retries)
-
-    def on_run(self, task: Task, failed: bool, began: float, seconds: float, node: str, pid: int) -> None:
-        """Record the run of a task. `began` is in seconds since the epoch."""
-        was_short, self._run_s = self._is_short(), seconds
-        self._session.activity.add(self.name, began, seconds, node, pid, failed)
-        if not was_short:
-            self.send_held_back()
-
-    retry = resume = enqueue
-
-    def on_begun(self, task: Task) -> None:
-        """Record that a task is running. Tasks that end at once do not report this."""
-        if self._waiting.pop(task.number, None) is not None:
-            self._running[task.number] = _Place(task)
-        if self._run_s is None:
-            self._run_s = SHORT_S
-        self.send_held_back()
-
-    def on_answered(self, task: Task) -> None:
-        self._waiting.pop(task.number, None)
-        self._running.pop(task.number, None)
-
-    def on_cancelled(self) -> None:
-        """Do nothing. The engine removes the task from its own queue."""
-
-    def remove(self, tasks: Any) -> list[Task]:
-        """Remove `tasks` that were not sent, and return them. The caller has the lock."""
-        removed = [task for task in self._held_back if task in tasks]
-        self._held_back = deque(task for task in self._held_back if task not in tasks)
-        for task in removed:
-            self._waiting.pop(task.number, None)
-        return removed
-
-    def report_taken(self, task: Task, count: int) -> None:
-        """Do nothing. Generators are not limited."""
+    def withdraw(self, tasks: Container[Task]) -> list[Task]:
+        return [self.queue.pop(task.number) for task in list(self.queue.values()) if task in tasks]
 
     def interrupt(self, task: Task, force: bool, recursive: bool) -> None:
-        engine = self._session.engine
-        if "interrupt" not in engine.can and self.is_running(task):
+        engine = self._calls.engine
+        if "interrupt" not in engine.can and task.is_running:
             raise UnsupportedError(f"{engine.name} cannot stop a running task, so {self.name}() continues.")
-        engine.cancel(task.sent_to, force, recursive)
-
-    def is_running(self, task: Task) -> bool:
-        return task.number in self._running
-
-    def name_of(self, _task: Task) -> str:
-        return self.name
-
-    def find(self, number: int) -> Task | None:
-        place = self._running.get(number)
-        return self._waiting.get(number) if place is None else place.in_flight[number]
-
-    def describe(self, task: Task) -> dict[str, Any]:
-        return {"state": "running" if self.is_running(task) else "sent"}
-
-    def metrics_of(self, _task: Task) -> TaskMetrics:
-        return self.metrics
+        super().interrupt(task, force, recursive)
 
 
-class EngineFunctions:
-    """The functions of one session. It has the methods of `client.leases.LeaseManager` that other parts use."""
-
-    waiting = frozenset[EngineFunction]()
-
-    def __init__(self, session: EngineSession) -> None:
-        self._session = session
-        self._functions: WeakValueDictionary[bytes, EngineFunction] = WeakValueDictionary()
-
-    def scheduling_class(self, key: bytes, code: Code, spec: dict[str, Any]) -> EngineFunction:
-        function = self._functions.get(key)
-        if function is None:
-            function = self._functions[key] = EngineFunction(self._session, key, code, spec)
-        return function
-
-    def classes(self) -> list[EngineFunction]:
-        return list(self._functions.values())
-
-    def not_started(self) -> list[Any]:
-        return []
-
-    def tick(self) -> None:
-        for function in self.classes():
-            function.send_held_back()
-
-    def fail_all(self, error: bytes) -> None:
-        with self._session.objects.lock:
-            for function in self.classes():
-                places = (task for place in function.leases for task in place.in_flight.values())
-                for task in (*function.queue, *places):
-                    self._session.tasks.fail(task, error)
-
-
-class EngineActorChannel(ActorChannel):
+class EngineActor(EngineTarget):
     """The calls of this process to one actor of the engine. The engine keeps their order."""
 
-    _actors: EngineActors
+    is_actor = True
+    worker = NO_CLIENT
+
+    def __init__(self, calls: Calls, entry: Entry, handle: HandleSpec) -> None:
+        super().__init__(calls, entry.id, handle["name"])
+        self.is_internal = is_internal_code(self.name)
+        self.methods = {name: Method(*fields) for name, fields in handle["methods"].items()}
+        self.keep_alive = KeepAlive(self._session.objects, entry)
+        self.dead: bytes | None = None
+        self._is_concurrent: bool = handle["concurrent"]
 
     @property
-    def output(self) -> OutputReceiver:
-        return self._actors.session.output
+    def unanswered(self) -> int:
+        return len(self.queue) + len(self.sent)
 
     def enqueue(self, task: Task) -> None:
-        self.queue.append(task)
-        self.dispatch()
+        with self._session.reactor.shield, self._session.objects.lock:
+            self.queue[task.number] = task
+            self.dispatch()
 
-    def _connect(self) -> None:
-        """Send all calls, if the actor exists. The caller has the lock."""
-        session = self._actors.session
-        source = session.objects.sources.get(self.id)
-        while source is not None and self.queue:
-            task = self.queue.popleft()
-            if not task.cancelled:
-                self.in_flight[task.number] = task
-                session.calls.submit(
-                    task,
-                    (),
-                    lambda payload, _needs, returns: session.engine.call(source[1], payload, returns),
-                    waits=False,
-                )
+    retry = enqueue
 
-    def on_begun(self, task: Task) -> None:
-        """Do nothing. The order of the calls shows which one is running."""
+    def dispatch(self) -> None:
+        while self.queue:
+            task = next(iter(self.queue.values()))
+            error = self.dead or failed_argument(task.deps)
+            if not (error or task.ended) and (task.state is WAITING or not self._exists()):
+                break
+            del self.queue[task.number]
+            if error is not None:
+                self._session.tasks.fail(task, error)
+            elif not task.ended:
+                self._send(task)
+        self.keep_alive.switch(bool(self.unanswered))
 
-    def on_run(self, task: Task, failed: bool, began: float, seconds: float, node: str, pid: int) -> None:
-        if not self.is_internal:
-            self._actors.session.activity.add(self.name_of(task), began, seconds, node, pid, failed)
+    def _exists(self) -> bool:
+        return self.key in self._calls.store.sources
 
-    def on_answered(self, task: Task) -> None:
-        self.in_flight.pop(task.number, None)
-        self.dispatch()
+    @property
+    def _native(self) -> Native:
+        source = self._calls.store.sources[self.key]
+        assert isinstance(source, Hosted)
+        return source.actor
+
+    def _send(self, task: Task) -> None:
+        calls = self._calls
+        request = calls.request(self.name_of(task), task.call(), task.pins)
+        calls.follow(
+            calls.track(self, task, calls.engine.call(self._native, request, len(task.entries)), request)
+        )
+
+    def run_s(self, task: Task) -> float | None:
+        return 0.0 if self._is_concurrent or next(iter(self.sent), None) == task.number else None
 
     def kill(self, no_restart: bool) -> None:
-        source = self._actors.session.objects.sources.get(self.id)
-        if source is not None:
-            self._actors.session.engine.kill(source[1], no_restart)
+        if self._exists():
+            self._calls.engine.kill(self._native, no_restart)
 
-    def interrupt(self, task: Task, force: bool, recursive: bool) -> None:
-        self._actors.session.engine.cancel(task.sent_to, force, recursive)
+    def on_dead(self, error: bytes) -> None:
+        self.dead = error
+        self.dispatch()
 
-
-class EngineActors(Actors):
-    channel_type = EngineActorChannel
-    session: EngineSession
-
-    def __init__(self, *parts: Any) -> None:
-        super().__init__(*parts)
-        self.registered: dict[bytes, ActorSpec] = {}
-        """The specifications of named actors that `create_actor` is about to create."""
-
-    def find(self, actor: bytes) -> ActorChannel | None:
-        return self._channels.get(actor)
-
-    def new_entry(self, actor: bytes, arguments: tuple[Entry, ...]) -> Entry:
-        entry = super().new_entry(actor, arguments)
-        spec = self.registered.pop(actor, None)
-        if spec is not None:
-            self.session.send(CreateActor(0, actor, spec))
-        return entry
+    def disconnect(self) -> None:
+        """Do nothing. The engine counts the handles of its actors."""

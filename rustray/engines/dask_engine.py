@@ -34,16 +34,16 @@ from rustray import errors
 from rustray.engines import (
     PACKAGES,
     PYTHON,
-    Call,
-    Native,
-    Outcome,
     differences,
     installed,
     package_files,
     unsupported,
 )
-from rustray.engines.worker import HostedActor, run_task, with_values, worker_of_process
+from rustray.engines.channel import EngineChannel
+from rustray.engines.records import Events, Job, Native, Request
+from rustray.engines.worker import HostedActor, run_task, with_stored_values, worker_of_process
 from rustray.wire.builds import BUILD
+from rustray.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
 
 CONNECT_S = 30.0
 START_S = 120.0
@@ -103,7 +103,7 @@ def _local_cluster(workers: int) -> Iterator[str]:
             os.killpg(process.pid, signal.SIGKILL)
 
 
-def _send_package(client: Any) -> None:
+def _send_package(client: distributed.Client) -> None:
     """Send RustRay to all present and future workers, so that it need not be installed there."""
     archive = io.BytesIO()
     with zipfile.ZipFile(archive, "w") as files:
@@ -113,7 +113,7 @@ def _send_package(client: Any) -> None:
     name = f"rustray-{hashlib.sha1(data, usedforsecurity=False).hexdigest()}"
 
     class Package(distributed.WorkerPlugin):  # type: ignore[misc]  # defined here, so that its code is sent
-        def setup(self, worker: Any) -> None:
+        def setup(self, worker: distributed.Worker) -> None:
             path = os.path.join(worker.local_directory, name)
             if path in sys.path:
                 return
@@ -133,14 +133,14 @@ class _Ref:
     Dask replaces the futures in lists and dicts by their values, but not the futures in other objects.
     """
 
-    def __init__(self, future: Any) -> None:
+    def __init__(self, future: distributed.Future) -> None:
         self.future = future
 
-    def __reduce__(self) -> Any:
+    def __reduce__(self) -> tuple[object, ...]:
         return _received, (self.future.key,)
 
 
-_client: Any = None
+_client: distributed.Client | None = None
 """The client of the engine in this process."""
 
 
@@ -155,10 +155,10 @@ def _received(key: str) -> _Ref:
 class _CallResult:
     """The answer to a call of an actor. Only the process that has made the call can use it."""
 
-    def __init__(self, reply: Future[Any]) -> None:
+    def __init__(self, reply: Future[Native]) -> None:
         self.reply = reply
 
-    def __reduce__(self) -> Any:
+    def __reduce__(self) -> tuple[object, ...]:
         raise errors.UnsupportedError(
             "On Dask, a ref of an actor's unfinished call cannot be inside a value. Pass the ref itself as an "
             "argument, or wait for it first with rustray.wait()."
@@ -168,16 +168,16 @@ class _CallResult:
 class _CallResultItem:
     """One large result of a call of an actor. It is sent together with the values that contain it."""
 
-    def __init__(self, reply: Future[Any], index: int) -> None:
+    def __init__(self, reply: Future[Native], index: int) -> None:
         self.reply = reply
         self.index = index
 
-    def __reduce__(self) -> Any:
+    def __reduce__(self) -> tuple[object, ...]:
         return _Value, (self.reply.result()[self.index],)
 
 
 class _Value:
-    def __init__(self, value: Any) -> None:
+    def __init__(self, value: object) -> None:
         self.value = value
 
 
@@ -186,26 +186,30 @@ class DaskEngine:
     can = frozenset[str]()
     runs_one_task = False
 
-    def __init__(self, client: Any = None, disconnect: Callable[[], object] = lambda: None) -> None:
+    def __init__(
+        self, client: distributed.Client | None = None, disconnect: Callable[[], object] = lambda: None
+    ) -> None:
         self.event_address: str | None = None
         self._disconnect = disconnect
         global _client
         self._client = _client = client or distributed.get_client()
-        self._turns = defaultdict[str, Any](lambda: itertools.count().__next__)
+        self._turns = defaultdict[str, Callable[[], int]](lambda: itertools.count().__next__)
         """For each actor, the number of the next call of this process."""
-        self._worker: Any = None if client else distributed.get_worker()
+        self._worker: Native = None if client else distributed.get_worker()
         self._id = uuid.uuid4().hex
-        self._done: queue.SimpleQueue[tuple[Any, Callable[[Outcome], object]]] = queue.SimpleQueue()
+        self._done: queue.SimpleQueue[tuple[distributed.Future, Callable[[object], object]]] = (
+            queue.SimpleQueue()
+        )
         threading.Thread(target=self._deliver, name="rustray-results", daemon=True).start()
         self._registered: list[str] = []
         """The names of actors that end with this program."""
 
     # -- tasks -----------------------------------------------------------------------------------------
 
-    def function(self, name: str, code: bytes, spec: Mapping[str, Any]) -> Any:
+    def function(self, name: str, code: bytes, spec: ClassSpec) -> Native:
         return name, code, self._options(spec)
 
-    def _options(self, spec: Mapping[str, Any]) -> dict[str, Any]:
+    def _options(self, spec: ClassSpec) -> dict[str, Any]:
         """Return Dask's options. A task or actor uses one thread of a worker."""
         resources = dict(spec["resources"])
         refused = {
@@ -220,24 +224,29 @@ class DaskEngine:
         return {"resources": resources} if resources else {}
 
     def submit(
-        self, function: Any, payload: Any, needs: Sequence[Native], returns: int, retries: int
-    ) -> Call:
+        self,
+        function: Native,
+        payload: Request | list[Request],
+        needs: Sequence[Native],
+        returns: int,
+        retries: int,
+    ) -> Job:
         name, code, options = function
         packed = pickle.dumps((code, payload))
         key = f"{name}-{uuid.uuid4().hex}"
         futures = [need.future for need in needs if isinstance(need, _Ref)]
         # Dask runs the task of a lost worker again by itself. Its option `retries` is for errors of the user's code.
         whole = self._client.submit(_RUN, packed, *futures, key=key, pure=False, **options)
-        return Call(_Ref(whole), ())
+        return Job(_Ref(whole), ())
 
-    def cancel(self, call: Call, force: bool, recursive: bool) -> None:
-        if isinstance(call.answer, _Ref):
-            self._client.cancel([call.answer.future], force=True)
+    def cancel(self, job: Job, force: bool, recursive: bool) -> None:
+        if isinstance(job.status, _Ref):
+            self._client.cancel([job.status.future], force=True)
 
     # -- actors ----------------------------------------------------------------------------------------
 
-    def create(self, actor: bytes, spec: Mapping[str, Any], payload: Any) -> tuple[Native, Native]:
-        packed = pickle.dumps((actor, dict(spec), payload))
+    def create(self, actor: bytes, spec: ActorSpec, payload: Request) -> tuple[Native, Native]:
+        packed = pickle.dumps((actor, spec, payload))
         key, options = f"{spec['name']}-{uuid.uuid4().hex}", self._options(spec)
         future = self._client.submit(_CREATE_ACTOR, packed, key=key, actor=True, pure=False, **options)
         if spec["registered"]:
@@ -253,14 +262,14 @@ class DaskEngine:
         native = _Ref(future)
         return native, self._call_method(native, "failure")
 
-    def call(self, actor: Native, payload: Any, returns: int) -> Call:
+    def call(self, actor: Native, payload: Request, returns: int) -> Job:
         turn = self._turns[actor.future.key]()
-        reply = self._call_method(actor, "call", self._id, turn, pickle.dumps(payload)).reply
-        return Call(_CallResult(reply), tuple(_CallResultItem(reply, 1 + index) for index in range(returns)))
+        reply = self._call_method(actor, "call", self._id, turn, pickle.dumps(payload), returns).reply
+        return Job(_CallResult(reply), tuple(_CallResultItem(reply, 1 + index) for index in range(returns)))
 
-    def _call_method(self, actor: Native, method: str, *args: Any) -> _CallResult:
+    def _call_method(self, actor: Native, method: str, *args: object) -> _CallResult:
         """Call a method of `_DaskActor` without blocking."""
-        reply: Future[Any] = Future()
+        reply: Future[Native] = Future()
 
         async def run() -> None:
             try:
@@ -275,7 +284,7 @@ class DaskEngine:
     def kill(self, actor: Native, no_restart: bool) -> None:
         self._client.cancel([actor.future], force=True)
 
-    def find(self, name: str, namespace: str) -> tuple[Native, bytes, dict[str, Any]] | None:
+    def find(self, name: str, namespace: str) -> tuple[Native, bytes, HandleSpec] | None:
         future = self._client.get_dataset(_registered(name, namespace), default=None)
         if future is None or future.status in ("cancelled", "lost", "error"):
             return None
@@ -284,17 +293,17 @@ class DaskEngine:
 
     # -- objects ---------------------------------------------------------------------------------------
 
-    def put(self, value: Any) -> Native:
+    def put(self, value: object) -> Native:
         return _Ref(
             self._client.scatter([value], hash=False)[0]
         )  # Dask would store each element of a list separately
 
-    def get(self, ref: Native) -> Any:
+    def get(self, ref: Native) -> object:
         if isinstance(ref, _CallResultItem):
             return ref.reply.result()[ref.index]
         return ref.value if isinstance(ref, _Value) else ref.future.result()
 
-    def when_done(self, ref: Native, call: Callable[[Outcome], object]) -> None:
+    def when_done(self, ref: Native, call: Callable[[object], object]) -> None:
         if isinstance(ref, _CallResult):
             ref.reply.add_done_callback(lambda reply: call(_outcome_of_call(reply)))
         else:
@@ -316,7 +325,7 @@ class DaskEngine:
                 call(values[future] if future in values else _outcome(future))
             del finished, readable, values, future, call
 
-    def error(self, error: BaseException, name: str) -> BaseException:
+    def error(self, error: BaseException, name: str) -> errors.RustRayError:
         """Return RustRay's error for an error of Dask."""
         if isinstance(error, errors.RustRayError):
             return error
@@ -362,10 +371,10 @@ class DaskEngine:
 
     # -- events ----------------------------------------------------------------------------------------
 
-    def send_events(self, address: str, events: Any) -> None:
+    def send_events(self, address: str, events: Events) -> None:
         self._worker.log_event(address, pickle.dumps(events))
 
-    def listen(self, take: Callable[[Any], object]) -> None:
+    def listen(self, take: Callable[[Events], object]) -> None:
         self.event_address = f"rustray-{uuid.uuid4().hex}"
         self._client.subscribe_topic(self.event_address, lambda event: take(pickle.loads(event[1])))
 
@@ -410,7 +419,7 @@ class DaskEngine:
         self._disconnect()
 
 
-def _versions(client: Any) -> dict[str, str]:
+def _versions(client: distributed.Client) -> dict[str, str]:
     reports = client.get_versions(packages=list(PACKAGES))["workers"]
     if not reports:
         return installed()  # no worker has joined yet
@@ -423,7 +432,7 @@ def _registered(name: str, namespace: str) -> str:
     return f"rustray-actor-{namespace}-{name}"
 
 
-def _outcome(future: Any) -> Outcome:
+def _outcome(future: distributed.Future) -> object:
     try:
         return future.result()
     except BaseException as error:  # CancelledError is not a subclass of Exception
@@ -434,7 +443,7 @@ class _ActorLost(Exception):
     """The worker of an actor has ended, or the actor was killed."""
 
 
-def _outcome_of_call(reply: Future[Any]) -> Outcome:
+def _outcome_of_call(reply: Future[Native]) -> object:
     result = reply.exception() or reply.result()
     return result[0] if isinstance(result, list) else result
 
@@ -442,19 +451,19 @@ def _outcome_of_call(reply: Future[Any]) -> Outcome:
 # -- in the workers ----------------------------------------------------------------------------------------
 
 
-def execute(packed: bytes, *ready: Any) -> Any:
+def execute(packed: bytes, *ready: object) -> object:
     code, payload = pickle.loads(packed)
     try:
-        results = run_task(DaskEngine, code, payload, *ready)
+        status = run_task(DaskEngine, code, payload, *ready)
     finally:
         pool = getattr(threadpoolexecutor.thread_state, "executor", None)
         if pool is not None and threading.current_thread() not in pool._threads:
             # `release` has started another thread in place of this one, which therefore ends after its task.
             threadpoolexecutor.thread_state.proceed = False
     return (
-        results[0]
-        if isinstance(payload, list)
-        else with_values(worker_of_process(DaskEngine, "").engine, results)
+        status
+        if isinstance(status, list)
+        else with_stored_values(worker_of_process(DaskEngine, "").engine, status)
     )
 
 
@@ -465,7 +474,7 @@ def create_actor(packed: bytes) -> _DaskActor:
 class _DaskActor:
     """An actor of Dask that contains an actor of RustRay. Its methods run in the event loop of the worker."""
 
-    def __init__(self, actor: bytes, spec: dict[str, Any], payload: Any) -> None:
+    def __init__(self, actor: bytes, spec: ActorSpec, payload: Request) -> None:
         self._hosted = HostedActor(DaskEngine, actor, spec, payload)
         self._thread = ThreadPoolExecutor(1, "rustray-actor")
         self._next = defaultdict[str, int](int)
@@ -475,35 +484,35 @@ class _DaskActor:
     async def failure(self) -> bytes | None:
         return self._hosted.failure
 
-    async def description(self) -> tuple[bytes, dict[str, Any]]:
+    async def description(self) -> tuple[bytes, HandleSpec]:
         return self._hosted.id, self._hosted.spec["handle"]
 
-    async def call(self, caller: str, turn: int, packed: bytes) -> Any:
+    async def call(self, caller: str, turn: int, packed: bytes, returns: int) -> list[object]:
         async with self._moved:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._moved.wait_for(lambda: self._next[caller] >= turn), TURN_S)
             answer = self._start(pickle.loads(packed))
             self._next[caller] = turn + 1
             self._moved.notify_all()
-        return list(self._hosted.finish(await asyncio.wrap_future(answer)))
+        return self._hosted.finish(await asyncio.wrap_future(answer), returns)
 
-    def _start(self, payload: Any) -> Future[Any]:
+    def _start(self, payload: Request) -> Future[EngineChannel]:
         if not self._hosted.is_concurrent:
-            return self._thread.submit(lambda: self._hosted.submit(payload)[0])
-        channel, answer = self._hosted.submit(payload)
-        started: Future[Any] = Future()
-        answer.add_done_callback(lambda _answer: started.set_result(channel))
+            return self._thread.submit(self._hosted.submit, payload)
+        channel = self._hosted.submit(payload)
+        started: Future[EngineChannel] = Future()
+        channel.status.add_done_callback(lambda _status: started.set_result(channel))
         return started
 
 
-def _by_value(function: str) -> Any:
+def _by_value(function: str) -> Callable[..., object]:
     """Return a function that calls a function of this module.
 
     The returned function is pickled with its code, so that the scheduler can read it without RustRay.
     """
     build = BUILD
 
-    def call(*args: Any) -> Any:
+    def call(*args: object) -> object:
         import importlib
 
         module = importlib.import_module("rustray.engines.dask_engine")

@@ -23,8 +23,10 @@ from ray import exceptions as ray_errors
 
 import rustray
 from rustray import errors
-from rustray.engines import Call, Native, Outcome, installed, package_files, unsupported
-from rustray.engines.worker import HostedActor, padded, run_task
+from rustray.engines import installed, package_files, unsupported
+from rustray.engines.records import Events, Job, Native, Request
+from rustray.engines.worker import HostedActor, run_task, with_separate_values
+from rustray.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
 from rustray.worker.executor import Exit
 
 NAMESPACE = "rustray"
@@ -45,7 +47,7 @@ def connect(address: str, options: Mapping[str, Any]) -> RayEngine:
     "ray" is the cluster in the environment variable RAY_ADDRESS. If it is not set, start a new cluster.
     """
     runtime_env = dict(options.get("runtime_env") or {})
-    given: dict[str, Any] = {
+    given: dict[str, object] = {
         "runtime_env": runtime_env,
         "namespace": options.get("namespace"),
         "log_to_driver": False,
@@ -90,7 +92,7 @@ def _copy(module: types.ModuleType, folder: str) -> str:
     return os.path.join(folder, os.path.basename(package))
 
 
-def _start(given: Mapping[str, Any]) -> None:
+def _start(given: Mapping[str, object]) -> None:
     """Start a cluster on this machine.
 
     Ray gives up if its processes need more than 15 s to start, for example because their files are not in memory yet.
@@ -111,7 +113,7 @@ def _start(given: Mapping[str, Any]) -> None:
                 raise
 
 
-def _join(address: str, given: Mapping[str, Any]) -> None:
+def _join(address: str, given: Mapping[str, object]) -> None:
     """Connect to a running cluster. Ray starts a server for each client. This server sometimes crashes at once."""
     for attempt in range(1, START_ATTEMPTS + 1):
         try:
@@ -124,7 +126,7 @@ def _join(address: str, given: Mapping[str, Any]) -> None:
 
 def _use_token() -> None:
     """Make Ray send the user's token, if it exists, to the cluster. By default, only local clusters receive it."""
-    with contextlib.suppress(ImportError):  # versions of Ray before 2.60
+    with contextlib.suppress(ImportError, AttributeError):  # a private name, which Ray has since version 2.60
         from ray._private.authentication import authentication_token_setup as tokens
 
         tokens.maybe_enable_token_auth_if_token_available(warn_if_disabled=False)
@@ -134,7 +136,7 @@ class EventQueue:
     """An actor that keeps the events of running tasks until their program takes them."""
 
     def __init__(self) -> None:
-        self._messages: list[Any] = []
+        self._messages: list[Events] = []
         self._news = asyncio.Event()
 
     async def nodes(self) -> list[dict[str, Any]]:
@@ -143,11 +145,11 @@ class EventQueue:
     async def versions(self) -> dict[str, str]:
         return installed()
 
-    async def put(self, message: Any) -> None:
+    async def put(self, message: Events) -> None:
         self._messages.append(message)
         self._news.set()
 
-    async def take(self) -> list[Any]:
+    async def take(self) -> list[Events]:
         if not self._messages:
             with contextlib.suppress(asyncio.TimeoutError):
                 await asyncio.wait_for(self._news.wait(), TAKE_S)
@@ -164,7 +166,7 @@ class RayEngine:
 
     def __init__(self) -> None:
         self.event_address: str | None = None
-        self._event_queues: dict[str, Any] = {}
+        self._event_queues: dict[str, Native] = {}
         self._closed = False
         self._follower: threading.Thread | None = None
         self._awaited: Sequence[Native] = ()
@@ -178,26 +180,32 @@ class RayEngine:
 
     # -- tasks -----------------------------------------------------------------------------------------
 
-    def function(self, name: str, code: bytes, spec: Mapping[str, Any]) -> Any:
-        def task(payload: Any, returns: int, *ready: Any) -> Any:
-            return padded(run_task(RayEngine.for_tasks, code, payload, *ready), returns)
+    def function(self, name: str, code: bytes, spec: ClassSpec) -> Native:
+        def task(payload: Request | list[Request], returns: int, *ready: object) -> object:
+            status = run_task(RayEngine.for_tasks, code, payload, *ready)
+            return status if isinstance(status, list) else _returned(with_separate_values(status, returns))
 
         task.__name__ = task.__qualname__ = name
         return ray.remote(task), {"name": name, **_options(spec)}
 
     def submit(
-        self, function: Any, payload: Any, needs: Sequence[Native], returns: int, retries: int
-    ) -> Call:
+        self,
+        function: Native,
+        payload: Request | list[Request],
+        needs: Sequence[Native],
+        returns: int,
+        retries: int,
+    ) -> Job:
         task, options = function
         submitted = task.options(num_returns=1 + returns, max_retries=retries, **options)
         return _call(submitted.remote(payload, returns, *needs), returns)
 
-    def cancel(self, call: Call, force: bool, recursive: bool) -> None:
-        ray.cancel(call.answer, force=force, recursive=recursive)
+    def cancel(self, job: Job, force: bool, recursive: bool) -> None:
+        ray.cancel(job.status, force=force, recursive=recursive)
 
     # -- actors ----------------------------------------------------------------------------------------
 
-    def create(self, actor: bytes, spec: Mapping[str, Any], payload: Any) -> tuple[Native, Native]:
+    def create(self, actor: bytes, spec: ActorSpec, payload: Request) -> tuple[Native, Native]:
         is_concurrent = spec["asynchronous"] or spec["concurrency"] > 1 or bool(spec["groups"])
         options = {
             "max_restarts": spec["max_restarts"],
@@ -209,16 +217,16 @@ class RayEngine:
             options |= {"name": spec["registered"], "namespace": spec["namespace"]}
             options["lifetime"] = "detached" if spec["detached"] else None
         actor_class = ray.remote(_ConcurrentRayActor if is_concurrent else _RayActor).options(**options)
-        native = actor_class.remote(actor, dict(spec), payload)
+        native = actor_class.remote(actor, spec, payload)
         return native, native.failure.remote()
 
-    def call(self, actor: Native, payload: Any, returns: int) -> Call:
+    def call(self, actor: Native, payload: Request, returns: int) -> Job:
         return _call(actor.call.options(num_returns=1 + returns).remote(payload, returns), returns)
 
     def kill(self, actor: Native, no_restart: bool) -> None:
         ray.kill(actor, no_restart=no_restart)
 
-    def find(self, name: str, namespace: str) -> tuple[Native, bytes, dict[str, Any]] | None:
+    def find(self, name: str, namespace: str) -> tuple[Native, bytes, HandleSpec] | None:
         try:
             native = ray.get_actor(name, namespace)
         except ValueError:
@@ -227,13 +235,13 @@ class RayEngine:
 
     # -- objects ---------------------------------------------------------------------------------------
 
-    def put(self, value: Any) -> Native:
+    def put(self, value: object) -> Native:
         return ray.put(value)
 
-    def get(self, ref: Native) -> Any:
+    def get(self, ref: Native) -> object:
         return ray.get(ref)
 
-    def when_done(self, ref: Native, call: Callable[[Outcome], object]) -> None:
+    def when_done(self, ref: Native, call: Callable[[object], object]) -> None:
         ref.future().add_done_callback(lambda future: call(future.exception() or future.result()))
 
     def wait(self, refs: Sequence[Native], timeout: float) -> None:
@@ -254,7 +262,7 @@ class RayEngine:
         if refs:
             self.wait(refs, RELEASE_S)
 
-    def error(self, error: BaseException, name: str) -> BaseException:
+    def error(self, error: BaseException, name: str) -> errors.RustRayError:
         """Return RustRay's error for an error of Ray."""
         while isinstance(error, ray_errors.RayTaskError) and isinstance(error.cause, BaseException):
             error = error.cause
@@ -268,22 +276,22 @@ class RayEngine:
 
     # -- events ----------------------------------------------------------------------------------------
 
-    def send_events(self, address: str, events: Any) -> None:
+    def send_events(self, address: str, events: Events) -> None:
         queue = self._event_queues.get(address)
         if queue is None:
             queue = self._event_queues[address] = ray.get_actor(address, NAMESPACE)
         ray.get(queue.put.remote(events))
 
     @functools.cached_property
-    def event_queue(self) -> Any:
+    def event_queue(self) -> Native:
         """The actor that receives the events of this process's tasks."""
         self.event_address = f"events-{uuid.uuid4().hex}"
-        options: dict[str, Any] = {"num_cpus": 0, "max_concurrency": CALLS_AT_ONCE}
+        options: dict[str, object] = {"num_cpus": 0, "max_concurrency": CALLS_AT_ONCE}
         return (
             ray.remote(EventQueue).options(name=self.event_address, namespace=NAMESPACE, **options).remote()
         )
 
-    def listen(self, take: Callable[[Any], object]) -> None:
+    def listen(self, take: Callable[[Events], object]) -> None:
         event_queue = self.event_queue
 
         def follow() -> None:
@@ -322,10 +330,20 @@ class RayEngine:
         ray.shutdown()
 
 
-def _nodes() -> list[dict[str, Any]]:
-    from ray._private.state import available_resources_per_node
+def _free_resources() -> dict[str, dict[str, float]]:
+    """Return the free resources of each node, by its id. Ray has no public function for this."""
+    try:
+        from ray._private.state import available_resources_per_node
+    except ImportError:
+        raise errors.UnsupportedError(
+            f"RustRay cannot read the free resources of the nodes from Ray {ray.__version__}, so nodes(), status() and "
+            "the dashboard do not work. Tasks and actors are not affected. Use Ray's own dashboard, or an older Ray."
+        ) from None
+    return dict(available_resources_per_node())
 
-    free = available_resources_per_node()
+
+def _nodes() -> list[dict[str, Any]]:
+    free = _free_resources()
     rows = []
     for node in ray.nodes():
         total, available = node["Resources"], free.get(node["NodeID"], {})
@@ -356,14 +374,19 @@ def _nodes() -> list[dict[str, Any]]:
     return rows
 
 
-def _call(refs: Any, returns: int) -> Call:
-    return Call(refs[0], tuple(refs[1:])) if returns else Call(refs, ())
+def _returned(values: list[object]) -> object:
+    """Ray expects a tuple from a task with several results."""
+    return tuple(values) if len(values) > 1 else values[0]
 
 
-def _options(spec: Mapping[str, Any]) -> dict[str, Any]:
+def _call(refs: Native, returns: int) -> Job:
+    return Job(refs[0], tuple(refs[1:])) if returns else Job(refs, ())
+
+
+def _options(spec: ClassSpec) -> dict[str, object]:
     """Return Ray's options for the resources and the environment of a task or actor."""
     resources = dict(spec["resources"])
-    options: dict[str, Any] = {
+    options: dict[str, object] = {
         "num_cpus": resources.pop("CPU", 0),
         "num_gpus": resources.pop("GPU", 0),
         "memory": resources.pop("memory", None),
@@ -385,21 +408,21 @@ def _options(spec: Mapping[str, Any]) -> dict[str, Any]:
 class _RayActor:
     """An actor of Ray that contains an actor of RustRay. It runs one call after another."""
 
-    def __init__(self, actor: bytes, spec: dict[str, Any], payload: Any) -> None:
+    def __init__(self, actor: bytes, spec: ActorSpec, payload: Request) -> None:
         self.hosted = HostedActor(RayEngine, actor, spec, payload)
 
     def failure(self) -> bytes | None:
         return self.hosted.failure
 
-    def description(self) -> tuple[bytes, dict[str, Any]]:
+    def description(self) -> tuple[bytes, HandleSpec]:
         return self.hosted.id, self.hosted.spec["handle"]
 
-    def call(self, payload: Any, returns: int) -> Any:
+    def call(self, payload: Request, returns: int) -> object:
         try:
-            channel, _answer = self.hosted.submit(payload)
+            channel = self.hosted.submit(payload)
         except Exit:
             ray.actor.exit_actor()
-        return padded(self.hosted.finish(channel), returns)
+        return _returned(self.hosted.finish(channel, returns))
 
 
 class _ConcurrentRayActor(_RayActor):
@@ -408,20 +431,20 @@ class _ConcurrentRayActor(_RayActor):
     async def failure(self) -> bytes | None:  # type: ignore[override]
         return self.hosted.failure
 
-    async def description(self) -> tuple[bytes, dict[str, Any]]:  # type: ignore[override]
+    async def description(self) -> tuple[bytes, HandleSpec]:  # type: ignore[override]
         return self.hosted.id, self.hosted.spec["handle"]
 
-    async def call(self, payload: Any, returns: int) -> Any:
-        channel, answer = self.hosted.submit(payload)
+    async def call(self, payload: Request, returns: int) -> object:
+        channel = self.hosted.submit(payload)
         try:
-            await asyncio.wrap_future(answer)
+            await asyncio.shield(asyncio.wrap_future(channel.status))
         except asyncio.CancelledError:
             self.hosted.cancel(channel, payload)
             raise
-        return padded(self.hosted.finish(channel), returns)
+        return _returned(self.hosted.finish(channel, returns))
 
 
-_ERRORS: tuple[tuple[Any, type[errors.RustRayError]], ...] = (
+_ERRORS: tuple[tuple[type, type[errors.RustRayError]], ...] = (
     (ray_errors.TaskCancelledError, errors.TaskCancelledError),
     (ray_errors.GetTimeoutError, errors.GetTimeoutError),
     (ray_errors.ActorDiedError, errors.ActorDiedError),

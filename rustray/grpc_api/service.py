@@ -10,6 +10,7 @@ Drivers and workers never import it.
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import contextlib
 import functools
 import hashlib
@@ -26,6 +27,7 @@ import grpc
 import grpc.aio
 
 from rustray import errors
+from rustray.api.actors import ActorHandle
 from rustray.client.objects import ObjectRef
 from rustray.errors import OptionError
 from rustray.errors.error_packing import ErrorSummary
@@ -139,7 +141,7 @@ class GrpcServer:
                 log.info("closed a session because its lease has expired")
                 await self._in_thread(session.driver.close)
 
-    async def _in_thread(self, call: Callable[..., T], *args: Any) -> T:
+    async def _in_thread(self, call: Callable[..., T], *args: object) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._threads, call, *args)
 
     @contextlib.asynccontextmanager
@@ -383,13 +385,13 @@ class GrpcServer:
         return await self._in_thread(cluster_status, self._status_session.query)
 
 
-def _actor_reply(handle: Any) -> pb.ActorReply:
+def _actor_reply(handle: ActorHandle) -> pb.ActorReply:
     return pb.ActorReply(
         actor=handle._entry.id, class_name=handle._handle["name"], methods=public_methods(handle)
     )
 
 
-def _close_opened(opened: Any) -> None:
+def _close_opened(opened: concurrent.futures.Future[DriverSession]) -> None:
     if not opened.cancelled() and opened.exception() is None:
         opened.result().close()
 
@@ -421,7 +423,7 @@ def _from_row(kind: Callable[..., T], row: Mapping[str, Any], **changed: Any) ->
 # -- requests ------------------------------------------------------------------------------------------
 
 
-def code_of(code: pb.Code, kind: str) -> Any:
+def code_of(code: pb.Code, kind: str) -> object:
     """Return the function or class of a request. `kind` names it in the error."""
     if code.WhichOneof("kind") == "pickle":
         return DeferredCall(plain_call.load_code, code.pickle)
@@ -444,7 +446,7 @@ def arguments_of(driver: DriverSession, arguments: pb.Arguments) -> Arguments:
     return positional, {name: _argument(driver, value) for name, value in arguments.keyword.items()}
 
 
-def _argument(driver: DriverSession, value: pb.Value) -> Any:
+def _argument(driver: DriverSession, value: pb.Value) -> object:
     kind = value.WhichOneof("kind")
     if kind == "pickle":
         buffers = map(pickle.PickleBuffer, value.pickle.buffers)

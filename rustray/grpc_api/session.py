@@ -24,10 +24,10 @@ from rustray import serialization
 from rustray.api.actors import ActorHandle, ActorMethod, ClassFacts, create_actor
 from rustray.api.functions import driver_environment, scheduling_class
 from rustray.client.functions import Method
+from rustray.client.node_backend import NodeBackend
 from rustray.client.objects import ObjectRef
-from rustray.client.records import BLOCK, ERROR, PENDING
+from rustray.client.records import BLOCK, ERROR, PENDING, Target
 from rustray.client.session import Session
-from rustray.client.task_queue import SchedulingClass
 from rustray.errors import ObjectLostError, OptionError
 from rustray.errors.error_packing import ErrorSummary, read_summary
 from rustray.model.options import ActorOptions, TaskOptions
@@ -44,7 +44,7 @@ MAX_IDS = 100_000
 MAX_FUNCTIONS = 2_000
 """Maximum number of different functions of a session. A function with other options counts as a different function."""
 
-Arguments = tuple[list[Any], dict[str, Any]]
+Arguments = tuple[list[object], dict[str, object]]
 """Positional and keyword arguments. Each one is a `DeferredCall` or an ObjectRef."""
 
 Parts = tuple[bytes | memoryview, Sequence[bytes | memoryview]]
@@ -69,7 +69,7 @@ class DriverSession:
     env: the runtime environment of the job, as in `init`.
     """
 
-    def __init__(self, path: str, name: str, namespace: str, env: Mapping[str, Any]) -> None:
+    def __init__(self, path: str, name: str, namespace: str, env: Mapping[str, object]) -> None:
         prepared = runtime_envs.prepare(runtime_envs.RuntimeEnv(env), os.path.dirname(path))
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
@@ -80,12 +80,12 @@ class DriverSession:
         hello: JobSpec = {"pid": os.getpid(), "namespace": namespace or None, "name": name}
         hello |= {"prestart": False, "gateway": True, "environment": driver_environment()}
         hello["environment"]["runtime_env"] = prepared or None
-        self._session = Session(sock, Hello(VERSIONS, "driver", hello))
+        self._session = Session(NodeBackend(sock, Hello(VERSIONS, "driver", hello)))
         self._session.start(CONNECT_TIMEOUT_S)
         self._session.info["runtime_env"] = prepared
         self._refs: dict[bytes, ObjectRef] = {}
         self._actors: dict[bytes, ActorHandle] = {}
-        self._functions: dict[bytes, tuple[bytes, SchedulingClass]] = {}
+        self._functions: dict[bytes, Target] = {}
         self.classes: dict[bytes, ClassFacts] = {}
 
     @property
@@ -144,7 +144,7 @@ class DriverSession:
     # -- tasks -----------------------------------------------------------------------------------------
 
     def submit(
-        self, digest: bytes, code: Any, arguments: Arguments, options: Mapping[str, Any]
+        self, digest: bytes, code: object, arguments: Arguments, options: Mapping[str, object]
     ) -> list[bytes]:
         """Submit a task and return the ids of its results. Raises OptionError.
 
@@ -154,7 +154,7 @@ class DriverSession:
         return self._keep(self._submit(digest, code, arguments, TaskOptions.build(options)))
 
     def _submit(
-        self, digest: bytes, code: Any, arguments: Arguments, options: TaskOptions
+        self, digest: bytes, code: object, arguments: Arguments, options: TaskOptions
     ) -> list[ObjectRef]:
         if digest not in self._functions:
             if len(self._functions) >= MAX_FUNCTIONS:
@@ -165,13 +165,12 @@ class DriverSession:
             name = options.name or _name_of(code)
             pickled = serialization.serialize_code(code, "function")
             self._functions[digest] = scheduling_class(self._session, pickled, name, options)
-        key, target = self._functions[digest]
         args, kwargs = arguments
         returns = 1 if options.num_returns is None else int(options.num_returns)
         return _as_list(
             self._session.tasks.submit(
-                target,
-                key,
+                self._functions[digest],
+                "",
                 tuple(args),
                 kwargs,
                 returns,
@@ -185,12 +184,12 @@ class DriverSession:
         """Cancel the task that creates this object (`rustray.cancel`)."""
         task = self.ref(oid)._entry.task
         if task is not None:
-            if force and task.target.kind == "actor":
+            if force and task.target.is_actor:
                 raise OptionError("Calls of actors cannot be cancelled with force. Use KillActor.")
             self._session.tasks.cancel(task, force, recursive)
 
     def _run_helper(
-        self, function: Callable[..., Any], arg: Any, env: Mapping[str, Any] | None = None
+        self, function: Callable[..., object], arg: object, env: Mapping[str, object] | None = None
     ) -> ObjectRef:
         """Run a function of `plain_call` in a worker. It needs no CPU, so it starts even if all CPUs are in use."""
         options = TaskOptions.build({"num_cpus": 0, "runtime_env": env})
@@ -199,7 +198,7 @@ class DriverSession:
 
     # -- actors ----------------------------------------------------------------------------------------
 
-    def describe_class(self, code: Any, env: Mapping[str, Any] | None) -> ObjectRef:
+    def describe_class(self, code: object, env: Mapping[str, object] | None) -> ObjectRef:
         """Describe a class in a worker. The result is JSON for `add_class`."""
         self._check_limit()
         return self._run_helper(plain_call.class_facts, code, env)
@@ -213,7 +212,7 @@ class DriverSession:
         return facts
 
     def create_actor(
-        self, cls: ClassFacts, code: Any, arguments: Arguments, options: Mapping[str, Any]
+        self, cls: ClassFacts, code: object, arguments: Arguments, options: Mapping[str, object]
     ) -> ActorHandle:
         """Create an actor. Raises ActorAlreadyExistsError."""
         self._check_limit()
@@ -246,8 +245,8 @@ class DriverSession:
             raise OptionError(f"The actor has no method {method!r}. Its methods: {names}.")
         details = _method(methods[method])
         if returns is not None:
-            details = details._replace(returns=returns)
-        elif details.returns < 0:
+            details = details._replace(num_returns=returns)
+        elif isinstance(details.num_returns, str):
             raise OptionError(
                 f"{method}() is a generator. Set num_returns to the number of values that it yields."
             )
@@ -315,20 +314,20 @@ def _method(fields: Sequence[Any]) -> Method:
     return Method(*fields)._replace(retry_exceptions=False)
 
 
-def _as_list(submitted: Any) -> list[ObjectRef]:
+def _as_list(submitted: ObjectRef | list[ObjectRef] | None) -> list[ObjectRef]:
     if submitted is None:
         return []
     return submitted if isinstance(submitted, list) else [submitted]
 
 
-def _name_of(code: Any) -> str:
+def _name_of(code: object) -> str:
     if isinstance(code, plain_call.DeferredCall) and code.function is plain_call.import_code:
-        path: str = code.args[0]
+        path = str(code.args[0])
         return path.rpartition(":")[2] or path
     return str(getattr(code, "__name__", "function"))
 
 
-def _no_signature(*args: Any, **kwargs: Any) -> None:
+def _no_signature(*args: object, **kwargs: object) -> None:
     """Accepts any arguments, because the server does not know the parameters of the function."""
 
 

@@ -73,6 +73,11 @@ class _Options:
             if name in options:
                 check_value, default = options[name]
                 checked[name] = default if value is None else check_value(name, value)
+            elif name == "_actor_generator_backpressure_num_objects":
+                raise OptionError(
+                    f"RustRay does not have the option {name}. Limit each generator instead, with "
+                    "@rustray.method(_generator_backpressure_num_objects=N)."
+                )
             elif name not in IGNORED:
                 public = [option for option in options if not option.startswith("_")]
                 raise check.unknown_name(f"option of {self._kind}", name, public)
@@ -218,8 +223,6 @@ class ActorOptions(_PlacementOptions):
     concurrency_groups: {group: number of concurrent calls}.
     allow_out_of_order_execution: whether a call that waits for its arguments lets later calls run first. The default is
         False, or True if the actor runs several calls at once.
-    _actor_generator_backpressure_num_objects: the actor's generators wait while they have this many untaken values in
-        total. -1 means no limit.
     """
 
     _kind = "an actor"
@@ -234,7 +237,6 @@ class ActorOptions(_PlacementOptions):
     get_if_exists: bool = _option(False, check.flag)
     concurrency_groups: Mapping[str, int] = _option({}, check.concurrency_groups)
     allow_out_of_order_execution: bool | None = _option(None, check.flag)
-    _actor_generator_backpressure_num_objects: int | None = _option(None, check.values_ahead)
 
     def _check_together(self) -> None:
         if self.get_if_exists and not self.name:

@@ -196,8 +196,10 @@ def _new_client(session: Session) -> CellClient:
         # Prefer the kernel's node. A gateway cannot host actors.
         "scheduling_strategy": NodeAffinitySchedulingStrategy(session.info["node"], soft=True),
     }
-    if session.local_actor is not None:
-        server = session.local_actor(CellServer, math.inf)
+    if not session.backend.is_native:
+        from rustray.engines import local_actor
+
+        server = local_actor.start(session, CellServer, math.inf)
     else:
         server = core.remote(**options)(CellServer).remote(connect.grace_s())
     client = CellClient(session, server)

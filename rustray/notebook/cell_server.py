@@ -23,20 +23,21 @@ from typing import NamedTuple
 
 from rustray.actor import exit_actor
 from rustray.api.progress import RunTimeQuery, RunTimes, seconds_left
+from rustray.api.task_group import was_cancelled
 from rustray.client.cancellation import CHECK_EVERY_S, INTERRUPT_S, KILL_S, Stop, Stopped
 from rustray.client.objects import ObjectRef
-from rustray.client.records import Task
-from rustray.client.session import Session, current
+from rustray.client.records import OutputChannel
+from rustray.client.session import current
 from rustray.console.cells import CellTable
 from rustray.console.output import LogEntry, RecentOutput, TaskLog, output_of
 from rustray.console.wait_warnings import WaitWarnings
 from rustray.errors import RustRayError, TaskCancelledError
 from rustray.model import ids
 from rustray.notebook.cell_card import DONE, FAILED, RUNNING, STOPPED, TIMED_OUT, CellState
-from rustray.notebook.cell_task import CellRequest, CellTasks, Sent, was_cancelled
+from rustray.notebook.cell_task import CellRequest, CellTasks, Sent
 from rustray.notebook.worker_cell import value_or_ref
 from rustray.runtime_context import get_runtime_context
-from rustray.worker.channel import OutputChannel, running
+from rustray.worker.channel import running
 
 MAX_FINISHED = 100
 """Maximum number of finished cells that are kept."""
@@ -63,13 +64,10 @@ class CellOutcome(NamedTuple):
 
 
 class CellServer:
-    """The actor. It ends after `grace_s` seconds without a kernel, if no cell is running.
+    """The actor. It ends after `grace_s` seconds without a kernel, if no cell is running."""
 
-    `session` submits the tasks, by default the session of this process.
-    """
-
-    def __init__(self, grace_s: float, session: Session | None = None) -> None:
-        self._session = session = session or current()
+    def __init__(self, grace_s: float) -> None:
+        self._session = session = current()
         self._grace_s = grace_s
         self._loop = asyncio.get_event_loop()
         self._cells: dict[str, CellRecord] = {}
@@ -84,7 +82,8 @@ class CellServer:
         self._stops: set[asyncio.Task[Stopped]] = set()
         """The event loop keeps only weak references to these tasks."""
         self._idle_check = self._loop.create_task(self._end_when_idle())
-        output_of(session).sink = self._on_output
+        if session.is_worker:
+            output_of(session).sink = None  # output that belongs to no cell
         warnings = WaitWarnings(session, self._warn, lambda: any(self._running()), lambda: None)
         session.on_tick.append(lambda: warnings.tick(time.monotonic()))
 
@@ -100,13 +99,15 @@ class CellServer:
             [None if cell.end_reason and was_cancelled(ref) else value_or_ref(ref) for ref in row]
             for row in cell.tasks.rows
         ]
-        return CellOutcome(cell.state({}), rows + [[None] * (1 + len(request.wanted))] * cell.tasks.left_out)
+        return CellOutcome(
+            cell.state({}), rows + [[None] * (1 + len(request.wanted))] * cell.tasks.group.left_out
+        )
 
     async def submit(self, request: CellRequest) -> Rows:
         """Start a background cell, and return its refs after all its tasks were submitted."""
         cell = self._add(request)
         await self._submit(cell)
-        if cell.tasks.left_out:
+        if cell.tasks.group.left_out:
             raise TaskCancelledError(f"{request.name} was stopped before all its tasks were submitted.")
         return cell.tasks.rows
 
@@ -126,8 +127,14 @@ class CellServer:
         sent = (request.names, *(request.elements or ()))
         self._session.sharing.keep(one for one in sent if isinstance(one, ObjectRef))
         self._remove_old()
-        tasks = CellTasks(self._session, request, lambda: self._loop.call_soon_threadsafe(self._on_end, cell))
-        cell = self._cells[request.cell] = CellRecord(request, tasks, self._loop)
+        tasks = CellTasks(
+            self._session,
+            request,
+            lambda: self._loop.call_soon_threadsafe(self._on_end, cell),
+            lambda kind, text, _name, pid, _task: cell.show(kind, text, pid),
+        )
+        cell: CellRecord = CellRecord(request, tasks, self._loop)
+        self._cells[request.cell] = cell
         if request.timeout is not None:
             cell.timer = self._loop.call_later(request.timeout, self._time_out, cell)
         return cell
@@ -153,18 +160,13 @@ class CellServer:
         if cell.timer is not None:
             cell.timer.cancel()  # the timer holds a reference to the cell
 
-    def _on_output(self, kind: str, text: str, _name: str, pid: int, task: Task | None) -> None:
-        cell = None if task is None else self._cells.get(self._by_number.cell_of(task.number) or "")
-        if cell is not None:
-            cell.show(kind, text, pid)
-
     def _running(self) -> list[CellRecord]:
         return [cell for cell in list(self._cells.values()) if not cell.ended.is_set()]
 
     def _warn(self, line: str) -> None:
         """Show a warning in all cells that have no running task."""
         for cell in self._running():
-            if not cell.tasks.count(time.monotonic(), {}).running:
+            if not cell.tasks.group.count({}).running:
                 cell.show("stderr", line, 0)
 
     # -- stopping cells --------------------------------------------------------------------------------
@@ -182,7 +184,7 @@ class CellServer:
     async def cancel(self, oid: bytes, force: bool, recursive: bool) -> None:
         """Cancel the task that creates this object, as `rustray.cancel` does."""
         for cell in self._running():
-            for task in cell.tasks.unfinished():
+            for task in cell.tasks.group.unfinished():
                 if task.number == ids.number_of(oid):
                     self._session.tasks.cancel(task, force, recursive)
 
@@ -194,13 +196,13 @@ class CellServer:
         if cell.tasks.end_submission():
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(cell.submitted.wait(), SUBMITS_S)
-        stop = Stop(self._session, cell.tasks.unfinished())
+        stop = Stop(self._session, cell.tasks.group.unfinished())
         await asyncio.to_thread(stop.interrupt)  # takes a second for a large loop; other calls continue
         if not await _all_ended(stop, began + INTERRUPT_S):
             stop.kill()
             await _all_ended(stop, time.monotonic() + KILL_S)
         outcome = stop.outcome()
-        return replace(outcome, dropped=outcome.dropped + cell.tasks.left_out)
+        return replace(outcome, dropped=outcome.dropped + cell.tasks.group.left_out)
 
     def _time_out(self, cell: CellRecord) -> None:
         task = self._loop.create_task(self._stop(cell, TIMED_OUT))
@@ -217,7 +219,7 @@ class CellServer:
         self._last_query = time.monotonic()
         names = list(self._cells) if cells is None else cells
         records = {name: self._cells[name] for name in names if name in self._cells}
-        keys = [key for cell in records.values() for key in cell.tasks.keys]
+        keys = [key for cell in records.values() for key in cell.tasks.group.keys]
         run_times = self._run_times.get(time.monotonic(), keys)
         return {name: cell.state(run_times) for name, cell in records.items()}
 
@@ -337,11 +339,13 @@ class CellRecord:
     def state(self, run_times: RunTimes) -> CellState:
         tasks, request = self.tasks, self.request
         now = time.time()
-        count = tasks.count(time.monotonic(), run_times)
+        count = tasks.group.count(run_times)
         left = seconds_left(count, now - self._started, 0) if count.running else None
         status = RUNNING
         if self.ended.is_set():
-            status = self.end_reason or (FAILED if tasks.failed else STOPPED if tasks.stopped else DONE)
+            status = self.end_reason or (
+                FAILED if tasks.group.failed else STOPPED if tasks.group.cancelled else DONE
+            )
         return CellState(
             cell=request.cell,
             name=request.name,
@@ -352,10 +356,10 @@ class CellRecord:
             running=count.running,
             stopped=count.cancelled,
             started=self._started,
-            ended=tasks.ended_at if self.ended.is_set() else None,
+            ended=tasks.group.ended_at if self.ended.is_set() else None,
             wanted=request.wanted,
             mapped=request.elements is not None,
             has_results=bool(tasks.rows),
             ends=None if left is None else now + left,
-            failure=tasks.failure,
+            failure=tasks.group.failure,
         )

@@ -4,21 +4,18 @@ from __future__ import annotations
 
 import functools
 import hashlib
-import time
+import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 
 from rustray.api.functions import KEY_BYTES, scheduling_class
-from rustray.api.progress import Count, RunTimes, work_left
+from rustray.api.task_group import TaskGroup
 from rustray.client.functions import ModuleEdits
-from rustray.client.losses import error_line
 from rustray.client.objects import ObjectRef
-from rustray.client.records import ERROR, Entry, Task
+from rustray.client.records import Sink
 from rustray.client.session import Session
 from rustray.client.surroundings import UNCHANGED, Changes
-from rustray.client.task_queue import SchedulingClass
-from rustray.errors.error_packing import read_summary
 from rustray.model.options import TaskOptions
 from rustray.notebook import worker_cell
 from rustray.notebook.worker_cell import PickledValue
@@ -83,38 +80,26 @@ class SubmissionPhase(Enum):
 
 
 class CellTasks:
-    """The tasks of one cell.
-
-    Parameters
-    ----------
-    on_end: called once, in any thread, when the submission and all submitted tasks have ended.
+    """Submits the tasks of one cell. `on_end` and `output` are described at `TaskGroup`.
 
     Attributes
     ----------
     request: after all tasks were submitted, it no longer contains the variables and elements.
     rows: the refs of each task: its value, then the variables of `-o`.
-    total: the number of tasks. left_out: how many of them were never submitted.
-    done, failed, stopped: how many tasks have returned, raised an error, and were cancelled.
-    failure: the error of the first failed task, in one line.
-    ended_at: when the last task has ended, in seconds since the epoch.
     """
 
-    def __init__(self, session: Session, request: CellRequest, on_end: Callable[[], object]) -> None:
+    def __init__(
+        self, session: Session, request: CellRequest, on_end: Callable[[], object], output: Sink
+    ) -> None:
         self._session = session
-        self.request = request
-        self._on_end = on_end
+        self._lock = threading.RLock()  # guards `_phase`
         self._phase = SubmissionPhase.NEW
-        self.total = request.total
-        self.left_out = 0
-        self.done = self.failed = self.stopped = 0
-        self.failure = ""
-        self.ended_at: float | None = None
+        self.request = request
+        self.group = TaskGroup(session, request.total, on_end, output)
         self.rows: list[list[ObjectRef]] = []
-        self._live: dict[Entry, Task] = {}
-        self._target: SchedulingClass | None = None
 
     def submit(self) -> None:
-        with self._session.objects.lock:
+        with self._lock:
             if self._phase is not SubmissionPhase.NEW:
                 return
             self._phase = SubmissionPhase.SUBMITTING
@@ -125,7 +110,7 @@ class CellTasks:
 
     def end_submission(self) -> bool:
         """Stop submitting tasks. Return whether one more task may still follow."""
-        with self._session.objects.lock:
+        with self._lock:
             if self._phase is SubmissionPhase.NEW:  # another cell with a large loop is being submitted
                 self._finish_submission()
             elif self._phase is SubmissionPhase.SUBMITTING:
@@ -145,7 +130,7 @@ class CellTasks:
         options = TaskOptions.build({**request.options, "name": request.name})
         # Each cell is a function of its own, but all cells with the same source share their expected run times.
         code = serialize_code(body, f"cell {request.name}")
-        key, self._target = scheduling_class(
+        target = scheduling_class(
             self._session,
             code,
             request.name,
@@ -158,83 +143,20 @@ class CellTasks:
         for element in ((),) if request.elements is None else zip(request.elements, strict=True):
             if self._phase is SubmissionPhase.STOPPING:
                 break
-            args = (request.names, *element)
-            submitted = self._session.tasks.submit(
-                self._target, key, args, {}, returns, options.max_retries, options.retry_exceptions, body
-            )
-            self._watch([submitted] if returns == 1 else submitted)
+            self.rows.append(self.group.submit(target, (request.names, *element), returns, options, body))
 
     def _finish_submission(self) -> None:
-        with self._session.objects.lock:
-            self._phase = SubmissionPhase.SUBMITTED
+        with self._lock:
+            was_stopped, self._phase = self._phase is SubmissionPhase.STOPPING, SubmissionPhase.SUBMITTED
             self.request = self.request.without_values()
-            self.left_out = self.total - len(self.rows)
-            self._check_end()
-
-    def _watch(self, refs: list[ObjectRef]) -> None:
-        entry = refs[0]._entry
-        with self._session.objects.lock:
-            task = entry.task
-            if task is not None:
-                self._live[entry] = task
-        self.rows.append(refs)
-        self._session.objects.when_ready(entry, lambda: self._on_ended(entry))
-        if self._phase is SubmissionPhase.STOPPING and task is not None:
-            self._session.tasks.cancel(task, False, True)  # `unfinished` did not include it yet
-
-    def _on_ended(self, entry: Entry) -> None:
-        with self._session.objects.lock:
-            self._live.pop(entry, None)
-            if entry.state != ERROR:
-                self.done += 1
-            elif (error := read_summary(entry.payload)).cancelled:
-                self.stopped += 1
-            else:
-                self.failed += 1
-                self.failure = self.failure or error_line(error)
-            self._check_end()
-
-    def _check_end(self) -> None:
-        if self._phase is SubmissionPhase.SUBMITTED and self._ended >= len(self.rows):
-            self.ended_at = time.time()
-            self._on_end()
-
-    @property
-    def _ended(self) -> int:
-        return self.done + self.failed + self.stopped
-
-    @property
-    def keys(self) -> tuple[bytes, ...]:
-        """The key of its scheduling class, while it has unfinished tasks."""
-        return () if self._target is None or self.ended_at is not None else (self._target.key,)
-
-    def count(self, now: float, run_times: RunTimes) -> Count:
-        """Return the numbers of tasks by state. `now` is in monotonic seconds."""
-        ran, places = [], 0
-        with self._session.objects.lock:
-            for lease in () if self._target is None or self.ended_at is not None else self._target.leases:
-                places += any(task.entries[0] in self._live for task in lease.in_flight.values())
-                task = lease.in_flight.get(lease.page.started)
-                if task is not None and task.entries[0] in self._live:
-                    ran.append(now - lease.oldest_since if lease.oldest == task.number else 0.0)
-            left = self.total - self._ended
-            run_s = run_times.get(self._target.key) if self._target is not None else None
-        work_s = None if run_s is None else work_left(run_s, left - len(ran), ran)
-        return Count(self.total, self.done, self.failed, len(ran), self.stopped, places, work_s)
-
-    def unfinished(self) -> list[Task]:
-        with self._session.objects.lock:
-            return list(self._live.values())
+        if was_stopped:  # the stop may not have seen the last task
+            for task in self.group.unfinished()[-1:]:
+                self._session.tasks.cancel(task, False, True)
+        self.group.close()
 
     def drop_results(self) -> None:
         """Drop the refs of the results. The kernel has its own refs if it needs them."""
         self.rows = []
-
-
-def was_cancelled(ref: ObjectRef) -> bool:
-    """Return whether the task of this finished ref was cancelled."""
-    entry = ref._entry
-    return entry.state == ERROR and read_summary(entry.payload).cancelled
 
 
 def content_hash(request: CellRequest) -> bytes:

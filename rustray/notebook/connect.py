@@ -214,7 +214,7 @@ def shutdown() -> None:
 
 def has_own_cluster(session: Session) -> bool:
     """Return whether the cluster was started only for this notebook or program."""
-    return session.exit_reason is not None and not registry.heads_of(os.path.dirname(session.info["socket"]))
+    return session.has_own_server and not registry.heads_of(os.path.dirname(session.info["socket"]))
 
 
 def _name_own_cluster(notebook: str) -> None:

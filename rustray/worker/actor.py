@@ -5,30 +5,27 @@ from __future__ import annotations
 import contextvars
 import enum
 import inspect
-import marshal
 import os
+import pickle
 import threading
 import traceback
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, NoReturn
 
 from rustray import serialization
 from rustray.actor import ActorExit
 from rustray.client.functions import CALL, READY, TERMINATE, call_name, group_of
-from rustray.client.records import ERROR, Entry
-from rustray.errors import ActorDiedError, TaskCancelledError, error_packing
+from rustray.client.records import Entry, OutputChannel, Running
+from rustray.errors import ActorDiedError, error_packing
 from rustray.errors.error_packing import pack_error
 from rustray.wire.messages.client_node import ActorConstructed, ActorEnded, ActorFailed, ActorUnstarted
 from rustray.wire.messages.specs import ActorSpec
-from rustray.worker.channel import Channel, OwnerChannel, Running, running
-from rustray.worker.executor import Answer, ArgumentLost, Executor, Exit
-from rustray.worker.interruption import Interruption
+from rustray.wire.messages.tasks import Call, Failure, TaskAnswer
+from rustray.worker.channel import Channel, Submitter, running
+from rustray.worker.executor import ArgumentLost, Executor, Exit, cancellation
 from rustray.worker.output import TaskOutput
-
-Call = tuple[Any, ...]
-"""A call as it arrives: number, method, args, deps, returns, whether it may run only once."""
 
 
 class Phase(enum.IntEnum):
@@ -61,16 +58,23 @@ class ConcurrentCalls(ABC):
         """Make `serve` return, so that the main thread can end the process. Can be called from any thread."""
 
     @abstractmethod
-    def take(self, channel: Channel, calls: list[Call]) -> None:
+    def take(self, channel: Submitter, calls: list[Call]) -> None:
         """Receive calls."""
 
     @abstractmethod
-    def cancel(self, channel: Channel, number: int) -> bool:
+    def cancel(self, channel: Submitter, number: int) -> bool:
         """Cancel a call. Return False if it is running and cannot be cancelled."""
 
     @abstractmethod
     def drop_waiting(self) -> int:
         """Drop the calls that have not started, and return their number."""
+
+    def begin(self, channel: Submitter, call: Call) -> Running:
+        """Add a call to `running`."""
+        task = self.running[channel.lease, call.number] = Running(
+            channel, call.number, call_name(self.host.name, call.method)
+        )
+        return task
 
     def end_by(self, end: Exit, task: Running) -> None:
         self.host.output.end_of(task)
@@ -81,7 +85,7 @@ class ConcurrentCalls(ABC):
         answers_now = end.code == 0 and len(self.running) > 1 and not task.name.endswith(TERMINATE)
         if answers_now and isinstance(task.channel, Channel):
             error = ActorDiedError(f"Actor {self.host.name} is dead: {end.text}", actor_id=self.host.id)
-            task.channel.answer((task.number, ERROR, error_packing.pack_system_error(error)), 0.0)
+            task.channel.answer(TaskAnswer(task.number, Failure(error_packing.pack_system_error(error))), 0.0)
         task.channel.flush()
         self.host.end_by(end)
 
@@ -91,7 +95,8 @@ class ActorHost:
 
     Parameters
     ----------
-    spec: "code" (the pickled class), "name", "args", "deps", "concurrency", "groups", "asynchronous".
+    spec: "code" (the pickled class), "name", "arguments" (a pickled `Call`), "concurrency", "groups", "asynchronous".
+    owner: receives the output while no call runs.
     leave: ends this process with an exit status. Only the main thread calls it.
     exit_soon: makes the main thread end this process with an exit status.
     enter: sets the working directory and the variables of the actor.
@@ -104,18 +109,14 @@ class ActorHost:
         send: Callable[..., None],
         executor: Executor,
         output: TaskOutput,
-        interruption: Interruption,
-        run_task: Callable[[Channel, Call, Running], None],
+        owner: OutputChannel,
         leave: Callable[[int], NoReturn],
         exit_soon: Callable[[int], None],
         enter: Callable[[], None] = lambda: None,
     ) -> None:
         self.executor = executor
-        executor.actor_ahead = spec["handle"]["ahead"]
         self.output = output
         self._send = send
-        self._interruption = interruption
-        self._run_task = run_task
         self._enter = enter
         self._leave = leave
         self._exit_soon = exit_soon
@@ -123,9 +124,7 @@ class ActorHost:
         self.spec = spec
         self.name: str = spec["name"]
         self.instance: Any = None
-        self.creation_channel: Any = OwnerChannel(send, actor, self.name)
-        self.creation_message = (0, "__init__", *marshal.loads(spec["arguments"]), 1, True)
-        self.background = Running(self.creation_channel, 0, self.name)  # receives output while no call runs
+        self.background = Running(owner, 0, self.name)
         self.phase = Phase.SERVING
         self.context = contextvars.Context()
         """The variables that the constructor has set. Each concurrent call starts with a copy."""
@@ -138,26 +137,22 @@ class ActorHost:
         elif spec["concurrency"] > 1 or spec["groups"]:
             self._calls = Threads(self, limits)
         self._constructed = False
-        self._early: list[tuple[Channel, list[Call]]] = []
+        self._early: list[tuple[Submitter, list[Call]]] = []
         """Concurrent calls that arrived before the constructor had returned."""
         self._unfinished = 0
         self._lock = threading.Lock()
 
-    def run(self, channel: Channel, message: Call) -> None:
-        if not self._constructed:
-            self._construct(message)
-            return
-        number, method = message[0], message[1]
-        channel.page.begin(number)
-        task = Running(channel, number, call_name(self.name, method))
-        self._run_task(channel, message, task)
+    @property
+    def is_concurrent(self) -> bool:
+        return self._calls is not None
 
-    def _construct(self, message: Call) -> None:
+    def construct(self) -> None:
+        """Run the constructor. An actor with async methods then serves its calls in this thread."""
         lent: list[Entry] = []
         try:
             if self._calls is not None:
                 self._calls.start()
-            self._create_instance(message, lent)
+            self._create_instance(lent)
         except ActorExit:
             self.leave(Exit(f"its constructor called exit_actor() (pid {os.getpid()})", 0))
         except ArgumentLost:
@@ -169,9 +164,8 @@ class ActorHost:
             self._leave(1)
         finally:
             self.output.end_of(self.background)
-        answer = self.executor.with_borrowed((0, 0, None), lent)
-        self._send(ActorConstructed(self.id, answer[4] if len(answer) > 4 else []))
-        self._interruption.current = None
+        self._send(ActorConstructed(self.id, self.executor.session.sharing.borrowed(lent) if lent else []))
+        self.executor.interruption.current = None
         self.executor.keeps_resources = True
         if not self.spec["asynchronous"]:
             self.context = contextvars.copy_context()
@@ -186,11 +180,11 @@ class ActorHost:
         self._leave_if_idle()
         self._calls.serve()
 
-    def _create_instance(self, message: Call, lent: list[Entry]) -> None:
-        # This is a separate function, so that the arguments are released before `with_borrowed` checks refs.
+    def _create_instance(self, lent: list[Entry]) -> None:
+        # This is a separate function, so that the arguments are released before `borrowed` checks refs.
         self._enter()
         cls = serialization.deserialize(self.spec["code"])
-        positional, kwargs = self.executor.arguments(message[2], message[3], lent)
+        positional, kwargs = self.executor.arguments(pickle.loads(self.spec["arguments"]), lent)
         if not self.spec["asynchronous"]:
             self.instance = cls(*positional, **kwargs)
             return
@@ -207,11 +201,11 @@ class ActorHost:
         loop, self.context = asyncio.get_event_loop(), contextvars.copy_context()
         loop.run_until_complete(loop.create_task(create(), context=self.context))
 
-    def method(self, name: str) -> Callable[..., Any]:
+    def find(self, call: Call) -> Callable[..., object]:
         """Return the function that a call runs. Raises TaskCancelledError if the call was cancelled before."""
-        if self.executor.hooks.cancelled_calls and (task := running.get()) is not None:
-            self.executor.check_not_cancelled(task.channel.client, task.number, task.name)
-        name = name.partition("@")[0]
+        if self.executor.session.hooks.cancelled_calls and (task := running.get()) is not None:
+            self.executor.check_not_cancelled(task)
+        name = call.method.partition("@")[0]
         if name == TERMINATE:
             return self._terminate
         if name == READY:
@@ -223,7 +217,7 @@ class ActorHost:
                 # As in Ray, an attribute of the instance does not hide the method.
                 attribute = inspect.getattr_static(type(self.instance), name)
                 return attribute.__get__(self.instance, type(self.instance))  # type: ignore[no-any-return]
-            method: Callable[..., Any] = getattr(self.instance, name)
+            method: Callable[..., object] = getattr(self.instance, name)
         except AttributeError:
             raise AttributeError(f"Actor {self.name} has no method {name!r}.") from None
         return method
@@ -231,7 +225,7 @@ class ActorHost:
     def _terminate(self) -> None:
         raise ActorExit
 
-    def take(self, channel: Channel, calls: list[Call]) -> bool:
+    def take(self, channel: Submitter, calls: list[Call]) -> bool:
         """Receive calls. Return False if the main thread must run them one after another."""
         if self._calls is None:
             return False
@@ -245,26 +239,22 @@ class ActorHost:
         self._calls.take(channel, calls)
         return True
 
-    def cancel(self, channel: Channel, number: int) -> bool:
+    def cancel(self, channel: Submitter, number: int) -> bool:
         """Cancel a concurrent call. Return False if the call is not concurrent, or if it cannot be cancelled."""
         if self._calls is None:
             return False
         with self._lock:
             for sender, calls in self._early:
                 for call in calls:
-                    if sender is channel and call[0] == number:
+                    if sender is channel and call.number == number:
                         calls.remove(call)
                         self.answer_cancelled(channel, call)
                         return True
         return self._calls.cancel(channel, number)
 
-    def answer_cancelled(self, channel: Channel, call: Call) -> None:
-        channel.answer(self.cancelled(call), 0.0)
+    def answer_cancelled(self, channel: Submitter, call: Call) -> None:
+        channel.answer(TaskAnswer(call.number, cancellation(call_name(self.name, call.method))), 0.0)
         channel.flush()
-
-    def cancelled(self, call: Call) -> Answer:
-        name = call_name(self.name, call[1])
-        return call[0], ERROR, error_packing.pack_system_error(TaskCancelledError.of(name))
 
     def concurrent(self) -> list[Running]:
         """Return the running calls that are not in the main thread."""
@@ -356,17 +346,17 @@ class Threads(ConcurrentCalls):
         }
         self._futures: dict[tuple[int, int], tuple[Future[None], Call]] = {}
 
-    def take(self, channel: Channel, calls: list[Call]) -> None:
+    def take(self, channel: Submitter, calls: list[Call]) -> None:
         for call in calls:
-            pool = self._pools[group_of(call[1])]
-            key = (channel.lease, call[0])
+            pool = self._pools[group_of(call.method)]
+            key = (channel.lease, call.number)
             future = pool.submit(self.host.context.copy().run, self._run, channel, call)
             self._futures[key] = future, call
             future.add_done_callback(lambda _future, key=key: self._futures.pop(key, None))  # type: ignore[misc]
 
-    def cancel(self, channel: Channel, number: int) -> bool:
-        future, call = self._futures.get((channel.lease, number), (None, ()))
-        if future is None:
+    def cancel(self, channel: Submitter, number: int) -> bool:
+        future, call = self._futures.get((channel.lease, number), (None, None))
+        if future is None or call is None:
             return True
         if not future.cancel():
             return False
@@ -377,29 +367,19 @@ class Threads(ConcurrentCalls):
     def drop_waiting(self) -> int:
         return sum(future.cancel() for future, _call in list(self._futures.values()))
 
-    def _call_method(self, task: Running, method: str, args: Sequence[Any], kwargs: dict[str, Any]) -> Any:
-        value = self.host.method(method)(*args, **kwargs)
-        self.host.executor.check_not_cancelled(task.channel.client, task.number, task.name)
-        return value
-
-    def _run(self, channel: Channel, call: Call) -> None:
+    def _run(self, channel: Submitter, call: Call) -> None:
         host = self.host
         if host.phase >= Phase.ENDED:
             host.on_finished()
             return
-        number, method = call[0], call[1]
-        task = Running(channel, number, call_name(host.name, method))
-        token = running.set(task)
-        self.running[channel.lease, number] = task
+        task = self.begin(channel, call)
         try:
-            answer, spent = host.executor.run(channel, call, task, self._call_method)
+            answer, spent = host.executor.run(channel, call, task, host.find)
         except Exit as end:
             self.end_by(end, task)
             return
         finally:
-            running.reset(token)
-            del self.running[channel.lease, number]
-        host.output.end_of(task)
+            del self.running[channel.lease, call.number]
         channel.answer(answer, spent)
         channel.flush()
         host.on_finished()

@@ -8,18 +8,29 @@ import os
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Protocol
 
-from rustray.client.reactor import Waiters
-from rustray.client.records import WorkerHooks
+from rustray.client.records import Entry, Running, WorkerHooks
 from rustray.client.surroundings import UNCHANGED, Changes
 from rustray.model import ids
 from rustray.model.ids import NO_CLIENT, ClientNumber
-from rustray.wire.frames import Connection, Message
-from rustray.wire.messages.client_node import ActorLog, SlotLent
+from rustray.model.waiters import Waiters
+from rustray.wire.frames import Connection
+from rustray.wire.messages.client_node import ActorLog, HoldFor, SlotLent
+from rustray.wire.messages.tasks import (
+    Call,
+    Printed,
+    Streamed,
+    StreamItem,
+    TaskAnswer,
+    TasksDone,
+    TasksReturned,
+    TaskWaits,
+    ToSubmitter,
+)
 from rustray.wire.page import LeasePage
 
 FLUSH_S = 0.001
@@ -30,6 +41,31 @@ MAX_OUTPUT_CHARS = 1 << 16
 """Maximum number of characters of output that are held back."""
 LINES_AT_ONCE, LINES_PER_S = 100.0, 100.0
 """Limits for lines that are sent immediately, to show what preceded a crash. Further lines are sent in batches."""
+
+
+class Submitter(Protocol):
+    """Takes the results of tasks to the process that has submitted them: a `Channel`, or the channel of an engine.
+
+    It is also an `OutputChannel`.
+    """
+
+    client: ClientNumber
+    lease: int
+    resources: dict[str, float]
+
+    def log(self, kind: str, text: str, number: int, pid: int = 0) -> None: ...
+    def flush(self) -> None: ...
+
+    def hold(self, entries: Sequence[Entry]) -> None:
+        """Keep these objects for the submitter. The next result refers to them."""
+
+    def must_wait(self, number: int, count: int, stream: Streamed | None) -> bool:
+        """Return whether a generator must wait after `count` values, because the submitter is slow."""
+
+    def send_item(self, item: StreamItem) -> None: ...
+
+    def answer(self, answer: TaskAnswer, spent: float) -> None:
+        """Queue the answer of a task that took `spent` seconds. It is sent soon, or with the next `flush`."""
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -46,16 +82,19 @@ class Channel:
     page: LeasePage
     resources: dict[str, float]
     group: tuple[bytes, bool] | None
+    to_node: Callable[..., None] = lambda _message: None
     before_results: Callable[[], None] = lambda: None
     """Called before results are sent. Reports large results to the node."""
     taken: dict[int, int] = field(default_factory=dict)
     """How many values of each generator were taken, by the number of its task."""
+    function: bytes = b""  # the key of the function of a lease
+    name: str = ""  # the name of this function
     surroundings: Changes = UNCHANGED
     """The working directory and the variables of its tasks. Each lease has its own object."""
     _lock: threading.Lock = field(default_factory=threading.Lock)
     # Any thread appends to these two lists without the lock: first a run time, then its result.
     _run_times: list[float] = field(default_factory=list)
-    _results: list[Any] = field(default_factory=list)
+    _results: list[TaskAnswer] = field(default_factory=list)
     _delay: float = 0.0
     """The approximate seconds that tasks have run since the last `flush`."""
     _output: list[tuple[str, int, int, list[str]]] = field(default_factory=list)
@@ -66,19 +105,23 @@ class Channel:
     def __post_init__(self) -> None:
         self.page.pid = os.getpid()
 
-    def answer(self, result: tuple[Any, ...], spent: float) -> None:
-        """Queue the result of a task that took `spent` seconds. It is sent soon, or with the next `flush`."""
+    def hold(self, entries: Sequence[Entry]) -> None:
+        # "Sender holds for receiver", see docs/object-references.md
+        self.to_node(HoldFor(self.client, [entry.id for entry in entries]))
+
+    def answer(self, answer: TaskAnswer, spent: float) -> None:
+        if self.taken:
+            self.taken.pop(answer.number, None)
         self._run_times.append(spent)
-        self._results.append(result)
+        self._results.append(answer)
         self._delay += spent
         if self._delay >= FLUSH_S or len(self._results) >= MAX_BATCH:
             self.flush()
 
-    def must_wait(self, number: int, count: int, ahead: int) -> bool:
-        """Return whether a generator must wait after `count` values, because its submitter is slow."""
-        if self.connection.congested:
-            return True
-        return ahead > 0 and count - self.taken.get(number, 0) >= ahead and not self.connection.closed
+    def must_wait(self, number: int, count: int, stream: Streamed | None) -> bool:
+        if stream is None or not stream.ahead or self.connection.closed:
+            return self.connection.congested
+        return self.connection.congested or count - self.taken.get(number, stream.skip) >= stream.ahead
 
     def log(self, kind: str, text: str, number: int, pid: int = 0) -> None:
         """Queue output of the task `number`. `pid` is the process that printed it, or 0 for this process."""
@@ -104,20 +147,23 @@ class Channel:
             if not self._results and not self._output:
                 return
             own = os.getpid()
-            messages: list[Message] = [
-                ("log", kind, "".join(texts), number, pid or own) for kind, number, pid, texts in self._output
+            messages: list[ToSubmitter] = [
+                Printed(kind, "".join(texts), number, pid or own) for kind, number, pid, texts in self._output
             ]
             if count := len(self._results):
                 self.before_results()
-                messages.append(("done", self._results[:count], sum(self._run_times[:count])))
+                messages.append(TasksDone(self._results[:count], sum(self._run_times[:count])))
                 del self._results[:count], self._run_times[:count]
             self._output, self._output_chars, self._delay = [], 0, 0.0
             # Sent under the lock, so that a later result cannot overtake this one.
             self.connection.send(messages)
 
-    def send(self, *messages: Message) -> None:
+    def send(self, *messages: ToSubmitter) -> None:
         self.flush()
         self.connection.send(messages)
+
+    def send_item(self, item: StreamItem) -> None:
+        self.send(item)
 
     def abandon(self) -> None:
         """Release the connection in a forked child, without sending anything."""
@@ -138,33 +184,13 @@ class OwnerChannel:
         self._send = send
         self._owner = ids.owner_of(actor)
         self._name = name
+        self.resources: dict[str, float] = {}
 
     def log(self, kind: str, text: str, number: int, pid: int = 0) -> None:
         self._send(ActorLog(self._owner, kind, text, pid or os.getpid(), self._name))
 
     def flush(self) -> None:
         """Do nothing, because output is sent immediately."""
-
-
-class OutputChannel(Protocol):
-    """Receives the output of a task: a `Channel`, an `OwnerChannel`, or the channel of another engine."""
-
-    client: ClientNumber
-    lease: int
-
-    def log(self, kind: str, text: str, number: int, pid: int = 0) -> None: ...
-    def flush(self) -> None: ...
-
-
-class Running:
-    """A running task, and the channel to its submitter."""
-
-    __slots__ = ("channel", "name", "number")
-
-    def __init__(self, channel: OutputChannel, number: int, name: str) -> None:
-        self.channel = channel
-        self.number = number
-        self.name = name
 
 
 running: contextvars.ContextVar[Running | None] = contextvars.ContextVar("rustray_running", default=None)
@@ -178,39 +204,40 @@ class Inbox(Waiters):
         super().__init__()
         self.lock = threading.RLock()
         """Guards `queue`, and the decision which task the main thread runs."""
-        self.queue: deque[tuple[Any, Message]] = deque()
+        self.queue: deque[tuple[Channel, Call]] = deque()
+        self.creates_actor = False  # whether the main thread must run the constructor of an actor next
         self.exit_when_idle = False  # whether the main thread ends the process when the queue is empty
         self.exit_code: int | None = None  # if set, the main thread ends the process now with this status
 
     @property
     def ready(self) -> bool:
-        return bool(self.queue) or self.exit_when_idle or self.exit_code is not None
+        return bool(self.queue) or self.creates_actor or self.exit_when_idle or self.exit_code is not None
 
     def return_tasks(self, channel: Channel | None) -> None:
         """Return the tasks of `channel` to their submitter. With None, return all tasks."""
-        returned: dict[Any, list[int]] = {}
+        returned: dict[Channel, list[int]] = {}
         for sender, task in self._remove(lambda sender: channel is None or sender is channel):
-            returned.setdefault(sender, []).append(task[0])
+            returned.setdefault(sender, []).append(task.number)
         for sender, numbers in returned.items():
-            sender.send(("returned", numbers))
+            sender.send(TasksReturned(numbers))
 
     def drop(self, channel: Channel) -> None:
         self._remove(lambda sender: sender is channel)
 
-    def _remove(self, selects: Callable[[Any], bool]) -> list[tuple[Any, Message]]:
+    def _remove(self, selects: Callable[[Channel], bool]) -> list[tuple[Channel, Call]]:
         with self.lock:
             items = list(self.queue)
             self.queue.clear()
-            self.queue.extend(item for item in items if not selects(item[0]))
-        return [item for item in items if selects(item[0])]
+            self.queue.extend((channel, call) for channel, call in items if not selects(channel))
+        return [(channel, call) for channel, call in items if selects(channel)]
 
-    def take_out(self, channel: Channel, number: int) -> Message | None:
+    def take_out(self, channel: Channel, number: int) -> Call | None:
         """Remove one task and return it. Return None if it has started."""
         with self.lock:
-            for item in self.queue:
-                if item[0] is channel and item[1][0] == number:
-                    self.queue.remove(item)
-                    return item[1]
+            for position, (sender, call) in enumerate(self.queue):
+                if sender is channel and call.number == number:
+                    del self.queue[position]
+                    return call
         return None
 
 
@@ -291,7 +318,7 @@ class SlotLending:
                 if is_actor:
                     channel.flush()
                 else:
-                    channel.send(("blocked",))
+                    channel.send(TaskWaits(True))
             self._send(SlotLent(True))
 
     def _end(self, wait: object) -> None:
@@ -304,4 +331,4 @@ class SlotLending:
             self._send(SlotLent(False))
             if self._hooks.hosted_actor is None:
                 for channel in list(self._channels.values()):
-                    channel.send(("unblocked",))
+                    channel.send(TaskWaits(False))

@@ -6,16 +6,15 @@ import asyncio
 import contextlib
 import inspect
 import threading
-import time
 from typing import Any, TypeVar
 
 from rustray.actor import ActorExit
-from rustray.client.functions import call_name, group_of
-from rustray.client.records import BLOCK, ERROR, LIMIT, Entry
-from rustray.client.tasks import FINISHED
-from rustray.worker.actor import ActorHost, Call, ConcurrentCalls, Phase
-from rustray.worker.channel import Channel, Running, running
-from rustray.worker.executor import CONGESTED_PAUSE_S, Answer, Exit, Selection
+from rustray.client.functions import group_of
+from rustray.client.records import Entry, Running
+from rustray.wire.messages.tasks import Call, Failure, Outcome, Stored, TaskAnswer
+from rustray.worker.actor import ActorHost, ConcurrentCalls, Phase
+from rustray.worker.channel import Submitter, running
+from rustray.worker.executor import CONGESTED_PAUSE_S, Executor, Exit, Find, cancellation
 
 T = TypeVar("T")
 
@@ -48,16 +47,16 @@ class Coroutines(ConcurrentCalls):
         for group in self._groups.values():
             group.loop.call_soon_threadsafe(group.loop.stop)
 
-    def take(self, channel: Channel, calls: list[Call]) -> None:
+    def take(self, channel: Submitter, calls: list[Call]) -> None:
         by_group = {"": calls}
         if len(self._groups) > 1:
             by_group = {}
             for call in calls:
-                by_group.setdefault(group_of(call[1]), []).append(call)
+                by_group.setdefault(group_of(call.method), []).append(call)
         for name, some in by_group.items():
             self._groups[name].take(channel, some)
 
-    def cancel(self, channel: Channel, number: int) -> bool:
+    def cancel(self, channel: Submitter, number: int) -> bool:
         for group in self._groups.values():
             group.cancel(channel, number)
         return True
@@ -90,22 +89,22 @@ class _Group:
             self.loop.run_until_complete(asyncio.gather(*tasks, return_exceptions=True))
         self.loop.run_until_complete(self.loop.shutdown_asyncgens())
 
-    def take(self, channel: Channel, calls: list[Call]) -> None:
+    def take(self, channel: Submitter, calls: list[Call]) -> None:
         # Use a copy, because two threads cannot use the same context.
         self.loop.call_soon_threadsafe(self._begin, channel, calls, context=self._host.context.copy())
 
-    def _begin(self, channel: Channel, calls: list[Call]) -> None:
+    def _begin(self, channel: Submitter, calls: list[Call]) -> None:
         for call in calls:
-            self._waiting[channel.lease, call[0]] = call
+            self._waiting[channel.lease, call.number] = call
             task = self.loop.create_task(self._run(channel, call))
             self._kept.add(task)
             task.add_done_callback(self._kept.discard)
 
-    def cancel(self, channel: Channel, number: int) -> None:
+    def cancel(self, channel: Submitter, number: int) -> None:
         # Cancel the call in the event loop, after `_begin` has run for it.
         self.loop.call_soon_threadsafe(self._cancel, channel, number)
 
-    def _cancel(self, channel: Channel, number: int) -> None:
+    def _cancel(self, channel: Submitter, number: int) -> None:
         key = (channel.lease, number)
         waiting = self._waiting.pop(key, None)
         if waiting is not None:
@@ -122,8 +121,8 @@ class _Group:
                 count += 1
         return count
 
-    async def _run(self, channel: Channel, call: Call) -> None:
-        key = (channel.lease, call[0])
+    async def _run(self, channel: Submitter, call: Call) -> None:
+        key = (channel.lease, call.number)
         async with self._slots:
             if self._waiting.pop(key, None) is None:
                 return  # the call was cancelled or dropped while it waited
@@ -139,34 +138,16 @@ class _Group:
                 del self._tasks[key]
                 self._calls.running.pop(key, None)
 
-    async def _answer(self, channel: Channel, call: Call) -> None:
+    async def _answer(self, channel: Submitter, call: Call) -> None:
         host = self._host
-        task = Running(channel, call[0], call_name(host.name, call[1]))
-        running.set(task)
-        self._calls.running[channel.lease, call[0]] = task
-        lent: list[Entry] = []
-        metrics, cancelled = host.executor.metrics, False
-        if task.name != metrics.name:
-            metrics.begin(task.name)
-        start = time.perf_counter()
+        task = self._calls.begin(channel, call)
         try:
-            answer = await self._attempt(channel, call, task.name, lent)
-        except asyncio.CancelledError:
-            if host.phase is Phase.STOPPING:
-                return
-            cancelled = True
-            answer = host.cancelled(call)
-        except BaseException as error:
-            try:
-                answer = host.executor.failure(error, channel, call[0], task.name)
-            except Exit as end:
-                self._calls.end_by(end, task)
-                return
-        spent = time.perf_counter() - start
-        metrics.end(task.name, spent, answer[1] == ERROR, cancelled, channel.client, call[0])
-        if lent:
-            answer = host.executor.with_borrowed(answer, lent)
-        host.output.end_of(task)
+            answer, spent = await run_coroutine(host.executor, channel, call, task, host.find)
+        except Exit as end:
+            self._calls.end_by(end, task)
+            return
+        if host.phase is Phase.STOPPING and isinstance(answer.outcome, Failure):
+            return  # the end of the process has cancelled the call, so it is lost with the actor
         if len(self._tasks) > 1:
             channel.answer(answer, 0.0)
             self.loop.call_soon(channel.flush)
@@ -175,43 +156,52 @@ class _Group:
             channel.flush()
         host.on_finished()
 
-    async def _attempt(self, channel: Channel, call: Call, name: str, lent: list[Entry]) -> Answer:
-        # This is a separate function, so that arguments and result are released before `with_borrowed` checks refs.
-        executor = self._host.executor
-        number, method, args, deps, returns, _once = call
-        if deps or type(args) is tuple and args and args[0] == BLOCK:
-            # Reading arguments from the store may block, and the event loop must continue.
-            reading = self.loop.run_in_executor(None, executor.arguments, args, deps, lent)
-            positional, kwargs = await _await_thread(reading)
-        else:
-            positional, kwargs = executor.arguments(args, deps, lent)
-        value: Any = self._host.method(method)(*positional, **kwargs)
-        if inspect.isawaitable(value):
-            value = await value
-        del positional, kwargs
-        if not isinstance(returns, int) and inspect.isasyncgen(value):
-            selection = Selection(executor, channel, number, returns, name)
-            try:
-                async for item in value:
-                    if selection.add(item):
-                        break
-            except Exception as error:
-                return selection.answer(error)
-            return selection.answer()
-        if not inspect.isasyncgen(value) or returns >= 0:
-            return executor.results(value, channel, number, returns, name)
-        count = 0
-        ahead, sent_before = divmod(-1 - returns, LIMIT)
-        if ahead:
-            channel.taken.setdefault(number, sent_before)
+
+async def run_coroutine(
+    executor: Executor, channel: Submitter, call: Call, task: Running, find: Find
+) -> tuple[TaskAnswer, float]:
+    """Do the same as `Executor.run` in an event loop. Each call needs its own `asyncio.Task`."""
+    lent: list[Entry] = []
+    cancelled = False
+    running.set(task)
+    start = executor.begin(task)
+    try:
+        outcome = await _attempt(executor, channel, call, task, find, lent)
+    except asyncio.CancelledError:
+        outcome, cancelled = cancellation(task.name), True
+    except BaseException as error:
+        outcome = executor.failure(error, channel, call, task)
+    return executor.end(task, outcome, lent, start, cancelled)
+
+
+async def _attempt(
+    executor: Executor, channel: Submitter, call: Call, task: Running, find: Find, lent: list[Entry]
+) -> Outcome:
+    # This is a separate function, so that arguments and result are released before `end` checks the refs in use.
+    if call.deps or isinstance(call.args, Stored):
+        # Reading arguments from the store may block, and the event loop must continue.
+        reading = asyncio.get_running_loop().run_in_executor(None, executor.arguments, call, lent)
+        args, kwargs = await _await_thread(reading)
+    else:
+        args, kwargs = executor.arguments(call, lent)
+    value = find(call)(*args, **kwargs)
+    if inspect.isawaitable(value):
+        value = await value
+    del args, kwargs
+    if not inspect.isasyncgen(value):
+        return executor.outcome(value, channel, call, task)
+    results = executor.results(channel, call, task)
+    try:
         async for item in value:
-            count += 1
-            if count > sent_before:
-                executor.send_item(channel, number, count - 1, item, name)
-            while channel.must_wait(number, count, ahead) or executor.too_far_ahead(channel, number, count):
+            if results.add(item):
+                break
+            while results.must_wait():
                 await asyncio.sleep(CONGESTED_PAUSE_S)
-        channel.taken.pop(number, None)
-        return number, FINISHED, count
+        return results.end()
+    except Exception as error:
+        if not results.packed:
+            raise
+        return results.with_failure(executor.pack_failure(error, task), {})
 
 
 def _on_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:

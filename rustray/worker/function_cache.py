@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any
 
 from rustray import serialization
 from rustray.serialization import classes
@@ -18,7 +17,7 @@ class _Function:
     code: bytes
     name: str  # for messages
     class_keys: set[bytes] = field(default_factory=set)  # the scheduling classes that may still use it
-    loaded: Callable[..., Any] | None = None
+    loaded: Callable[..., object] | None = None
     updates: list[classes.Update] = field(default_factory=list)  # of the classes that have arrived with it
 
 
@@ -64,12 +63,7 @@ class FunctionCache:
         self._functions = {key: one for key, one in before.items() if one.class_keys or key in leased}
         return len(self._functions) < len(before)
 
-    def name_of(self, key: Any) -> str:
-        """Return the name of a function by its key. The key of an actor's method is its name."""
-        function = self._functions.get(key)
-        return str(key) if function is None else function.name
-
-    def named(self, name: str) -> Callable[..., Any]:
+    def named(self, name: str) -> Callable[..., object]:
         """Return the newest function with this name."""
         return self.load(next(key for key, one in reversed(self._functions.items()) if one.name == name))
 
@@ -78,12 +72,12 @@ class FunctionCache:
         self._switched = True
         classes.forget_order()
 
-    def load(self, key: bytes) -> Callable[..., Any]:
+    def load(self, key: bytes) -> Callable[..., object]:
         function = self._functions[key]
         if function.loaded is None:
             count = opened_files.count
             with classes.recording() as updates:
-                loaded: Callable[..., Any] = serialization.deserialize(function.code)
+                loaded: Callable[..., object] = serialization.deserialize(function.code)
             if opened_files.count != count:  # in the cache, the function would keep its files open
                 return loaded
             function.loaded, function.updates = loaded, updates

@@ -9,9 +9,9 @@ from __future__ import annotations
 import signal
 import threading
 from dataclasses import dataclass
-from typing import Any
 
-from rustray.worker.channel import Channel, Running
+from rustray.client.records import Running
+from rustray.worker.channel import Channel
 
 
 class WorkerStopped(SystemExit):
@@ -60,7 +60,7 @@ class Interruption:
             # A signal also ends a blocking call, such as `time.sleep`.
             signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
 
-    def _on_signal(self, _number: int, _frame: Any) -> None:
+    def _on_signal(self, _number: int, _frame: object) -> None:
         current, cancelled = self.current, self.cancelled
         if current is None or not self.allowed or not (self.stopping or cancelled == current.number):
             return

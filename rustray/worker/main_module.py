@@ -31,7 +31,7 @@ STOP_S = 1.0
 
 
 class MainModule(ModuleType):
-    def __getattr__(self, name: str) -> Any:
+    def __getattr__(self, name: str) -> object:
         if not name.startswith("__"):
             for find in (_value_of_caller, _value_of_program, _received_value):
                 value = find(name)
@@ -48,7 +48,7 @@ class MainModule(ModuleType):
         return names
 
 
-def _value_of_caller(name: str) -> Any:
+def _value_of_caller(name: str) -> object:
     """Return a global variable of the task that is running in this thread, or None."""
     return next((variables[name] for variables in _globals_of_callers() if name in variables), None)
 
@@ -61,7 +61,7 @@ def _globals_of_callers() -> Iterator[dict[str, Any]]:
         frame = frame.f_back
 
 
-def _value_of_program(name: str) -> Any:
+def _value_of_program(name: str) -> object:
     """Request a variable from the program, because it was not sent with the task. Return None if it does not exist."""
     try:
         packed = current().requests.ask_driver(ANSWER_S, MainValue(name))
@@ -76,13 +76,13 @@ def _value_of_program(name: str) -> Any:
     return value
 
 
-def _received_value(name: str) -> Any:
+def _received_value(name: str) -> object:
     """Return a function or class that this process has received, or None."""
     received: list[Any] = [*received_functions.values(), *received_classes()]
     return next((each for each in received if each.__qualname__ == name), None)
 
 
-def _input(prompt: object = "") -> Any:
+def _input(prompt: object = "") -> str:
     sys.stdout.flush()
     requests, question = current().requests, uuid.uuid4().hex
     try:
@@ -105,13 +105,13 @@ def install() -> None:
 # The processes of a pool do not have the program's `__main__`, so its functions and classes are sent with their code.
 
 
-def _reduce(_pickler: Any, value: Any) -> Any:
+def _reduce(_pickler: object, value: object) -> Any:
     if isinstance(value, FunctionType | type) and value.__module__ == "__main__" and not is_importable(value):
         return _load, (dumps(value),)
     return NotImplemented
 
 
-def _load(packed: bytes) -> Any:
+def _load(packed: bytes) -> object:
     """Load a function or class in a process of a pool.
 
     Unpickling this call imports this module, so the process can also send such functions back.

@@ -16,13 +16,13 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Sequence
 
+from rustray.client.records import Running
 from rustray.metrics.functions import Ran
 from rustray.metrics.histogram import SECONDS
 from rustray.metrics.task_events import BUDGET, CANCELLED, FAILED, OK, Event, RunningTask
 from rustray.model import ids
 from rustray.system.processes import own_memory, peak_memory, set_process_title
 from rustray.wire.messages.client_node import TasksRan
-from rustray.worker.channel import Running
 
 REPORT_EVERY_S = 0.25
 EVENTS = BUDGET // 2

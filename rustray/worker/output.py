@@ -13,13 +13,22 @@ import threading
 import time
 import traceback
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import Any, Protocol
 
+from rustray.client.records import OutputChannel, Running, Task
 from rustray.console.transcript import UNENDED, RateLimit, counted
 from rustray.integrations import worker_setup
 from rustray.system.files import path_of
 from rustray.worker import displays
-from rustray.worker.channel import Channel, Running, running
+from rustray.worker.channel import running
+
+
+class Log(Protocol):
+    """Takes the text that no task shows: see `WorkerLog`."""
+
+    def write(self, text: str) -> None: ...
+    def read_new(self) -> str: ...
+    def path(self) -> str: ...
 
 
 class _Printed:
@@ -39,7 +48,7 @@ class TaskStream(io.TextIOBase):
     encoding = "utf-8"
     errors = "replace"
 
-    def __init__(self, stream: str, fd: int, log: WorkerLog, main_task: Callable[[], Running | None]) -> None:
+    def __init__(self, stream: str, fd: int, log: Log, main_task: Callable[[], Running | None]) -> None:
         self._stream = stream
         self._fd = fd
         self._log = log
@@ -128,8 +137,8 @@ class TaskOutput:
     def __init__(
         self,
         main_task: Callable[[], Running | None],
-        channels: Mapping[int, Channel],
-        log: WorkerLog | None = None,
+        channels: Mapping[int, OutputChannel],
+        log: Log | None = None,
     ) -> None:
         self._forked = False
         self._main_task = main_task
@@ -229,7 +238,7 @@ class TaskOutput:
         if text := self._log.read_new():
             self._streams[0].write_for(task, text)
 
-    def forward(self, kind: str, text: str, name: str, pid: int, task: Any) -> None:
+    def forward(self, kind: str, text: str, name: str, pid: int, task: Task | None) -> None:
         """Send output of a nested task to the submitter of its parent task, after the parent's own displays."""
         self._send_updates()
         parent = task.parent if task is not None else None

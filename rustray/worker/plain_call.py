@@ -21,23 +21,23 @@ from rustray.model.options import ActorOptions
 class DeferredCall:
     """Is pickled as a call of `function`, and unpickled as its result."""
 
-    def __init__(self, function: Callable[..., Any], *args: Any) -> None:
+    def __init__(self, function: Callable[..., object], *args: object) -> None:
         self.function = function
         self.args = args
 
-    def __reduce__(self) -> tuple[Any, ...]:
+    def __reduce__(self) -> tuple[object, ...]:
         return self.function, self.args
 
 
-def load_value(data: bytes, *buffers: Any) -> Any:
+def load_value(data: bytes, *buffers: Any) -> object:
     return pickle.loads(data, buffers=buffers)
 
 
-def load_code(data: bytes) -> Any:
+def load_code(data: bytes) -> object:
     return _undecorated(pickle.loads(data))
 
 
-def import_code(path: str) -> Any:
+def import_code(path: str) -> object:
     """Import the function or class at `path`, such as "module:qualified.name". Raise ValueError for an invalid path."""
     module, colon, qualname = path.partition(":")
     if not (module and colon and qualname):
@@ -48,7 +48,7 @@ def import_code(path: str) -> Any:
     return _undecorated(code)
 
 
-def _undecorated(code: Any) -> Any:
+def _undecorated(code: Any) -> object:
     if isinstance(code, RemoteFunction):
         return code._function
     if isinstance(code, ActorClass):
@@ -56,12 +56,12 @@ def _undecorated(code: Any) -> Any:
     return code
 
 
-def read_json(text: bytes) -> Any:
+def read_json(text: bytes) -> object:
     """Return the value of a JSON text. This runs as a task."""
     return json.loads(text)
 
 
-def write_json(value: Any) -> pickle.PickleBuffer:
+def write_json(value: object) -> pickle.PickleBuffer:
     """Return `value` as JSON. This runs as a task.
 
     The text is in a separate buffer, so that the server can read it without unpickling. NumPy arrays and numbers become
@@ -71,14 +71,14 @@ def write_json(value: Any) -> pickle.PickleBuffer:
     return pickle.PickleBuffer(text.encode())
 
 
-def _to_list(value: Any) -> Any:
+def _to_list(value: object) -> object:
     tolist = getattr(value, "tolist", None)  # NumPy's method, without importing NumPy
     if tolist is None:
         raise TypeError(f"A {type(value).__name__} has no JSON form. Request the result as a pickle.")
     return tolist()
 
 
-def class_facts(cls: Any) -> pickle.PickleBuffer:
+def class_facts(cls: object) -> pickle.PickleBuffer:
     """Return the facts about an actor class that callers need, as JSON (`ClassFacts`). Runs as a task."""
     if not isinstance(cls, type):
         raise TypeError(f"An actor needs a class, not a {type(cls).__name__}.")

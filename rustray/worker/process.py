@@ -12,36 +12,52 @@ import functools
 import gc
 import io
 import os
+import pickle
 import socket
 import sys
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, NoReturn
 
 from rustray.client.cancellation import awaits_results
-from rustray.client.records import ERROR, WorkerHooks
+from rustray.client.functions import call_name
+from rustray.client.node_backend import NodeBackend
+from rustray.client.records import Running, WorkerHooks
 from rustray.client.session import Session, set_current
 from rustray.client.surroundings import Changes, Surroundings
 from rustray.console import wait_warnings
 from rustray.console.output import Output
-from rustray.errors import RuntimeEnvSetupError, TaskCancelledError, error_packing
+from rustray.errors import RuntimeEnvSetupError
 from rustray.integrations.task_settings import task_settings
 from rustray.model.ids import is_internal_code
 from rustray.runtime_env import set_warning_filters
 from rustray.serialization.hooks import opened_files
 from rustray.system.memory import return_free_memory
 from rustray.system.processes import peak_memory
-from rustray.wire.frames import Connection, Message
-from rustray.wire.messages import client_node
+from rustray.wire.frames import Connection
+from rustray.wire.messages import FieldError, Invalid, client_node
 from rustray.wire.messages.specs import ActorSpec
+from rustray.wire.messages.tasks import (
+    Call,
+    CancelTask,
+    FromSubmitter,
+    ItemsTaken,
+    ReturnTasks,
+    RunTasks,
+    TaskAnswer,
+    TasksReturned,
+    TaskWaits,
+    UseFunction,
+)
 from rustray.wire.page import LeasePage
 from rustray.worker import main_module
 from rustray.worker.actor import ActorHost
-from rustray.worker.channel import FLUSH_S, Channel, Inbox, Running, SlotLending, running
-from rustray.worker.executor import Executor, Exit, Invoke
+from rustray.worker.channel import FLUSH_S, Channel, Inbox, OwnerChannel, SlotLending, running
+from rustray.worker.executor import Executor, Exit, Find, cancellation
 from rustray.worker.function_cache import FUNCTIONS_KEPT, FunctionCache
 from rustray.worker.interruption import Interruption
+from rustray.worker.metrics import RunMetrics
 from rustray.worker.output import TaskOutput
 from rustray.worker.process_state import ProcessState
 
@@ -62,11 +78,13 @@ class Worker:
         self._channels: dict[int, Channel] = {}
         self._actor: ActorHost | None = None
         self._functions = FunctionCache()
-        self._durations: dict[Any, float] = {}
+        self._durations: dict[str | bytes, float] = {}
         """How long each function ran the last time, in seconds."""
         self._lease_has_ended = False
         self._collected_at = peak_memory()
-        self._invoke: Invoke = self._call_function
+        self._find: Find = self._find_function
+        self._function = b""
+        """The key of the function of the lease whose task ran last."""
         self._surroundings: Changes | None = None
         """The surroundings of the lease whose task ran last."""
         self._inbox = Inbox()
@@ -85,7 +103,8 @@ class Worker:
         hooks.handlers.on(client_node.ClassesUnused, lambda message: self._functions.forget(message.keys))
         hooks.handlers.on(client_node.RetireWorker, lambda _message: self._on_retire())
         hooks.handlers.on(client_node.ExitWhenIdle, lambda _message: self._on_exit_when_idle())
-        session = self._session = Session(sock, None, Output(self._output.forward), hooks)
+        self._node = NodeBackend(sock)
+        session = self._session = Session(self._node, Output(self._output.forward), hooks)
         self._interruption = Interruption(self._inbox.lock, session.objects.lock)
         self._lending = SlotLending(
             session.send,
@@ -95,16 +114,8 @@ class Worker:
             hooks,
             lambda: awaits_results(session),
         )
-        self._executor = Executor(
-            session.link,
-            session.objects,
-            session.sharing,
-            session.blocks,
-            session.reader,
-            hooks,
-            self._interruption,
-            session.requests,
-        )
+        self._metrics = RunMetrics(session.send)
+        self._executor = Executor(session, self._interruption, self._output, self._metrics)
         session.on_tick.append(self._tick)
         session.on_end.append(lambda: os._exit(1))  # no process can receive the results
         wait_warnings.attach(session, self._waits_for_tasks, self._interruption.place)
@@ -161,100 +172,76 @@ class Worker:
 
     def _serve(self) -> NoReturn:
         inbox, interruption = self._inbox, self._interruption
-        queue, state = inbox.queue, self._state
+        queue = inbox.queue
         while True:
-            if not queue:
+            if not queue and not inbox.creates_actor:
                 self._flush()
-                self._session.leases.offer_idle()
+                self._node.leases.offer_idle()
                 if inbox.exit_when_idle:
                     self._leave(0)
                 self._session.reactor.wait(inbox)
             if inbox.exit_code is not None:
                 self._leave(inbox.exit_code)
             with inbox.lock:
-                task = None
-                if queue:
-                    channel, message = queue.popleft()
-                    function = message[1]
-                    interruption.current = task = Running(
-                        channel, message[0], self._functions.name_of(function)
-                    )
-            if task is None:
-                continue
-            if self._durations.get(function, 1.0) > FLUSH_S:
-                # This task may take long. Do not delay the results of earlier tasks.
-                self._flush()
-            if self._actor is not None:
-                self._actor.run(channel, message)
-            else:
-                channel.page.begin(message[0])
-                if channel.surroundings is not self._surroundings:
-                    self._switch_to(channel)
-                self._run_task(channel, message, task)
-                state.restore()
+                actor, task = self._actor, None
+                if queue and not inbox.creates_actor:
+                    channel, call = queue.popleft()
+                    name = channel.name if actor is None else call_name(actor.name, call.method)
+                    interruption.current = task = Running(channel, call.number, name)
+            if task is not None:
+                self._run_task(channel, call, task)
+            elif actor is not None and inbox.creates_actor:
+                inbox.creates_actor, interruption.current = False, actor.background
+                actor.construct()
 
     def _switch_to(self, channel: Channel) -> None:
         """Prepare for the tasks of another lease."""
         self._hooks.placement_group = channel.group
+        self._function = channel.function
         self._functions.switch()
         try:
             self._state.enter(channel.surroundings)
-            self._surroundings, self._invoke = channel.surroundings, self._call_function
+            self._surroundings, self._find = channel.surroundings, self._find_function
         except RuntimeEnvSetupError as error:
-            self._surroundings, self._invoke = None, functools.partial(_refuse, str(error))
+            self._surroundings, self._find = None, functools.partial(_refuse, str(error))
 
-    def _call_function(
-        self, task: Running, function: Any, args: Sequence[Any], kwargs: dict[str, Any]
-    ) -> Any:
-        actor, interruption = self._actor, self._interruption
-        target = self._functions.load(function) if actor is None else actor.method(function)
+    def _find_function(self, _call: Call) -> Callable[..., object]:
+        function = self._functions.load(self._function)
         count, mark, seen = task_settings.watch
-        if actor is None and (count != len(sys.modules) or mark() != seen):
+        if count != len(sys.modules) or mark() != seen:
             task_settings.restore()  # only now, because loading the function may have imported a module
-        try:
-            interruption.allowed = True
-            if interruption.cancelled is not None:  # cancelled while the arguments were read
-                interruption.tick()
-            value = target(*args, **kwargs) if kwargs else target(*args)
-        finally:
-            interruption.allowed = False
-            if "rustray.integrations.matplotlib_backend" in sys.modules:
-                self._output.show_figures(task)  # before packing, because the result may contain a figure
-        if actor is not None:
-            self._executor.check_not_cancelled(task.channel.client, task.number, task.name)
-        return value
+        return function
 
-    def _run_task(self, channel: Channel, message: tuple[Any, ...], task: Running) -> None:
-        token = running.set(task)
-        interruption = self._interruption
+    def _run_task(self, channel: Channel, call: Call, task: Running) -> None:
+        is_task, function = self._actor is None, call.method or channel.function
+        if self._durations.get(function, 1.0) > FLUSH_S:
+            self._flush()  # this task may take long, and must not delay the results of earlier tasks
+        channel.page.begin(call.number)
+        if is_task and channel.surroundings is not self._surroundings:
+            self._switch_to(channel)
         end: Exit | None = None
         try:
-            answer, spent = self._executor.run(channel, message, task, self._invoke)
+            answer, spent = self._executor.run(channel, call, task, self._find)
         except Exit as requested:
             end = requested.without_traceback()
-        finally:
-            interruption.allowed = False
-            running.reset(token)
         if end is not None:
             self._exit_after(end, channel, task)
-        interruption.current = None
-        interruption.cancelled = None
-        if self._lending.waits and self._actor is None:
+        if self._lending.waits and is_task:
             self._lending.end_all()
-        if opened_files.checks and self._actor is None:
+        if opened_files.checks and is_task:
             # Before the answer, because the program may open the files for writing as soon as it has the result.
             self._state.restore()
             opened_files.release()
-        self._output.end_of(task)
-        self._durations[message[1]] = spent
+        self._durations[function] = spent
         channel.answer(answer, spent)
-        if len(self._inbox.queue) < SHORT_QUEUE if self._actor is not None else message[5]:
+        if call.once if is_task else len(self._inbox.queue) < SHORT_QUEUE:
             # Send the result now. If this process died first, a task that may run only once would fail.
             channel.flush()
+        if is_task:
+            self._state.restore()
 
     def _exit_after(self, end: Exit, channel: Channel, task: Running) -> NoReturn:
         self._output.end_of(task)
-        self._interruption.current = None
         if self._actor is not None:
             self._actor.leave(end)
         self._inbox.return_tasks(None)
@@ -269,9 +256,9 @@ class Worker:
     # -- messages from submitters ----------------------------------------------------------------------
 
     def _on_serve(self, serve: client_node.Serve) -> None:
-        link = self._session.link
-        connection = Connection(socket.socket(fileno=link.take_fd()))
-        page = LeasePage.received(link.take_fd(), writable=True)
+        node = self._node
+        connection = Connection(socket.socket(fileno=node.take_fd()), FromSubmitter)
+        page = LeasePage.received(node.take_fd(), writable=True)
         channel = Channel(
             serve.lease,
             serve.client,
@@ -279,7 +266,8 @@ class Worker:
             page,
             serve.resources,
             serve.group,
-            self._session.blocks.flush,
+            node.send,
+            node.blocks.flush,
         )
         self._channels[serve.lease] = channel
         self._session.reactor.add(
@@ -288,33 +276,36 @@ class Worker:
             lambda: self._on_closed(channel),
         )
 
-    def _on_messages(self, channel: Channel, messages: list[Message]) -> None:
+    def _on_messages(self, channel: Channel, messages: Sequence[object]) -> None:
         for message in messages:
-            op = message[0]
-            if op == "run":
-                self._receive(channel, message[1])
-            elif op == "function":
-                self._add_function(channel, *message[1:5])
-                channel.surroundings = Changes(*message[5])
-            elif op == "cancel":
-                self._cancel(channel, message[1], message[2])
-            elif op == "taken":
-                channel.taken[message[1]] = message[2]
-            elif op == "return_tasks":
-                self._inbox.return_tasks(channel)
+            match message:
+                case RunTasks():
+                    self._receive(channel, message.calls)
+                case UseFunction():
+                    self._add_function(channel, message)
+                case CancelTask():
+                    self._cancel(channel, message.number, message.recursive)
+                case ItemsTaken():
+                    channel.taken[message.number] = message.count
+                case ReturnTasks():
+                    self._inbox.return_tasks(channel)
+                case Invalid():
+                    raise FieldError(message.problem)
 
-    def _add_function(self, channel: Channel, key: bytes, code: bytes, name: str, class_key: bytes) -> None:
+    def _add_function(self, channel: Channel, function: UseFunction) -> None:
+        channel.function, channel.name = function.key, function.name
+        channel.surroundings = pickle.loads(function.surroundings)
         with self._inbox.lock:
-            self._functions.add(key, code, name, class_key, channel.lease)
+            self._functions.add(function.key, function.code, function.name, function.class_key, channel.lease)
             if len(self._durations) > 2 * FUNCTIONS_KEPT:
                 self._durations.clear()
 
-    def _receive(self, channel: Channel, tasks: list[tuple[Any, ...]]) -> None:
+    def _receive(self, channel: Channel, tasks: list[Call]) -> None:
         if self._actor is not None and self._actor.take(channel, tasks):
             return
         with self._inbox.lock:
             if self._actor is None and self._lending.waits:  # the lease was granted after the wait had begun
-                channel.send(("blocked",), ("returned", [task[0] for task in tasks]))
+                channel.send(TaskWaits(True), TasksReturned([task.number for task in tasks]))
                 return
             self._inbox.queue.extend([(channel, task) for task in tasks])
         self._inbox.wake()
@@ -336,8 +327,7 @@ class Worker:
             return
         waiting = self._inbox.take_out(channel, number)
         if waiting is not None:
-            error = TaskCancelledError.of(self._functions.name_of(waiting[1]))
-            channel.answer((number, ERROR, error_packing.pack_system_error(error)), 0.0)
+            channel.answer(TaskAnswer(number, cancellation(waiting.method or channel.name)), 0.0)
             channel.flush()
         elif self._actor is not None:
             # As in Ray, running code of an actor is not interrupted, because that could leave its state inconsistent.
@@ -352,7 +342,7 @@ class Worker:
         if self._executor.retiring and not self._is_needed():
             self._on_exit_when_idle()
         self._lending.tick(next(iter(self._running_tasks()), None), time.monotonic(), time.process_time())
-        self._executor.metrics.tick(now, self._running_tasks)
+        self._metrics.tick(now, self._running_tasks)
         if self._interruption.current is not None or self._actor is not None:
             self._output.tick(now)
             self._flush()
@@ -383,19 +373,17 @@ class Worker:
             self._session.send,
             self._executor,
             self._output,
-            self._interruption,
-            self._run_task,
+            OwnerChannel(self._session.send, actor, spec["name"]),
             self._leave,
             self._exit_soon,
             lambda: self._state.enter(Changes(*spec["surroundings"])),
         )
-        self._executor.metrics.idle_title = spec["name"]
+        self._metrics.idle_title = spec["name"]
         self._hooks.hosted_actor = (actor, spec)
         self._hooks.on_exit_actor = host.on_exit_actor
         self._hooks.placement_group = spec.get("group")
-        self._actor = host
         with self._inbox.lock:
-            self._inbox.queue.appendleft((host.creation_channel, host.creation_message))
+            self._actor, self._find, self._inbox.creates_actor = host, host.find, True
         self._inbox.wake()
 
     def _on_terminate(self) -> None:
@@ -443,15 +431,15 @@ class Worker:
         exit_process(code, finished)
 
     def _send_counters(self) -> None:
-        self._executor.metrics.report(True)
-        self._session.send_rest()
+        self._metrics.report(True)
+        self._node.send_rest()
 
     def _send_rest(self) -> None:
         """Wait until the sockets have taken all results and output."""
         self._flush()
         deadline = time.monotonic() + LAST_SEND_S
         connections = [channel.connection for channel in list(self._channels.values())]
-        while not all([*map(Connection.flush, connections), self._session.flush()]):
+        while not all([*map(Connection.flush, connections), self._node.connection.flush()]):
             if time.monotonic() > deadline:
                 break
             time.sleep(0.001)

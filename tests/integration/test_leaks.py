@@ -123,7 +123,7 @@ def test_a_get_that_is_interrupted_before_it_reads(monkeypatch):
     ref = big.remote()
     rustray.wait([ref])
     with monkeypatch.context() as patch:
-        patch.setattr(current().blocks, "_mapping", interrupted)
+        patch.setattr(current().backend.blocks, "_mapping", interrupted)
         with pytest.raises(KeyboardInterrupt):
             rustray.get(ref)
     assert rustray.get(ref).size == BIG

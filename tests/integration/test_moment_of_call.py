@@ -131,10 +131,10 @@ def test_tasks_keep_their_settings_in_any_order() -> None:
     for change in changes:
         exec(change, names)
         assert rustray.get([task.remote(3), copy.remote(3)]) == [names["f"](3)] * 2
-        calls.append((task._target[1], task._key, names["f"](3)))
+        calls.append((task._target[1], names["f"](3)))
     session = task._session
-    for target, key, expected in [*reversed(calls), *calls[::2]]:  # like tasks that have waited in a queue
-        assert rustray.get(session.tasks.submit(target, key, (3,), {}, 1, 0, False, abs)) == expected
+    for target, expected in [*reversed(calls), *calls[::2]]:  # like tasks that have waited in a queue
+        assert rustray.get(session.tasks.submit(target, "", (3,), {}, 1, 0, False, abs)) == expected
 
 
 @pytest.mark.slow

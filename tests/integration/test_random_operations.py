@@ -29,6 +29,7 @@ from rustray.exceptions import (
 from rustray.wire.messages.queries import LoseObject
 from tests.integration.test_leaks import cluster, nothing_is_left, objects_left  # noqa: F401
 from tests.support import eventually, tick
+from tests.support.task_invariants import check_session
 
 DURATION_S = 4.0
 END_S = 60.0
@@ -327,6 +328,7 @@ def test_random_operations_return_correct_values_and_free_all_objects(tmp_path):
         operations = make_operations(seed)
         while time.monotonic() < end:
             getattr(operations, operations.rng.choice(FOR_THREADS))(operations.choose_spec())
+            check_session(current())
 
     async def run_in_loop(seed):
         operations = make_operations(seed)

@@ -400,27 +400,9 @@ def test_a_generator_task_continues_without_its_generator(tmp_path: Path) -> Non
     eventually(lambda: len(list(tmp_path.iterdir())) == 6)
 
 
-def test_the_generators_of_an_actor_share_a_limit() -> None:
-    @rustray.remote(_actor_generator_backpressure_num_objects=3, max_concurrency=3)
-    class Source:
-        def __init__(self) -> None:
-            self.made = 0
-
-        def numbers(self) -> Iterator[int]:
-            for number in range(5):
-                self.made += 1
-                yield number
-
-        def count(self) -> int:
-            return self.made
-
-    source = Source.remote()
-    generators = [source.numbers.remote() for _ in range(2)]
-    eventually(lambda: rustray.get(source.count.remote()) >= 3)
-    time.sleep(0.2)
-    assert rustray.get(source.count.remote()) <= 4  # both generators may pass the limit at the same moment
-    values = [rustray.get([next(generator) for generator in generators]) for _ in range(5)]
-    assert values == [[number, number] for number in range(5)]
+def test_a_limit_for_all_generators_of_an_actor_is_refused() -> None:
+    with pytest.raises(rustray.exceptions.OptionError, match="Limit each generator instead"):
+        rustray.remote(_actor_generator_backpressure_num_objects=3)(type("Source", (), {}))
 
 
 def test_calls_with_a_name() -> None:

@@ -12,7 +12,6 @@ from rustray.head import records
 from rustray.head.control_plane import Head
 from rustray.model import ids
 from rustray.scheduler import events
-from rustray.wire.frames import Message
 from tests.simulation.clients import error_text
 from tests.support import invariants
 
@@ -95,9 +94,8 @@ class Checks:
         if task.retries == 0:
             self._once.add((session.client, task.number))
 
-    def on_started(self, worker: SimulatedWorker, client: int, task: Message) -> None:
+    def on_started(self, worker: SimulatedWorker, client: int, number: int) -> None:
         """A worker starts a task."""
-        number = task[0]
         key = client, number
         before = self.started.setdefault(key, [])
         self._cluster.trace("task", f"{client:x}:{number}", f"starts on {worker.loop.name}")

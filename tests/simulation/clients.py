@@ -11,16 +11,19 @@ import threading
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
+from rustray.wire.messages.tables import NODE_TO_CLIENT, NODE_TO_WORKER
+from rustray.wire.schema import check_message
+
 from rustray.client.actors import ActorChannel, Actors
 from rustray.client.functions import Code
 from rustray.client.leases import LeaseManager
-from rustray.client.records import ERROR, VALUE, Entry, Task, WorkerHooks
+from rustray.client.records import FAILED, FINISHED, Entry, Task, WorkerHooks
 from rustray.errors import RustRayError, SessionError, error_packing
 from rustray.wire.frames import ConnectionClosed, Message
-from rustray.wire.messages.tables import NODE_TO_CLIENT, NODE_TO_WORKER
-from rustray.wire.schema import check_message
+from rustray.wire.messages.tasks import Failure, TaskAnswer
 from tests.simulation.clock import VirtualLoop
 from tests.simulation.machine import Connection
+from tests.support.task_invariants import check_tasks
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import Cluster
@@ -101,11 +104,11 @@ class _Tasks:
         self._session = session
         self.waiting: dict[int, tuple[Task, Done]] = {}
 
-    def take_value(self, task: Task, payload: Any) -> None:
-        self._publish(task, True, payload)
-
-    def take_result(self, task: Task, result: Any, *_worker: int) -> None:
-        self._publish(task, result[1] != ERROR, result[2])
+    def take_answer(self, task: Task, answer: TaskAnswer, _worker: int) -> None:
+        if isinstance(answer.outcome, Failure):
+            self.fail(task, answer.outcome.error)
+        else:
+            self._publish(task, True, answer.outcome)
 
     def fail(self, task: Task, error: bytes) -> None:
         self._publish(task, False, error)
@@ -120,6 +123,7 @@ class _Tasks:
         client = self._session.client
         self._cluster.checks.on_published(client, task.number, ok, payload)
         assert done is not None, f"task {task.number} of client {client:x} has two results"
+        task.move(FINISHED if ok else FAILED)
         done(ok, payload)
 
 
@@ -143,7 +147,16 @@ class Session:
         tasks: Any = self.tasks
         reactor: Any = self.reactor
         self.leases = LeaseManager(link, objects.lock, tasks, reactor, lambda *_output: None)
-        self.actors = Actors(self.send, objects, objects, tasks, reactor, lambda *_output: None, self.hooks)
+        self.actors = Actors(
+            self.send,
+            objects,
+            objects,
+            tasks,
+            reactor,
+            lambda *_output: None,
+            self.hooks,
+            lambda entry, handle: ActorChannel(self.actors, entry, handle),
+        )
         self._requests: dict[int, Done] = {}
         self.handlers: dict[str, Callable[..., None]] = {
             "welcome": self._on_welcome,
@@ -180,6 +193,9 @@ class Session:
     def _on_tick(self) -> None:
         if not self.ended:
             self.leases.tick(self.loop.time())
+            if self.tasks.waiting:
+                unfinished = [task for task, _done in self.tasks.waiting.values()]
+                check_tasks([*self.leases.classes(), *self.actors.channels()], {}, unfinished)
 
     # -- from the node
 
@@ -224,7 +240,7 @@ class Session:
     def submit(self, key: bytes, spec: dict[str, Any], work: Any, retries: int, done: Done) -> Task:
         """Submit a task. Its result is passed to `done(ok, payload)`."""
         target = self.leases.scheduling_class(key, Code(b"f", b"", spec["name"]), spec)
-        task = self._task(target, b"f", work, retries, done)
+        task = self._task(target, "", work, retries, done)
         target.enqueue(task)
         return task
 
@@ -235,7 +251,7 @@ class Session:
         return task
 
     def _task(self, target: Any, function: Any, work: Any, retries: int, done: Done) -> Task:
-        task = Task(self.next_number(), target, function, marshal.dumps(work), 1, retries, None)
+        task = Task(self.next_number(), target, function, retries=retries, args=marshal.dumps(work))
         self.tasks.waiting[task.number] = task, done
         self.cluster.checks.on_submitted(self, task)
         return task
@@ -247,11 +263,6 @@ class Session:
             while connection.fds:
                 self.cluster.kernel.close(connection.fds.popleft())
             connection.close()
-
-
-def value(payload: Any) -> tuple[int, bytes]:
-    """Return the kind and payload of a result."""
-    return VALUE, marshal.dumps(payload)
 
 
 def error_text(packed: bytes) -> str:

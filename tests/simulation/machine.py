@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import contextlib
-import marshal
 import signal
 import struct
 from collections import deque
@@ -15,7 +14,7 @@ from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
-from rustray.wire.frames import ConnectionClosed, FrameReader, Message
+from rustray.wire.frames import ConnectionClosed, FrameReader, Message, encode_parts
 from tests.simulation.clock import Clock, VirtualLoop
 
 _LENGTH = struct.Struct("<I")
@@ -112,7 +111,7 @@ class Page(bytearray):
 class Connection:
     """Replaces `wire.frames.Connection`."""
 
-    def __init__(self, sock: Socket, takes_fds: bool = False) -> None:
+    def __init__(self, sock: Socket, accepts: Any = None, takes_fds: bool = False) -> None:
         self.sock = sock
         self.fd = sock.fileno()
         self.fds: deque[int] = deque()
@@ -120,16 +119,15 @@ class Connection:
         self.backlog = 0
         self.error = None
         self.on_backlog: Any = None
-        self._reader = FrameReader()
+        self._reader = FrameReader(accepts)
 
     def send(self, messages: Sequence[Message], fds: Sequence[int] = ()) -> None:
         if self.closed:
             return
-        body = marshal.dumps(messages, 4)  # type: ignore[arg-type]
         end = self.sock.end
         with contextlib.suppress(BrokenPipeError):
             end.other.fds.extend(end.kernel.share(fd) for fd in fds)
-            self.sock.send(_LENGTH.pack(len(body)) + body)
+            self.sock.send(b"".join(encode_parts(messages)))
 
     def receive(self) -> list[Message]:
         if self.closed:

@@ -6,12 +6,22 @@ import marshal
 from collections import deque
 from typing import TYPE_CHECKING, Any
 
-from rustray.client.records import ERROR
 from rustray.errors import TaskCancelledError
 from rustray.errors.error_packing import pack_system_error
-from rustray.wire.frames import Message
+from rustray.wire.messages.tasks import (
+    Call,
+    CancelTask,
+    Failure,
+    FromSubmitter,
+    ReturnTasks,
+    RunTasks,
+    TaskAnswer,
+    TasksDone,
+    TasksReturned,
+    TaskWaits,
+)
 from rustray.wire.page import LeasePage
-from tests.simulation.clients import Session, value
+from tests.simulation.clients import Session
 from tests.simulation.clock import VirtualLoop
 from tests.simulation.machine import Connection
 
@@ -61,8 +71,8 @@ class SimulatedWorker:
         )
         self.session.on_welcome = self._on_welcome
         self.leases: dict[int, _Lease] = {}
-        self.queue: deque[tuple[_Lease, Message]] = deque()
-        self.current: tuple[_Lease, Message] | None = None
+        self.queue: deque[tuple[_Lease, Call]] = deque()
+        self.current: tuple[_Lease, Call] | None = None
         self.blocked = False
         self.actor: bytes | None = None
         self.incarnation = 0
@@ -90,7 +100,7 @@ class SimulatedWorker:
 
     def _on_serve(self, lease: int, client: int, *_resources: Any) -> None:
         kernel = self.cluster.kernel
-        connection = Connection(kernel.socket(self.session.fd()))
+        connection = Connection(kernel.socket(self.session.fd()), FromSubmitter)
         at = _Lease(lease, client, connection, LeasePage.received(self.session.fd(), writable=True))
         self.leases[lease] = at
         self.session.reactor.add(
@@ -131,34 +141,37 @@ class SimulatedWorker:
 
     # -- messages of clients
 
-    def _on_messages(self, lease: _Lease, messages: list[Message]) -> None:
-        for op, *fields in messages:
-            if op == "run":
-                (tasks,) = fields
-                if self.blocked and self.actor is None:
-                    lease.connection.send([("blocked",), ("returned", [task[0] for task in tasks])])
-                else:
-                    self.queue.extend((lease, task) for task in tasks)
-            elif op == "return_tasks":
-                self._give_back(lease)
-            elif op == "cancel":
-                self._cancel(lease, fields[0])
+    def _on_messages(self, lease: _Lease, messages: list[FromSubmitter]) -> None:
+        for message in messages:
+            match message:
+                case RunTasks() if self.blocked and self.actor is None:
+                    lease.connection.send(
+                        [TaskWaits(True), TasksReturned([call.number for call in message.calls])]
+                    )
+                case RunTasks():
+                    self.queue.extend((lease, call) for call in message.calls)
+                case ReturnTasks():
+                    self._give_back(lease)
+                case CancelTask():
+                    self._cancel(lease, message.number)
         self._next()
 
     def _give_back(self, lease: _Lease | None) -> None:
         back: dict[int, list[int]] = {}
         for at, task in self.queue:
             if lease is None or at is lease:
-                back.setdefault(at.number, []).append(task[0])
+                back.setdefault(at.number, []).append(task.number)
         self.queue = deque(at for at in self.queue if lease is not None and at[0] is not lease)
         for number, tasks in back.items():
-            self.leases[number].connection.send([("returned", tasks)])
+            self.leases[number].connection.send([TasksReturned(tasks)])
 
     def _cancel(self, lease: _Lease, number: int) -> None:
         for at in list(self.queue):
-            if at[0] is lease and at[1][0] == number:
+            if at[0] is lease and at[1].number == number:
                 self.queue.remove(at)
-                self._answer(at, (number, ERROR, pack_system_error(TaskCancelledError("it"))), 0.0)
+                self._answer(
+                    at, TaskAnswer(number, Failure(pack_system_error(TaskCancelledError("it")))), 0.0
+                )
 
     def _on_closed(self, lease: _Lease) -> None:
         self.leases.pop(lease.number, None)
@@ -175,9 +188,9 @@ class SimulatedWorker:
                 self.die(0)
             return
         lease, task = self.current = self.queue.popleft()
-        lease.page.begin(task[0])
-        kind, seconds, more = marshal.loads(task[2])
-        self.cluster.checks.on_started(self, lease.client, task)
+        lease.page.begin(task.number)
+        kind, seconds, more = marshal.loads(task.args)
+        self.cluster.checks.on_started(self, lease.client, task.number)
         self.loop.call_later(seconds, self._end, kind, seconds, more)
 
     def _end(self, kind: str, seconds: float, more: Any) -> None:
@@ -187,16 +200,17 @@ class SimulatedWorker:
         - "nest": submit a task and wait for it. "call": call an actor and wait for it. "exit": end the actor.
         """
         assert self.current is not None
-        number = self.current[1][0]
+        number = self.current[1].number
         if kind == "crash":
             self.die(1)
         elif kind == "exit":
             self.session.send(("actor_ended", self.actor, "it called exit_actor()"))
-            self._answer(self.current, (number, *value(self._me())), seconds)
+            self._answer(self.current, TaskAnswer(number, marshal.dumps(self._me())), seconds)
             self.die(0)
         elif kind == "error":
             self._finish(
-                (number, ERROR, pack_system_error(TaskCancelledError("an error of the task"))), seconds
+                TaskAnswer(number, Failure(pack_system_error(TaskCancelledError("an error of the task")))),
+                seconds,
             )
         elif kind == "nest":
             key, spec, work, retries = more
@@ -209,7 +223,7 @@ class SimulatedWorker:
             self._block()
             self.session.call(channel, work, 0, lambda _ok, _value: self._unblock(seconds))
         else:
-            self._finish((number, *value(self._me())), seconds)
+            self._finish(TaskAnswer(number, marshal.dumps(self._me())), seconds)
 
     def _me(self) -> tuple[int, int]:
         return self.client, self.incarnation
@@ -219,7 +233,7 @@ class SimulatedWorker:
         if self.actor is None:
             self._give_back(None)
             for lease in self.leases.values():
-                lease.connection.send([("blocked",)])
+                lease.connection.send([TaskWaits(True)])
         self.session.send(("blocked",))
 
     def _unblock(self, seconds: float) -> None:
@@ -233,15 +247,15 @@ class SimulatedWorker:
         self.session.send(("unblocked",))
         if self.actor is None:
             for lease in self.leases.values():
-                lease.connection.send([("unblocked",)])
+                lease.connection.send([TaskWaits(False)])
         assert self.current is not None
-        self._finish((self.current[1][0], *value(self._me())), seconds)
+        self._finish(TaskAnswer(self.current[1].number, marshal.dumps(self._me())), seconds)
 
-    def _finish(self, result: tuple[Any, ...], seconds: float) -> None:
+    def _finish(self, result: TaskAnswer, seconds: float) -> None:
         assert self.current is not None
         at, self.current = self.current, None
         self._answer(at, result, seconds)
         self._next()
 
-    def _answer(self, at: tuple[_Lease, Message], result: tuple[Any, ...], seconds: float) -> None:
-        at[0].connection.send([("done", [result], seconds)])
+    def _answer(self, at: tuple[_Lease, Call], result: TaskAnswer, seconds: float) -> None:
+        at[0].connection.send([TasksDone([result], seconds)])

@@ -8,12 +8,14 @@ from types import SimpleNamespace
 from typing import Any
 
 from rustray.client.functions import Code
+from rustray.client.node_backend import NodeBackend
 from rustray.client.reactor import NEVER
-from rustray.client.records import ERROR, VALUE
+from rustray.client.records import ERROR
 from rustray.client.session import Session
 from rustray.client.task_queue import SchedulingClass
 from rustray.errors import error_packing
 from rustray.wire.frames import Connection
+from rustray.wire.messages.tasks import FromSubmitter, RunTasks, TaskAnswer, TasksDone, ToSubmitter
 from rustray.wire.page import LeasePage, new_page
 
 KEY, CODE = b"class", b"code"
@@ -39,31 +41,28 @@ class Worker:
         self.lease = lease
         self.worker = 1000 + lease
         self.bench = bench
-        self.connection = Connection(theirs)
-        bench.session.leases.on_lease(KEY, lease, self.worker, ours.detach(), fd)
+        self.connection = Connection(theirs, FromSubmitter)
+        bench.leases.on_lease(KEY, lease, self.worker, ours.detach(), fd)
 
     def received(self) -> list[int]:
         """Return the numbers of the tasks that have arrived since the last call."""
-        found = []
-        for op, *fields in self.connection.receive():
-            if op == "run":
-                found += [task[0] for task in fields[0]]
-        return found
+        batches = (message for message in self.connection.receive() if isinstance(message, RunTasks))
+        return [call.number for batch in batches for call in batch.calls]
 
     def start(self, number: int) -> None:
         self.page.begin(number)
 
-    def send(self, *messages: tuple[Any, ...]) -> None:
+    def send(self, *messages: ToSubmitter) -> None:
         self.connection.send(messages)
         self.bench.turn()
 
     def answer(self, *numbers: int, seconds: float = 0.0) -> None:
-        self.send(("done", [(number, VALUE, b"result") for number in numbers], seconds))
+        self.send(TasksDone([TaskAnswer(number, b"result") for number in numbers], seconds))
 
     def die(self, kind: str = "signal") -> None:
         self.connection.close()
         self.bench.turn()
-        self.bench.session.leases.on_lease_lost(self.lease, kind, "ended")
+        self.bench.leases.on_lease_lost(self.lease, kind, "ended")
 
 
 class Bench:
@@ -71,11 +70,13 @@ class Bench:
 
     def __init__(self) -> None:
         ours, self.node = socket.socketpair()
-        self.session = Session(ours, None)
+        self.backend = NodeBackend(ours)
+        self.session = Session(self.backend)
+        self.leases = self.backend.leases
         self.session.reactor._next_tick = NEVER  # tests call `tick` themselves
         self.to_node = Connection(self.node)
         spec = {"name": "f", "resources": {"CPU": 1.0}, "runtime_env": None, "env_key": b""}
-        self.target = self.session.leases.scheduling_class(KEY, Code(CODE, b"", "f"), spec)
+        self.target = self.leases.scheduling_class(KEY, Code(CODE, b"", "f"), spec)
         self.workers: list[Worker] = []
         self.refs: list[Any] = []
 
@@ -86,7 +87,7 @@ class Bench:
 
     def submit(self, count: int = 1, retries: int = 0) -> list[Any]:
         submit = self.session.tasks.submit
-        refs = [submit(self.target, CODE, (), {}, 1, retries, None, nothing) for _ in range(count)]
+        refs = [submit(self.target, "", (), {}, 1, retries, None, nothing) for _ in range(count)]
         self.refs += refs
         return [ref._entry for ref in refs]
 

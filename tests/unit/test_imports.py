@@ -66,7 +66,7 @@ def graph() -> grimp.ImportGraph:
     files = {module_name(path): path for path in PACKAGE.rglob("*.py")}
     del (
         files["rustray.engines"],
-        files["rustray.engines.session"],
+        files["rustray.engines.backend"],
     )  # the engines still import each other by name
     for module, path in files.items():
         for name in {*BY_NAME.get(module, ()), *MODULE_IN_TEXT.findall(path.read_text())} & files.keys():

@@ -57,7 +57,7 @@ def test_an_actor_does_not_replace_a_worker_that_owns_objects(tmp_path: Path) ->
         return os.getpid(), held.remote()
 
     pid, ref = rustray.get(later.remote())
-    eventually(lambda: not current().leases._leases)  # the worker is idle
+    eventually(lambda: not current().backend.leases._leases)  # the worker is idle
     mortal = Mortal.options(num_cpus=0).remote()
     assert rustray.get(mortal.pid.remote()) != pid
     rustray.kill(mortal)

@@ -28,7 +28,7 @@ def drop_functions_at_once(monkeypatch):
 
 
 def wait_until_dropped(function):
-    cache = current().leases.cache
+    cache = current().backend.leases.cache
     eventually(lambda: cache.get(function._target[1].key) is None)
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from rustray.api.progress import Count, TaskCounter, _refs, bar, seconds_left, work_left
 from rustray.client.losses import cancelled
-from rustray.client.records import ERROR, VALUE, Entry, Task
+from rustray.client.records import ERROR, VALUE, Entry, Task, TaskState
 from rustray.console import bars, output
 from rustray.console.bars import Bar, draw_bar
 from rustray.console.output import Output, Terminal
@@ -42,7 +42,7 @@ def test_the_pace_is_used_if_a_run_time_is_unknown() -> None:
 
 
 def a_task(number: int, name: str, where: Any = None) -> tuple[Any, Task]:
-    task = Task(number, scheduling_class(name), b"", b"", 1, 0, None)
+    task = Task(number, scheduling_class(name))
     task.sent_to = where
     entry = Entry(bytes(16), True, task)
     task.entries = (entry,)
@@ -50,7 +50,7 @@ def a_task(number: int, name: str, where: Any = None) -> tuple[Any, Task]:
 
 
 def test_tasks_are_counted_by_their_states() -> None:
-    lease = SimpleNamespace(page=SimpleNamespace(started=2))
+    lease = SimpleNamespace(run_s=lambda task: 0.0 if task.number == 2 else None)
     tasks = [a_task(1, "f", lease), a_task(2, "f", lease), a_task(3, "f")]
     tasks += [a_task(4, "g"), a_task(5, "g"), a_task(6, "g")]
     session: Any = SimpleNamespace(objects=SimpleNamespace(lock=threading.RLock()))
@@ -186,11 +186,11 @@ def test_a_bar_closes_with_its_task() -> None:
     taken: list[tuple[str, str]] = []
     session_output = Output(lambda kind, text, *_whose: taken.append((kind, text)))
     _ref, task = a_task(1, "f")
-    session_output.take(task, bars.SHOW, json.dumps(bars.bar_content("a", "a 1", "<p>", False)), 1, 7)
-    session_output.take(task, bars.SHOW, json.dumps({"data": {"text/plain": "other"}}), 1, 7)
+    session_output.take(task, bars.SHOW, json.dumps(bars.bar_content("a", "a 1", "<p>", False)), 7)
+    session_output.take(task, bars.SHOW, json.dumps({"data": {"text/plain": "other"}}), 7)
     session_output.tick()
     assert len(taken) == 2
-    task.entries[0].settle(ERROR, b"")
+    task.move(TaskState.FAILED)
     session_output.tick()
     session_output.tick()
     kind, text = taken[-1]

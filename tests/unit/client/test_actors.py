@@ -11,8 +11,9 @@ from typing import Any
 import pytest
 
 from rustray.client.actors import ActorChannel
-from rustray.client.records import VALUE
+from rustray.client.records import Task
 from rustray.wire.frames import Connection, ConnectionClosed, Message
+from rustray.wire.messages.tasks import FromSubmitter, TaskAnswer, TasksDone, ToSubmitter
 from rustray.wire.page import LeasePage, new_page
 
 ACTOR, FIRST, SECOND = b"actor", 7, 8
@@ -42,32 +43,25 @@ class Bench:
             lock=threading.RLock(),
             reactor=self.reactor,
             send=self.sent.append,
-            tasks=SimpleNamespace(take_value=lambda task, _value: self.done.append(task.number)),
+            tasks=SimpleNamespace(take_answer=lambda task, _answer, _worker: self.done.append(task.number)),
             objects=SimpleNamespace(pin=lambda _entries: None, unpin=lambda _entries: None),
         )
         handle = {"name": "A", "concurrent": False, "out_of_order": False, "limits": {"": 1}, "methods": {}}
         self.channel = ActorChannel(actors, SimpleNamespace(id=ACTOR, count=1), handle)  # type: ignore[arg-type]
 
     def call(self, number: int) -> None:
-        task = SimpleNamespace(
-            number=number,
-            cancelled=False,
-            missing=0,
-            weight=1,
-            sent_to=None,
-            retries=-1,
-            function="work",
-            submitted=0.0,
-            message=lambda: number,
-        )
-        self.channel.enqueue(task)  # type: ignore[arg-type]
+        self.channel.enqueue(Task(number, self.channel, "work", retries=-1))
         self.channel.dispatch()
 
     def up(self, worker: int) -> Connection:
         """Connect the channel to the actor. Return the actor's end of the connection."""
         ours, theirs = socket.socketpair()
-        self.channel.on_channel(worker, Connection(ours), LeasePage.received(new_page()))
-        return Connection(theirs)
+        self.channel.on_channel(worker, Connection(ours, ToSubmitter), LeasePage.received(new_page()))
+        return Connection(theirs, FromSubmitter)
+
+
+def received(connection: Connection) -> list[int]:
+    return [call.number for batch in connection.receive() for call in batch.calls]
 
 
 def test_calls_wait_for_the_actor_and_for_the_restarted_one() -> None:
@@ -75,13 +69,13 @@ def test_calls_wait_for_the_actor_and_for_the_restarted_one() -> None:
     bench.call(1)
     assert bench.sent == [("connect_actor", ACTOR, 0)]
     first = bench.up(FIRST)
-    assert first.receive() == [("run", [1])]
+    assert received(first) == [1]
     first.close()
     bench.reactor.closed[0]()
     assert bench.sent[1:] == [("connect_actor", ACTOR, FIRST)]
     [waiting] = bench.channel.queue
     assert bench.channel.describe(waiting)["state"] == "waiting for its actor"
-    assert bench.up(SECOND).receive() == [("run", [1])]
+    assert received(bench.up(SECOND)) == [1]
 
 
 def test_the_actor_restarts_before_the_end_of_its_connection_is_read() -> None:
@@ -89,11 +83,11 @@ def test_the_actor_restarts_before_the_end_of_its_connection_is_read() -> None:
     first = bench.up(FIRST)
     bench.call(1)
     bench.call(2)
-    first.send([("done", [(1, VALUE, b"")], 0.0)])
+    first.send([TasksDone([TaskAnswer(1, b"")], 0.0)])
     first.close()
     second = bench.up(SECOND)
     assert bench.done == [1]
-    assert second.receive() == [("run", [2])]
+    assert received(second) == [2]
     bench.reactor.closed[0]()  # the end of the old connection no longer has an effect
     assert bench.channel.connected and list(bench.channel.in_flight) == [2]
     assert bench.sent == []
@@ -105,7 +99,7 @@ def test_the_last_result_releases_the_last_handle_of_a_restarted_actor() -> None
     bench.call(1)
     objects: Any = bench.channel._actors.objects
     objects.unpin = lambda _entries: bench.channel.disconnect()  # the last handle is released
-    first.send([("done", [(1, VALUE, b"")], 0.0)])
+    first.send([TasksDone([TaskAnswer(1, b"")], 0.0)])
     first.close()
     second = bench.up(SECOND)
     assert bench.done == [1] and not bench.channel.connected

@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from rustray.client.cancellation import unfinished_tasks
 from rustray.client.task_queue import SchedulingClass, bind_to_nodes, bring_forward, bytes_by_node
 
 
@@ -26,7 +25,7 @@ class Task(SimpleNamespace):
         super().__init__(**vars(task(1)), queue=queue)
 
     def __getattribute__(self, name: str) -> Any:
-        if name in ("number", "deps", "bound", "cancelled"):
+        if name in ("number", "deps", "bound", "cancelled", "ended"):
             super().__getattribute__("queue").append(task(9))
         return super().__getattribute__(name)
 
@@ -45,15 +44,8 @@ def test_a_queue_can_be_read_while_another_thread_appends(target: SchedulingClas
     assert bytes_by_node(queue) is None
     assert bind_to_nodes(queue, {1: 1}) == {}
     bring_forward(queue, 1)
-    assert target.find(2) is queue[1]
+    assert queue[1] in target.unfinished()
     assert target.describe(queue[1])["position"] == 2
-    session: Any = SimpleNamespace(
-        objects=SimpleNamespace(lock=threading.RLock()),
-        leases=SimpleNamespace(classes=lambda: [target]),
-        actors=SimpleNamespace(channels=list),
-        tasks=SimpleNamespace(arguments=SimpleNamespace(waiting={})),
-    )
-    assert {1, 2} <= {task.number for task in unfinished_tasks(session)}
 
 
 def test_a_task_that_is_added_while_the_queue_is_emptied_stays(target: SchedulingClass) -> None:

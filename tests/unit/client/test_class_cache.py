@@ -16,6 +16,7 @@ from rustray.client.functions import Code
 from rustray.client.leases import UNUSED_S
 from rustray.metrics.functions import Owned
 from rustray.serialization import serialize_code
+from rustray.wire.messages.tasks import RunTasks, UseFunction
 from rustray.worker import function_cache
 from tests.support.leases import KEY, Bench, numbers
 
@@ -28,19 +29,17 @@ def bench() -> Iterator[Bench]:
 
 
 def test_reports_include_all_classes(bench: Bench) -> None:
-    leases = bench.session.leases
+    leases = bench.leases
     for at in range(35):
         leases.scheduling_class(b"%d" % at, Code(b"g", b"", f"g{at}"), {}).metrics.retried += 1
     bench.submit()
     session = bench.session
-    reporter = MetricsReporter(
-        session.send, session.objects.lock, session.tasks, session.leases, session.actors
-    )
+    reporter = MetricsReporter(session.send, session.objects.lock, session.tasks, bench.leases, list)
     retried: Counter[str] = Counter()
     for _ in range(2):
         bench.to_node.receive()
         reporter.report()
-        bench.session.flush()
+        bench.backend.connection.flush()
         ((rows,),) = (fields for op, *fields in bench.to_node.receive() if op == "tasks_owned")
         reports = [Owned._make(row) for row in rows]
         assert sum(row.waiting for row in reports if row.name == "f") == 1
@@ -49,7 +48,7 @@ def test_reports_include_all_classes(bench: Bench) -> None:
 
 
 def classes(bench: Bench, count: int) -> list[Any]:
-    made = bench.session.leases.scheduling_class
+    made = bench.leases.scheduling_class
     return [made(b"%d" % at, Code(b"code %d" % at, b"", f"g{at}"), {"name": f"g{at}"}) for at in range(count)]
 
 
@@ -60,8 +59,8 @@ def class_messages(bench: Bench) -> list[tuple[Any, ...]]:
 
 def look(bench: Bench, seconds: float = UNUSED_S + 1.0) -> None:
     """Check the cache some seconds later."""
-    with bench.session.leases.lock:
-        bench.session.leases.cache.tick(time.monotonic() + seconds)
+    with bench.leases.lock:
+        bench.leases.cache.tick(time.monotonic() + seconds)
 
 
 @pytest.fixture
@@ -78,7 +77,7 @@ class TestUnusedClasses:
         bench.to_node.receive()
         look(bench)
         monkeypatch.setattr(leases, "CLASSES_KEPT", 1)
-        bench.session.leases.cache._due = 0.0
+        bench.leases.cache._due = 0.0
         look(bench, 0.0)
         assert class_messages(bench) == []
         look(bench)
@@ -100,12 +99,12 @@ class TestUnusedClasses:
         kept = classes(bench, 2)
         (entry,) = bench.submit()
         look(bench)
-        assert bench.session.leases.cache.get(KEY) is not None
+        assert bench.leases.cache.get(KEY) is not None
         worker = bench.worker()
         assert worker.received() == numbers([entry])
-        bench.session.leases.cache._due = 0.0
+        bench.leases.cache._due = 0.0
         look(bench)
-        assert bench.session.leases.cache.get(KEY) is not None
+        assert bench.leases.cache.get(KEY) is not None
         assert kept
 
     @pytest.mark.usefixtures("few")
@@ -113,7 +112,7 @@ class TestUnusedClasses:
         classes(bench, 2)
         bench.target.demand = 1  # so that the submitting thread does not ask for a worker
         bench.submit()
-        with bench.session.leases.lock:
+        with bench.leases.lock:
             bench.target.lower_demand()
         assert bench.target.demand == 1
 
@@ -121,9 +120,9 @@ class TestUnusedClasses:
     def test_their_code_is_sent_again(self, bench: Bench) -> None:
         worker = bench.worker()
         bench.submit()
-        assert [op for op, *_ in worker.connection.receive()] == ["function", "run"]
+        assert list(map(type, worker.connection.receive())) == [UseFunction, RunTasks]
         worker.answer(bench.refs[0]._entry.task.number)
-        bench.session.leases.on_revoke(worker.lease)
+        bench.leases.on_revoke(worker.lease)
         classes(bench, 2)
         look(bench)
         assert KEY in class_messages(bench)[-1][1]
@@ -143,14 +142,14 @@ class TestUnusedClasses:
         made = classes(bench, 3)
         captured = weakref.ref(made[0])
         look(bench)
-        assert bench.session.leases.scheduling_class(b"0", made[0].code, {}) is made[0]
+        assert bench.leases.scheduling_class(b"0", made[0].code, {}) is made[0]
         del made
         assert captured() is None
 
 
 def test_a_class_with_large_code_is_forgotten_when_its_function_is_gone(bench: Bench) -> None:
     code = Code(b"large", bytes(leases.LARGE_CODE_BYTES), "f")
-    target = bench.session.leases.scheduling_class(b"large", code, {})
+    target = bench.leases.scheduling_class(b"large", code, {})
     bench.to_node.receive()
     look(bench, 10.0)
     look(bench, 20.0)
@@ -167,7 +166,7 @@ def test_a_worker_keeps_the_latest_functions(monkeypatch: pytest.MonkeyPatch) ->
     for key in (b"1", b"2", b"1", b"3"):
         functions.add(key, code, key.decode(), b"class", 1)
         assert functions.load(key)(-1) == 1
-    assert [functions.name_of(key) for key in (b"1", b"2", b"3")] == ["1", str(b"2"), "3"]
+    assert list(functions._functions) == [b"1", b"3"]
 
 
 def test_a_worker_removes_a_function_after_its_last_class_and_lease() -> None:
@@ -179,4 +178,4 @@ def test_a_worker_removes_a_function_after_its_last_class_and_lease() -> None:
         functions.forget([class_key])
         assert not functions.remove_unused() and functions.load(b"key") is abs
     functions.end_lease(1)
-    assert functions.remove_unused() and functions.name_of(b"key") != "abs"
+    assert functions.remove_unused() and not functions._functions

@@ -46,8 +46,8 @@ def test_a_sent_task_has_the_number_of_tasks_before_it(bench: Bench) -> None:
     worker.start(entries[1].task.number)
     worker.answer(entries[0].task.number)
     assert [of(bench, e)["state"] for e in entries] == ["done", "running", "sent"]
-    bench.session.leases.tick(100.0)
-    bench.session.leases.on_suspended(worker.lease, True)
+    bench.leases.tick(100.0)
+    bench.leases.on_suspended(worker.lease, True)
     assert of(bench, entries[1])["suspended"] and of(bench, entries[2])["behind"] == 1
 
 
@@ -57,7 +57,7 @@ def test_a_queued_task_has_the_run_time_of_the_tasks_before_it(
     entries, workers = bench.submit(4), [bench.worker(), bench.worker()]
     assert of(bench, entries[3])["ran_s"] == 0.0
     begun = time.monotonic()
-    bench.session.leases.tick(begun)
+    bench.leases.tick(begun)
     monkeypatch.setattr(time, "monotonic", lambda: begun + 5.0)
     assert of(bench, entries[3])["ran_s"] == 5.0
     workers[0].answer(entries[0].task.number, seconds=5.0)  # the worker starts another task

@@ -18,7 +18,16 @@ from rustray.errors import (
     TaskCancelledError,
     error_packing,
 )
-from tests.support.leases import CODE, KEY, Bench, Worker, error_of, nothing, numbers, prefetched
+from rustray.wire.messages.tasks import (
+    CancelTask,
+    Failure,
+    ReturnTasks,
+    TaskAnswer,
+    TasksDone,
+    TasksReturned,
+    TaskWaits,
+)
+from tests.support.leases import KEY, Bench, Worker, error_of, nothing, numbers, prefetched
 
 
 @pytest.fixture
@@ -47,7 +56,7 @@ def test_cancelled_tasks_lower_the_demand(bench: Bench) -> None:
     assert bench.target.queued == 1 and [task.number for task in bench.target.queue] == [tasks[3].number]
     cancel(tasks[3], False, True)
     assert bench.target.queued == 0 and bench.demands()[-1] == 0
-    assert not bench.session.leases.waiting
+    assert not bench.leases.waiting
     bench.submit()
     assert bench.demands() == [1]
 
@@ -55,7 +64,7 @@ def test_cancelled_tasks_lower_the_demand(bench: Bench) -> None:
 def test_the_demand_falls_to_the_number_of_tasks(bench: Bench) -> None:
     bench.submit(5)
     assert bench.demands()[-1] == 8
-    bench.session.metrics.report()
+    bench.session.backend.metrics.report()
     assert bench.demands() == [5]
 
 
@@ -106,7 +115,7 @@ def test_cancelled_tasks_do_not_count_for_the_run_time(bench: Bench) -> None:
     bench.session.tasks.cancel(entry.task, False, True)
     assert entry.state == PENDING  # the task is running, so it is not failed at once
     stopped = error_packing.pack_system_error(TaskCancelledError("stopped"))
-    worker.send(("done", [(entry.task.number, ERROR, stopped)], 0.4))
+    worker.send(TasksDone([TaskAnswer(entry.task.number, Failure(stopped))], 0.4))
     assert bench.target.metrics.cancelled == 1 and bench.target.run_times.estimate == 2.0
     assert bench.target.run_times.take() == (1, 2.0)
 
@@ -118,14 +127,14 @@ def test_run_times_are_reported_twice_a_second_and_at_the_end(bench: Bench) -> N
     worker, now = bench.worker(), time.monotonic()
     for _ in range(3):
         worker.answer(*numbers(bench.submit()), seconds=2.0)
-        bench.session.leases.tick(now)
+        bench.leases.tick(now)
     assert reports() == [[(KEY, 1, 2.0)]]
-    bench.session.leases.tick(now + 1.0)
+    bench.leases.tick(now + 1.0)
     assert reports() == [[(KEY, 2, 4.0)]]
     worker = bench.worker()
     worker.answer(*numbers(bench.submit()), seconds=2.0)
-    bench.session.leases.report_run_times()
-    bench.session.leases.report_run_times()
+    bench.leases.report_run_times()
+    bench.leases.report_run_times()
     assert reports() == [[(KEY, 1, 2.0)]]
 
 
@@ -133,10 +142,10 @@ def test_a_blocked_worker_gets_no_tasks(bench: Bench) -> None:
     entries = bench.submit(2)
     worker = bench.worker()
     worker.received()
-    worker.send(("blocked",))
+    worker.send(TaskWaits(True))
     worker.answer(entries[0].task.number)
     assert worker.received() == []
-    worker.send(("unblocked",))
+    worker.send(TaskWaits(False))
     assert worker.received() == numbers(entries[1:])
 
 
@@ -148,7 +157,7 @@ def test_returned_tasks_go_to_another_worker_in_their_order(bench: Bench) -> Non
     entries = bench.submit(4)
     sent = one.received()
     one.start(sent[0])
-    one.send(("blocked",), ("returned", sent[1:]))
+    one.send(TaskWaits(True), TasksReturned(sent[1:]))
     two = bench.worker()
     assert sorted(two.received()) == sorted(sent[1:] + [n for n in numbers(entries) if n not in sent])
 
@@ -165,7 +174,7 @@ def test_a_repeated_result_is_ignored(bench: Bench) -> None:
 def test_a_revoked_lease_is_returned_when_it_is_empty(bench: Bench) -> None:
     entries = bench.submit()
     worker = bench.worker()
-    bench.session.leases.on_revoke(worker.lease)
+    bench.leases.on_revoke(worker.lease)
     assert ("return", worker.lease) not in bench.to_node.receive()
     worker.answer(*numbers(entries))
     assert ("return", worker.lease) in bench.to_node.receive()
@@ -187,18 +196,18 @@ class TestBusyWorkers:
         running, collected = worker.received(), bench.submit(50)
         assert len(running) == BUSY_TASKS and worker.received() == []
         worker.answer(running[0], seconds=1e-5)
-        ((_run, tasks),) = worker.connection.receive()
-        assert [task[0] for task in tasks] == numbers(collected) and bench.demands() == []
+        (batch,) = worker.connection.receive()
+        assert [call.number for call in batch.calls] == numbers(collected) and bench.demands() == []
 
     def test_collected_tasks_are_sent_in_the_next_tick(self, bench: Bench, worker: Worker) -> None:
         worker.received()
         collected = bench.submit(50)
-        bench.session.leases.tick(time.monotonic())
+        bench.leases.tick(time.monotonic())
         assert worker.received() == numbers(collected)
 
     def test_collected_tasks_get_other_workers_after_a_suspension(self, bench: Bench, worker: Worker) -> None:
         bench.submit(50)
-        bench.session.leases.on_suspended(worker.lease, True)
+        bench.leases.on_suspended(worker.lease, True)
         assert bench.demands() == [64]
 
     def test_tasks_fail_after_the_end_of_the_session(self, bench: Bench, worker: Worker) -> None:
@@ -211,7 +220,7 @@ def test_waiting_tasks_are_divided_into_one_message_for_each_worker(bench: Bench
     bench.submit(102)
     (first,), _second = (worker.received() for worker in workers)
     workers[0].answer(first, seconds=1e-5)
-    assert [[len(tasks) for _run, tasks in worker.connection.receive()] for worker in workers] == [[50], [50]]
+    assert [[len(batch.calls) for batch in worker.connection.receive()] for worker in workers] == [[50], [50]]
 
 
 class TestCancel:
@@ -225,7 +234,7 @@ class TestCancel:
         entries = bench.submit()
         worker = bench.worker()
         bench.session.tasks.cancel(entries[0].task, False, True)
-        assert ("cancel", entries[0].task.number, True) in worker.connection.receive()
+        assert CancelTask(entries[0].task.number, True) in worker.connection.receive()
         assert entries[0].state == PENDING
 
     def test_force_kills_the_worker_only_if_the_task_has_started(self, bench: Bench) -> None:
@@ -233,7 +242,7 @@ class TestCancel:
         worker = bench.worker()
         task = entries[0].task
         bench.session.tasks.cancel(task, True, True)
-        assert ("cancel", task.number, True) in worker.connection.receive()
+        assert CancelTask(task.number, True) in worker.connection.receive()
         worker.start(task.number)
         bench.session.tasks.cancel(task, True, True)
         assert any(message[:2] == ("kill_worker", 1001) for message in bench.to_node.receive())
@@ -247,26 +256,26 @@ class TestIdleLeases:
         worker = bench.worker()
         worker.answer(*numbers(entries))
         now = time.monotonic()
-        bench.session.leases.on_alarm(now + OFFER_AFTER_S + 0.01)
+        bench.leases.on_alarm(now + OFFER_AFTER_S + 0.01)
         assert bench.demands() == [1, 0]
-        bench.session.leases.tick(now + RETURN_AFTER_S + 0.01)
+        bench.leases.tick(now + RETURN_AFTER_S + 0.01)
         assert ("return", worker.lease) in bench.to_node.receive()
         assert bench.target.leases == [] and bench.target.idle == 0
 
     def test_are_offered_at_once_when_another_class_asks(self, bench: Bench) -> None:
         entries = bench.submit()
         bench.worker().answer(*numbers(entries))
-        other = bench.session.leases.scheduling_class(b"other", Code(b"g", b"", "g"), {})
-        bench.session.tasks.submit(other, CODE, (), {}, 1, 0, None, nothing)
+        other = bench.leases.scheduling_class(b"other", Code(b"g", b"", "g"), {})
+        bench.session.tasks.submit(other, "", (), {}, 1, 0, None, nothing)
         asked = [message[1:] for message in bench.to_node.receive() if message[0] == "demand"]
         assert asked == [(KEY, 1), (KEY, 0), (b"other", 1)]
 
     def test_are_counted_if_a_result_starts_another_task(self, bench: Bench) -> None:
-        ref = bench.session.tasks.submit(bench.target, CODE, (), {}, 1, 0, None, nothing)
+        ref = bench.session.tasks.submit(bench.target, "", (), {}, 1, 0, None, nothing)
         worker = bench.worker()
         submit = bench.session.tasks.submit
         for _step in range(5):
-            ref = submit(bench.target, CODE, (ref,), {}, 1, 0, None, nothing)
+            ref = submit(bench.target, "", (ref,), {}, 1, 0, None, nothing)
         for _step in range(6):
             worker.answer(*worker.received())
         assert ref._entry.state == VALUE and bench.target.idle == 1
@@ -276,14 +285,14 @@ def test_a_cancelled_task_does_not_fail_again(bench: Bench) -> None:
     first, _second = bench.submit(2)
     assert first.task is not None
     bench.session.tasks.cancel(first.task, False, True)
-    bench.session.leases.on_infeasible(KEY, "Missing: 1 GPU")
+    bench.leases.on_infeasible(KEY, "Missing: 1 GPU")
     assert (bench.target.metrics.cancelled, bench.target.metrics.failed) == (1, 1)
 
 
 def test_infeasible_tasks_fail_and_later_ones_ask_again(bench: Bench) -> None:
     entries = bench.submit(2)
     bench.demands()
-    bench.session.leases.on_infeasible(KEY, "Missing: 1 GPU")
+    bench.leases.on_infeasible(KEY, "Missing: 1 GPU")
     assert all(isinstance(error_of(entry), InfeasibleError) for entry in entries)
     assert bench.demands() == [0]
     bench.submit()
@@ -303,13 +312,13 @@ def test_tasks_behind_a_long_one_are_returned(bench: Bench) -> None:
     entries = prefetched(bench, slow)
     slow.start(numbers(entries)[0])
     now = time.monotonic()
-    bench.session.leases.tick(now)
+    bench.leases.tick(now)
     assert slow.connection.receive() == []  # the first task may have just started
-    bench.session.leases.tick(now)
-    assert slow.connection.receive() == [("return_tasks",)]
-    bench.session.leases.tick(now)
+    bench.leases.tick(now)
+    assert slow.connection.receive() == [ReturnTasks()]
+    bench.leases.tick(now)
     assert slow.connection.receive() == []
-    slow.send(("returned", numbers(entries)[1:]))
+    slow.send(TasksReturned(numbers(entries)[1:]))
     other = bench.worker()
     assert other.received() == numbers(entries)[1:]
     assert slow.received() == []
@@ -324,9 +333,9 @@ def test_a_worker_that_answers_keeps_its_tasks(bench: Bench) -> None:
     entries = prefetched(bench, worker)
     now = time.monotonic()
     for number in numbers(entries)[:5]:
-        bench.session.leases.tick(now)
+        bench.leases.tick(now)
         worker.answer(number)
-    assert ("return_tasks",) not in worker.connection.receive()
+    assert ReturnTasks() not in worker.connection.receive()
 
 
 def test_a_suspended_worker_is_killed_to_cancel_its_task(bench: Bench) -> None:
@@ -334,12 +343,12 @@ def test_a_suspended_worker_is_killed_to_cancel_its_task(bench: Bench) -> None:
     worker = bench.worker()
     worker.received()
     worker.start(entry.task.number)
-    bench.session.leases.on_suspended(worker.lease, True)
+    bench.leases.on_suspended(worker.lease, True)
     bench.to_node.receive()
     bench.session.tasks.cancel(entry.task, False, True)
     assert [message[:2] for message in bench.to_node.receive()] == [("kill_worker", 1000 + worker.lease)]
-    bench.session.leases.on_suspended(worker.lease, False)
-    bench.session.leases.on_suspended(99, True)  # the lease was returned in the meantime
+    bench.leases.on_suspended(worker.lease, False)
+    bench.leases.on_suspended(99, True)  # the lease was returned in the meantime
 
 
 def test_a_worker_is_killed_if_it_was_suspended_before_it_received_a_cancellation(bench: Bench) -> None:
@@ -349,5 +358,5 @@ def test_a_worker_is_killed_if_it_was_suspended_before_it_received_a_cancellatio
     worker.start(entry.task.number)
     bench.session.tasks.cancel(entry.task, False, True)
     bench.to_node.receive()
-    bench.session.leases.on_suspended(worker.lease, True)
+    bench.leases.on_suspended(worker.lease, True)
     assert [message[:2] for message in bench.to_node.receive()] == [("kill_worker", 1000 + worker.lease)]

@@ -7,6 +7,7 @@ from collections import deque
 from rustray.client.records import BLOCK, VALUE, Entry, Task
 from rustray.client.task_queue import FIRST_TASKS, bind_to_nodes, bring_forward, missing_arguments
 from rustray.model.ids import make_object_id, node_client
+from rustray.wire.messages.tasks import Pickled, Stored
 
 HERE, THERE, FAR = 1, 2, 3
 
@@ -18,7 +19,7 @@ def argument(number: int, home: int = HERE, made: int = 0, state: int = BLOCK) -
 
 
 def task(number: int, *arguments: Entry) -> Task:
-    made = Task(number, None, b"f", b"", 1, 0, None)
+    made = Task(number, None)
     made.deps = tuple(enumerate(arguments))
     return made
 
@@ -28,9 +29,9 @@ def test_missing_arguments_of_a_node() -> None:
     wants = task(1, here, there, small)
     assert missing_arguments(wants, HERE) == [there.id]
     assert missing_arguments(wants, THERE) == [here.id]
-    wants.args = (BLOCK, here.id)  # large arguments are stored together as one object
+    wants.args = Stored(here.id)  # large arguments are stored together as one object
     assert missing_arguments(wants, FAR) == [here.id, there.id, here.id]
-    wants.args = (b"pickle", (b"buffer",))
+    wants.args = Pickled(b"pickle", (b"buffer",))
     assert missing_arguments(wants, HERE) == [there.id]
 
 

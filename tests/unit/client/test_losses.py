@@ -14,6 +14,7 @@ from rustray.errors import (
     WorkerCrashedError,
     WorkerExitedError,
 )
+from rustray.wire.messages.tasks import TaskAnswer, TasksDone
 from tests.support.leases import Bench, error_of, numbers, prefetched
 
 
@@ -72,8 +73,8 @@ class TestDeath:
         entries = bench.submit()
         worker = bench.worker()
         worker.start(entries[0].task.number)
-        worker.connection.send([("done", [(entries[0].task.number, VALUE, b"result")], 0.0)])
-        bench.session.leases.on_lease_lost(worker.lease, "signal", "ended")
+        worker.connection.send([TasksDone([TaskAnswer(entries[0].task.number, b"result")], 0.0)])
+        bench.leases.on_lease_lost(worker.lease, "signal", "ended")
         assert entries[0].state == VALUE
 
     def test_tasks_fail_if_no_worker_ever_starts_one(self, bench: Bench) -> None:

@@ -68,10 +68,10 @@ def test_the_blocks_of_several_values_are_requested_in_one_message(monkeypatch: 
     )
     blocks = values.Blocks(lambda *messages: sent.append(messages), requests, lambda *_: True)
     packed = [Packed(b"value %d" % number, [], []) for number in range(3)]
-    blocks.request(packed)
+    locations = blocks.write_results(packed)
     size = size_of(packed[0].pickle, [])
     assert sent == [tuple(("alloc", number, size, 1) for number in range(3))]
-    assert [blocks.write(one) for one in packed[:2]] == [(1, 0, size), (1, 4096, size)]
+    assert locations[:2] == [(1, 0, size), (1, 4096, size)]
     blocks.tick()
     blocks.tick()
     assert sent[1:] == [(("abandon", 1, 8192),)], "the unused block is returned once"

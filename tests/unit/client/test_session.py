@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from rustray.client.functions import Code
+from rustray.client.node_backend import NodeBackend
 from rustray.client.node_link import Reply, Requests
 from rustray.client.reactor import Awaited
 from rustray.client.records import BLOCK, ERROR, VALUE, Entry
@@ -24,7 +25,7 @@ from tests.support import eventually
 class Bench:
     def __init__(self) -> None:
         ours, theirs = socket.socketpair()
-        self.session = Session(ours, None)
+        self.session = Session(NodeBackend(ours))
         self.node = Connection(theirs)
         self._received: list[tuple[Any, ...]] = []
 
@@ -104,8 +105,8 @@ def test_scheduling_class_is_closed_if_the_session_has_ended(bench: Bench) -> No
     session = bench.session
     bench.node.close()
     eventually(lambda: session.ended is not None)
-    target = session.leases.scheduling_class(b"key", Code(b"f", b"", "f"), {})
-    ref = session.tasks.submit(target, b"f", (), {}, 1, 0, None, len)
+    target = session.backend.leases.scheduling_class(b"key", Code(b"f", b"", "f"), {})
+    ref = session.tasks.submit(target, "", (), {}, 1, 0, None, len)
     assert ref._entry.state == ERROR
 
 

@@ -23,7 +23,7 @@ class Node:
         link: Any = SimpleNamespace(check_open=lambda: None)
         reactor: Any = SimpleNamespace(poll_now=None, wait=lambda awaited, _timeout: awaited.ready)
         requests: Any = SimpleNamespace(sync=self._sync)
-        self.waits = UserWaits(link, reactor, requests, self._lend)
+        self.waits = UserWaits(link, reactor, requests, self._lend, reactor.wait)
 
     def _sync(self, _timeout: float | None) -> None:
         assert self.waits.for_node

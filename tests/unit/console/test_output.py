@@ -310,9 +310,9 @@ def test_the_first_lines_are_sent_at_once_and_a_flood_in_batches() -> None:
     channel = Channel(1, 2, sent, page, {}, None)
     for n in range(10):
         channel.log("stdout", f"{n}\n", 7)
-    assert [messages[0][2] for messages in sent.messages] == [f"{n}\n" for n in range(10)]
+    assert [messages[0].text for messages in sent.messages] == [f"{n}\n" for n in range(10)]
     for _ in range(100_000):
         channel.log("stdout", "line\n", 7)
     channel.flush()
     assert len(sent.messages) < 1000
-    assert "".join(messages[0][2] for messages in sent.messages).count("line\n") == 100_000
+    assert "".join(messages[0].text for messages in sent.messages).count("line\n") == 100_000

@@ -10,7 +10,7 @@ from tests.support import ROOT
 PROGRAM = """
 import atexit
 import rustray
-from rustray.engines import installed, session
+from rustray.engines import backend, installed
 
 class Engine:
     name, lend = "Test", None
@@ -23,7 +23,7 @@ class Engine:
     def close(self):
         print("the session ends")
 
-session.open_engine = Engine
+backend.open_engine = Engine
 rustray.init("ray")
 """
 

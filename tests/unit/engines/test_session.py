@@ -13,14 +13,15 @@ import pytest
 import rustray
 from rustray import serialization
 from rustray.api.connect import _attach
-from rustray.client.records import VALUE
-from rustray.client.session import current, set_current
-from rustray.engines import Call
+from rustray.client.session import Session, current, set_current
+from rustray.engines.backend import EngineBackend
 from rustray.engines.calls import SENT_ALONE
-from rustray.engines.session import EngineSession
+from rustray.engines.records import Job, Request, Status
 from rustray.errors import OptionError, TaskCancelledError, UnsupportedError, WorkerCrashedError
 from rustray.notebook.cell_client import earlier_clients
 from rustray.util import state
+from rustray.wire.messages.tasks import Plain, Printed, TaskAnswer
+from tests.support.task_invariants import checked_locks
 
 
 class Ref:
@@ -50,11 +51,11 @@ class InProcessEngine:
     def function(self, name: str, code: bytes, spec: Mapping[str, Any]) -> Any:
         return serialization.deserialize(code)
 
-    def submit(self, function: Any, payload: Any, needs: Sequence[Any], returns: int, retries: int) -> Call:
+    def submit(self, function: Any, payload: Any, needs: Sequence[Any], returns: int, retries: int) -> Job:
         self.sent.append(len(payload) if isinstance(payload, list) else 1)
         ref = Ref()
         self._work.put((function, payload, ref))
-        return Call(ref, ())
+        return Job(ref, ())
 
     def _run(self) -> None:
         while True:
@@ -79,9 +80,9 @@ class InProcessEngine:
     def when_done(self, ref: Ref, call: Callable[[Any], object]) -> None:
         threading.Thread(target=lambda: (ref.done.wait(), call(ref.outcome)), daemon=True).start()
 
-    def cancel(self, call: Call, force: bool, recursive: bool) -> None:
-        call.answer.outcome = TaskCancelledError()
-        call.answer.done.set()
+    def cancel(self, job: Job, force: bool, recursive: bool) -> None:
+        job.status.outcome = TaskCancelledError()
+        job.status.done.set()
 
     def error(self, error: BaseException, name: str) -> BaseException:
         return error
@@ -93,16 +94,19 @@ class InProcessEngine:
     def close(self) -> None: ...
 
 
-def status(function: Any, payload: Any, seconds: float = 1e-5) -> Any:
-    number, _key, args, *_others = payload[4]
-    positional, by_name = (args, {}) if isinstance(args, list) else serialization.deserialize(args)
-    value = serialization.serialize(function(*positional, **by_name)).pickle
-    return (
-        (number, VALUE, value),
+def status(function: Any, request: Request, seconds: float = 1e-5) -> Status:
+    call = request.call
+    assert isinstance(call.args, Plain)
+    answer = TaskAnswer(call.number, serialization.serialize(function(*call.args.values)).pickle)
+    return Status(
+        answer,
         {},
-        [("stdout", f"ran {number}\n", 1)],
+        [Printed("stdout", f"ran {call.number}\n", call.number, 1)],
         0,
-        (time.time(), seconds, "host", 1),
+        time.time(),
+        seconds,
+        "host",
+        1,
     )
 
 
@@ -117,13 +121,14 @@ def engine() -> Iterator[InProcessEngine]:
         "socket": "test://",
         "runtime_env": None,
     }
-    session = EngineSession(engine, info)
-    session.start()
-    _attach(session, log_to_driver=False)
-    yield engine
-    engine.gate.set()
-    set_current(None)
-    session.close()
+    with checked_locks():
+        session = Session(EngineBackend(engine, info))
+        session.start(0.0)
+        _attach(session, log_to_driver=False)
+        yield engine
+        engine.gate.set()
+        set_current(None)
+        session.close()
 
 
 @rustray.remote

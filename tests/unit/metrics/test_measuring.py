@@ -13,14 +13,13 @@ from typing import Any
 
 import pytest
 
-from rustray.client.records import TaskMetrics
+from rustray.client.records import Running, TaskMetrics
 from rustray.metrics.functions import Owned, Ran
 from rustray.metrics.histogram import SECONDS
 from rustray.metrics.task_events import BUDGET
 from rustray.node import monitor
 from rustray.node.metrics import HELD, MetricsCollector
 from rustray.node.monitor import GpuUsage, Rates
-from rustray.worker.channel import Running
 from rustray.worker.metrics import EVENTS, FUNCTIONS, LONG_S, RunMetrics
 from tests.support import eventually
 from tests.unit.metrics.test_functions import owned, ran

@@ -236,11 +236,12 @@ def test_process_with_too_many_open_files_receives_a_typed_error(pair: Pair) -> 
 
 WITHOUT_DESCRIPTORS = """
 import os, resource, socket
+from rustray.client.node_backend import NodeBackend
 from rustray.client.session import Session
 from rustray.wire.frames import Connection
 
 ours, theirs = socket.socketpair()
-session = Session(ours, None)
+session = Session(NodeBackend(ours))
 Connection(theirs).send([("lease", b"key", 1, 2)], fds=[0, 1])
 resource.setrlimit(resource.RLIMIT_NOFILE, (100, 100))
 try:

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
+from rustray.wire.schema import DictOf, Fields, ListOf, Maybe, MessageOf, Record, Row, Type
+
 from rustray.wire import schema
 from rustray.wire.messages import tables as messages
-from rustray.wire.schema import DictOf, Fields, ListOf, Maybe, MessageOf, Record, Row, Type
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "protocol.md"
 
@@ -37,13 +38,6 @@ SECTIONS: tuple[tuple[str, str, Mapping[str, Fields]], ...] = (
     ("Client to node", "A client is a driver or a worker.", messages.CLIENT_TO_NODE),
     ("Node to client", "", messages.NODE_TO_CLIENT),
     ("Node to worker", "", messages.NODE_TO_WORKER),
-    (
-        "Client to worker",
-        "The client that submits tasks or calls an actor has a socket to the worker. If the worker is on another node, "
-        "a relay connects them.",
-        messages.OWNER_TO_WORKER,
-    ),
-    ("Worker to client", "", messages.WORKER_TO_OWNER),
     (
         "First message of a node to a head",
         "The head answers with `joined` or `refused`. The code of `refused` is `not_leader`, `unable`, `removed`, "

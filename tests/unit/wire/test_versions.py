@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from rustray.client.node_backend import NodeBackend
 from rustray.client.session import Session
 from rustray.consensus.membership import MEMBER, HelloRefused, Membership
 from rustray.errors import ClusterStartError, VersionMismatchError
@@ -42,7 +43,7 @@ def test_error_names_both_versions() -> None:
 def connect(agent: NodeAgent, *hello: Any) -> Session:  # noqa: F811
     """Return a session after the node has received its first message."""
     ours, theirs = socket.socketpair()
-    session = Session(ours, hello)
+    session = Session(NodeBackend(ours, hello))
     agent.messages.on_accept(theirs)
     loop = agent.messages._loop
     for _ in range(3):

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from rustray.wire.frames import Connection
+from rustray.wire.messages.tasks import TaskAnswer, TasksDone, ToSubmitter
 from rustray.wire.page import LeasePage, new_page
 from rustray.worker.channel import FLUSH_S, MAX_BATCH, Channel
 
@@ -16,7 +17,7 @@ from rustray.worker.channel import FLUSH_S, MAX_BATCH, Channel
 @pytest.fixture
 def ends() -> Iterator[tuple[Channel, Connection]]:
     """The channel of a worker, and the connection of its submitter."""
-    worker, submitter = map(Connection, socket.socketpair())
+    worker, submitter = (Connection(sock, ToSubmitter) for sock in socket.socketpair())
     page = LeasePage.received(new_page(), writable=True)
     yield Channel(1, 2, worker, page, {}, None), submitter
     for end in (worker, submitter, page):
@@ -25,18 +26,18 @@ def ends() -> Iterator[tuple[Channel, Connection]]:
 
 def test_results_wait_until_their_tasks_have_run_long_enough(ends: tuple[Channel, Connection]) -> None:
     channel, submitter = ends
-    channel.answer((1,), FLUSH_S / 2)
+    channel.answer(TaskAnswer(1, b""), FLUSH_S / 2)
     assert submitter.receive() == []
-    channel.answer((2,), FLUSH_S / 2)
-    channel.answer((3,), FLUSH_S / 2)
-    assert submitter.receive() == [("done", [(1,), (2,)], FLUSH_S)]
+    channel.answer(TaskAnswer(2, b""), FLUSH_S / 2)
+    channel.answer(TaskAnswer(3, b""), FLUSH_S / 2)
+    assert submitter.receive() == [TasksDone([TaskAnswer(1, b""), TaskAnswer(2, b"")], FLUSH_S)]
 
 
 def test_a_full_batch_is_sent_at_once(ends: tuple[Channel, Connection]) -> None:
     channel, submitter = ends
     for number in range(MAX_BATCH + 1):
-        channel.answer((number,), 0.0)
-    assert [len(results) for _name, results, _seconds in submitter.receive()] == [MAX_BATCH]
+        channel.answer(TaskAnswer(number, b""), 0.0)
+    assert [len(done.answers) for done in submitter.receive()] == [MAX_BATCH]
 
 
 def test_no_result_is_lost_while_another_thread_sends(ends: tuple[Channel, Connection]) -> None:
@@ -45,7 +46,7 @@ def test_no_result_is_lost_while_another_thread_sends(ends: tuple[Channel, Conne
 
     def answer() -> None:
         for number in range(count):
-            channel.answer((number,), run_s)
+            channel.answer(TaskAnswer(number, b""), run_s)
 
     thread = threading.Thread(target=answer)
     thread.start()
@@ -55,5 +56,5 @@ def test_no_result_is_lost_while_another_thread_sends(ends: tuple[Channel, Conne
         channel.flush()
         is_sent = channel.connection.flush() and has_ended
         messages += submitter.receive_rest()
-    assert [number for _name, results, _seconds in messages for (number,) in results] == list(range(count))
-    assert all(seconds == len(results) * run_s for _name, results, seconds in messages)
+    assert [answer.number for done in messages for answer in done.answers] == list(range(count))
+    assert all(done.seconds == len(done.answers) * run_s for done in messages)

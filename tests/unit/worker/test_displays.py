@@ -6,7 +6,7 @@ import json
 from types import SimpleNamespace
 from typing import Any
 
-from rustray.worker.channel import Running
+from rustray.client.records import Running
 from rustray.worker.output import TaskOutput
 
 

@@ -41,7 +41,7 @@ def shield() -> Interrupts:
 
 @pytest.fixture
 def lending(sent: list[str], shield: Interrupts) -> SlotLending:
-    channel: Any = SimpleNamespace(send=lambda *messages: sent.extend(f"to 1: {m[0]}" for m in messages))
+    channel: Any = SimpleNamespace(send=lambda *messages: sent.extend(f"to 1: {m.waits}" for m in messages))
     return SlotLending(
         lambda *messages: sent.extend(m[0] for m in messages),
         shield,
@@ -52,7 +52,7 @@ def lending(sent: list[str], shield: Interrupts) -> SlotLending:
     )
 
 
-WAITED = ["to 1: blocked", "blocked", "unblocked", "to 1: unblocked"]
+WAITED = ["to 1: True", "blocked", "unblocked", "to 1: False"]
 
 
 def test_start_and_end_of_a_wait_are_reported(lending: SlotLending, sent: list[str]) -> None:

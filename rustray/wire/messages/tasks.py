@@ -1,0 +1,220 @@
+"""Messages between the client that submits tasks and the worker that runs them.
+
+The two processes have a socket of their own. If they are on different nodes, a relay connects them. On Ray and Dask, a
+`Call` and a `TaskAnswer` travel inside the arguments and the result of a task of that engine.
+"""
+
+from rustray.model.structs import Count, Struct
+from rustray.wire.messages import Message
+from rustray.wire.messages.specs import Location
+
+
+class _Part(Struct, tag=True, array_like=True, omit_defaults=True, gc=False):
+    """A part of a message. There is one for each task, so the garbage collector does not track it."""
+
+
+# -- values ------------------------------------------------------------------------------------------------
+
+
+class Pickled(_Part):
+    """A small value with out-of-band buffers or references. Without both, a value travels as its pickle alone."""
+
+    pickle: bytes
+    buffers: tuple[bytes, ...] = ()
+    contains: tuple[bytes, ...] = ()
+    """In a result, the ids of the references in the value. The worker has counted a hold on each for the submitter."""
+
+
+class Stored(_Part):
+    """A value that the worker reads from the object with this id."""
+
+    id: bytes
+
+
+class InStore(_Part):
+    """A large result. On an engine, the location is a reference of this engine."""
+
+    location: Location
+
+
+class Failure(_Part):
+    """A packed error."""
+
+    error: bytes
+
+
+Value = bytes | Pickled | Stored
+Result = bytes | Pickled | InStore | Failure
+
+
+# -- a call ------------------------------------------------------------------------------------------------
+
+
+class Plain(_Part):
+    """Positional arguments that need no pickle."""
+
+    values: tuple[int | float | str | bool | None, ...]
+
+
+class Dependency(_Part):
+    """An argument that was a reference. `place` is its position or keyword."""
+
+    place: int | str
+    value: Value
+
+
+class Streamed(_Part):
+    """The task yields any number of values. Each one is sent at once, as a `StreamItem`."""
+
+    ahead: Count = 0
+    """The generator waits while this many values are not taken. 0 means no limit."""
+    skip: Count = 0
+    """The number of values that an earlier run has sent."""
+    gathered: bool = False
+    """Whether the caller gets one reference, whose value contains the references of all values."""
+
+
+class NeededResult(_Part):
+    """Store the result at this position under this id."""
+
+    position: Count
+    id: bytes
+
+
+class Selected(_Part):
+    """The task runs again because results were lost. It stores only these results, which are in ascending order."""
+
+    outputs: list[NeededResult]
+    is_single: bool
+    """Whether the function returns one result, and not a sequence of results."""
+
+
+Returns = int | Streamed | Selected
+"""What a task returns. A number is the number of its results."""
+
+
+class Call(_Part):
+    """A task, or a call of an actor."""
+
+    number: Count
+    method: str = ""
+    """The method of an actor. A task runs the function of its lease."""
+    args: Plain | Value | None = None
+    """A `Value` contains (args, kwargs)."""
+    returns: Returns = 1
+    once: bool = False
+    """Whether the task must not run twice."""
+    deps: tuple[Dependency, ...] = ()
+    renamed: dict[bytes, bytes] | None = None
+    """The new ids of references inside the arguments, if their objects were freed and computed again."""
+
+
+# -- an answer ---------------------------------------------------------------------------------------------
+
+
+class Several(_Part):
+    """The results of a task that does not return exactly one."""
+
+    results: list[Result]
+
+
+class StreamEnd(_Part):
+    """The generator has ended."""
+
+
+class Unstarted(_Part):
+    """The object with this id is lost, so the worker has not called the function."""
+
+    argument: bytes
+
+
+Outcome = Result | Several | StreamEnd | Unstarted
+
+
+class TaskAnswer(_Part):
+    """How a task has ended. `borrowed` are the references from its arguments that the worker still uses."""
+
+    number: Count
+    outcome: Outcome
+    borrowed: tuple[bytes, ...] = ()
+
+
+# -- the messages ------------------------------------------------------------------------------------------
+
+
+class FromSubmitter(Message, array_like=True):
+    """Client to worker."""
+
+
+class UseFunction(FromSubmitter):
+    """The function of a lease, before its first task. `surroundings` is the pickle of `client.surroundings.Changes`."""
+
+    key: bytes
+    code: bytes
+    name: str
+    class_key: bytes
+    surroundings: bytes
+
+
+class RunTasks(FromSubmitter):
+    """Run these tasks in this order."""
+
+    calls: list[Call]
+
+
+class CancelTask(FromSubmitter):
+    """Cancel a task. With `recursive`, also cancel the tasks that it has submitted."""
+
+    number: Count
+    recursive: bool
+
+
+class ItemsTaken(FromSubmitter):
+    """The program has taken this many values of a generator."""
+
+    number: Count
+    count: Count
+
+
+class ReturnTasks(FromSubmitter):
+    """Send back all tasks that have not started."""
+
+
+class ToSubmitter(Message, array_like=True):
+    """Worker to client."""
+
+
+class TasksDone(ToSubmitter):
+    """These tasks have ended. They ran for `seconds` together."""
+
+    answers: list[TaskAnswer]
+    seconds: float
+
+
+class StreamItem(ToSubmitter):
+    """A value of a generator."""
+
+    number: Count
+    index: Count
+    result: Result
+
+
+class Printed(ToSubmitter):
+    """Output of a task. `kind` is "stdout", "stderr" or the type of a Jupyter message."""
+
+    kind: str
+    text: str
+    number: Count
+    pid: Count
+
+
+class TasksReturned(ToSubmitter):
+    """The worker will not run these tasks."""
+
+    numbers: list[Count]
+
+
+class TaskWaits(ToSubmitter):
+    """The running task waits for other tasks, or it continues."""
+
+    waits: bool
