@@ -12,13 +12,16 @@ import time
 from typing import Any
 
 from rustray.errors import error_packing
-from rustray.model.ids import make_object_id, node_of
-from rustray.wire import schema
+from rustray.model.ids import ClientNumber, JobNumber, LeaseNumber, NodeNumber, make_object_id, node_of
+from rustray.model.structs import Id
 from rustray.wire.builds import VERSIONS
 from rustray.wire.frames import Connection, ConnectionClosed
-from rustray.wire.messages import tables as messages
+from rustray.wire.messages.client_node import Answer, Ask, Hello, SessionEnded, Welcome
+from rustray.wire.messages.directions import ClientToNode, NodeToClient
+from rustray.wire.messages.specs import Amounts
 from tests.fuzz.reports import Report, kind_of
 from tests.fuzz.values import Values
+from tests.support.head import job_spec
 
 WAIT_S = 30.0
 MESSAGES = 200
@@ -38,12 +41,12 @@ class Client:
         self._values = Values(
             self._rng,
             {
-                schema.CLIENT: lambda: self._number,
-                schema.NODE: lambda: node_of(self._number),
-                schema.JOB_NUMBER: lambda: 1 << 40,
-                schema.LEASE: lambda: 1 << 60,
-                schema.OBJECT: self._object,
-                schema.RESOURCES: lambda: {"fuzz": 1.0},  # no node has this resource
+                ClientNumber: lambda: self._number,
+                NodeNumber: lambda: node_of(self._number),
+                JobNumber: lambda: 1 << 40,
+                LeaseNumber: lambda: 1 << 60,
+                Id: self._object,
+                Amounts: lambda: {"fuzz": 1.0},  # no node has this resource
             },
         )
 
@@ -56,7 +59,7 @@ class Client:
         while os.getppid() == parent:
             sock = socket.socket(socket.AF_UNIX)
             sock.connect(self._path)
-            connection = Connection(sock, takes_fds=True)
+            connection = Connection(sock, NodeToClient, takes_fds=True)
             try:
                 if self._join(connection):
                     self._send_messages(connection)
@@ -68,17 +71,16 @@ class Client:
 
     def _join(self, connection: Connection) -> bool:
         """Send a hello, which is sometimes wrong. Return whether the node has accepted it."""
-        job = {"prestart": False, "name": "fuzz", "env": {}, "cwd": "/", "sys_path": []}
-        hello: tuple[Any, ...] = ("hello", VERSIONS, "driver", job)
+        hello: Any = Hello(VERSIONS, "driver", job_spec({"prestart": False, "name": "fuzz"}))
         if self._rng.random() < 0.2:
-            hello = ("hello", VERSIONS, *self._values.message(messages.HELLOS))
+            hello = self._values.message(Hello) | {"versions": VERSIONS}
         connection.send([hello])
         self._report.add("sent")
         deadline = time.monotonic() + WAIT_S
         while time.monotonic() < deadline:
-            for op, *fields in self._receive(connection, 1.0):
-                if op == "welcome":
-                    self._number = fields[0]
+            for message in self._receive(connection, 1.0):
+                if isinstance(message, Welcome):
+                    self._number = message.client
                     return True
         print(f"HANG: no answer to {hello!r:.300} within {WAIT_S:g} s", flush=True)
         return False
@@ -88,10 +90,7 @@ class Client:
             if self._rng.random() < 0.02:
                 message: Any = self._values.junk()
             else:
-                message = self._values.message(messages.CLIENT_TO_NODE)
-                if message[0] == "query" and self._rng.random() < 0.9:
-                    question, *arguments = self._values.message(messages.QUESTIONS)
-                    message = ("query", 1, question, tuple(arguments))
+                message = self._values.message(Ask if self._rng.random() < 0.2 else ClientToNode)
             connection.send([message])
             self._report.add("sent")
             self._receive(connection, self._pause)
@@ -103,12 +102,11 @@ class Client:
         received = connection.receive()
         while connection.fds:
             os.close(connection.fds.popleft())
-        for op, *fields in received:
-            if op == "ended":
-                self._report.add(kind_of(error_packing.unpack_error(fields[0])))
+        for message in received:
+            if isinstance(message, SessionEnded | Answer) and message.error is not None:
+                self._report.add(kind_of(error_packing.unpack_error(message.error)))
+            if isinstance(message, SessionEnded):
                 raise ConnectionClosed("by the node")
-            if op == "answer" and not fields[1]:
-                self._report.add(kind_of(error_packing.unpack_error(fields[2])))
         return received
 
 

@@ -15,15 +15,18 @@ import time
 from typing import Any
 
 from rustray.errors import RustRayError
-from rustray.model.ids import make_object_id, node_client
-from rustray.wire import schema
+from rustray.model.ids import ClientNumber, JobNumber, LeaseNumber, NodeNumber, make_object_id, node_client
+from rustray.model.structs import Id
 from rustray.wire.builds import VERSIONS
 from rustray.wire.channels import Channel, dial
-from rustray.wire.frames import Message
-from rustray.wire.messages import tables as messages
+from rustray.wire.messages import Message, node_head
+from rustray.wire.messages.client_node import Answer, ToClient
+from rustray.wire.messages.directions import HeadToNode, NodeToHead
+from rustray.wire.messages.specs import Amounts
 from rustray.wire.security import Security
 from tests.fuzz.reports import Report
 from tests.fuzz.values import Values
+from tests.support.head import node_spec
 
 BEAT_S = 0.5
 MESSAGES = 500
@@ -45,14 +48,12 @@ class Node:
         self._values = Values(
             self._rng,
             {
-                schema.CLIENT: lambda: node_client(self._number) + self._rng.randrange(1, 5),
-                schema.NODE: lambda: self._number,
-                schema.JOB_NUMBER: lambda: self._rng.choice(self._jobs or [1 << 40]),
-                schema.LEASE: lambda: 1 << 60,
-                schema.OBJECT: lambda: make_object_id(
-                    node_client(self._number) + 1, self._rng.randrange(20), 0
-                ),
-                schema.RESOURCES: lambda: {"fuzz": 1.0},
+                ClientNumber: lambda: node_client(self._number) + self._rng.randrange(1, 5),
+                NodeNumber: lambda: self._number,
+                JobNumber: lambda: self._rng.choice(self._jobs or [1 << 40]),
+                LeaseNumber: lambda: 1 << 60,
+                Id: lambda: make_object_id(node_client(self._number) + 1, self._rng.randrange(20), 0),
+                Amounts: lambda: {"fuzz": 1.0},
             },
         )
 
@@ -61,19 +62,25 @@ class Node:
         parent = os.getppid()
         while os.getppid() == parent:
             name = f"fuzz-{self._rng.getrandbits(32):x}"
-            info = {"name": name, "number": 0, "resources": {}, "labels": {}, "address": "", "gateway": True}
-            hello: Message = ("join", VERSIONS, info, {"draining": True})
+            hello: Any = node_head.Join(
+                VERSIONS, node_spec(name, {}, {"gateway": True}), node_head.NodeReport(draining=True)
+            )
             if self._rng.random() < 0.3:
-                _op, _versions, *fields = self._values.message({"join": messages.JOIN})
-                hello = ("join", VERSIONS, *fields)
-                for given, needed in zip(
-                    fields, ({"resources": {}, "gateway": True}, {"draining": True}), strict=False
+                hello = self._values.message(node_head.Join) | {"versions": VERSIONS}
+                for field, needed in (
+                    ("spec", {"resources": {}, "gateway": True}),
+                    ("report", {"draining": True}),
                 ):
-                    if isinstance(given, dict):
-                        given.update(needed)
+                    if isinstance(hello.get(field), dict):
+                        hello[field] = hello[field] | needed
             try:
                 channel = await dial(
-                    self._head, hello, Security(os.environ["RUSTRAY_TOKEN"]), 10.0, bulk=True
+                    self._head,
+                    hello,
+                    Security(os.environ["RUSTRAY_TOKEN"]),
+                    10.0,
+                    bulk=True,
+                    accepts=HeadToNode,
                 )
             except RustRayError as error:
                 self._report.add(type(error).__name__)
@@ -90,19 +97,24 @@ class Node:
         self._jobs.clear()
 
         def on_messages(received: list[Message]) -> None:
-            for op, *fields in received:
-                if op == "joined":
-                    self._number = fields[0]
-                    joined.set()
-                elif op == "refused":
-                    self._report.add(f"refused as a node ({fields[0]})")
-                    closed.set()
-                elif op == "job_started":
-                    self._jobs.append(fields[1])
-                elif op == "ack":
-                    self._acknowledged += 1
-                elif op in ("job_refused", "class_refused") or op == "answer" and not fields[2]:
-                    self._report.add(op)
+            for message in received:
+                match message:
+                    case node_head.Joined():
+                        self._number = message.number
+                        joined.set()
+                    case node_head.JoinRefused():
+                        self._report.add(f"refused as a node ({message.code})")
+                        closed.set()
+                    case node_head.JobStarted():
+                        self._jobs.append(message.job.number)
+                    case node_head.Ack():
+                        self._acknowledged += 1
+                    case (
+                        node_head.JobRefused()
+                        | node_head.ClassRefused()
+                        | ToClient(message=Answer(error=bytes()))
+                    ):
+                        self._report.add(type(message).__name__)
 
         channel.on_messages = on_messages
         channel.on_closed = lambda _reason: closed.set()
@@ -118,20 +130,22 @@ class Node:
                 return
             if time.monotonic() - last_heartbeat > BEAT_S:
                 last_heartbeat = time.monotonic()
-                channel.send(("heartbeat",))
-            message: Any = self._values.message({**messages.NODE_TO_HEAD, **messages.LINK_TO_HEAD})
-            if message == ("leaving",):
+                channel.send(node_head.Ping())
+            message: Any = self._values.message(NodeToHead)
+            if message["type"] == "Leaving":
                 return
+            if message["type"] == "Numbered":
+                continue  # the head would acknowledge it too
             if self._rng.random() < 0.5:
                 kept += 1
-                message = ("keep", next(self._kept), message)
+                message = node_head.Numbered(next(self._kept), message)
             channel.send(message)
             self._report.add("sent")
             await asyncio.sleep(self._pause)
         for _ in range(100):
             if closed.is_set() or self._acknowledged >= kept:
                 return
-            channel.send(("heartbeat",))
+            channel.send(node_head.Ping())
             await asyncio.sleep(0.1)
         print(f"HANG: the head has acknowledged {self._acknowledged} of {kept} messages", flush=True)
 

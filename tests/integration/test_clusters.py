@@ -19,7 +19,7 @@ from rustray.errors import ClusterStartError, OptionError
 from rustray.notebook import connect
 from rustray.system.processes import create_time
 from rustray.testing import family, wait_until_gone
-from rustray.wire.messages.queries import ListJobs, ListNodes
+from rustray.wire.messages.queries import ListJobs, ListNodes, ListObjects
 from tests.support import Gate, eventually, is_running, run_program, rustray_command
 from tests.support.registry import register
 
@@ -76,8 +76,8 @@ def test_a_contact_is_not_a_job_and_does_not_keep_a_cluster_alive(
     cluster = rustray.clusters.start("work", num_cpus=1)
     with rustray.clusters.contact("work") as contact, cluster.contact() as other:
         assert contact.alive and contact.query(ListJobs()) == [] and len(other.query(ListNodes())) == 1
-        with pytest.raises(OptionError, match="'nonsense'"):
-            contact.query("nonsense")
+        with pytest.raises(OptionError, match="query.largest"):
+            contact.query(ListObjects(-1))
         rustray.init("work", job_name="mine")
         (job,) = contact.query(ListJobs())
         assert job["name"] == "mine" and "driver_info" not in job  # it contains environment variables

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from rustray.errors import SessionError
+from rustray.wire.messages.queries import ClusterSamples
 
 
 @pytest.fixture
@@ -29,8 +30,8 @@ class Answers:
     async def all(self) -> list[dict[str, Any]]:
         return [{"name": name, "nodes": self._nodes} for name in self._answers]
 
-    async def query(self, cluster: str, what: str, since: float) -> list[dict[str, Any]]:
-        assert what == "metrics" and since < time.time()
+    async def query(self, cluster: str, query: ClusterSamples) -> list[dict[str, Any]]:
+        assert query.since < time.time()
         self._queried.add(cluster)
         if len(self._queried) == len(self._answers):
             self._all.set()

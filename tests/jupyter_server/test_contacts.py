@@ -20,10 +20,10 @@ class Fake:
 
     def __init__(self, answer: Callable[..., Any] | None = None) -> None:
         self.alive = True
-        self._answer = answer or (lambda what, *args: (what, *args))
+        self._answer = answer or (lambda query: query)
 
-    def query(self, what: str, *args: Any) -> Any:
-        return self._answer(what, *args)
+    def query(self, query: Any) -> Any:
+        return self._answer(query)
 
     def close(self) -> None:
         self.alive = False
@@ -45,8 +45,8 @@ async def test_queries_share_a_connection() -> None:
     opened = Connections()
     contacts = Contacts(opened.open, timeout=5, idle=60)
     assert not opened.made
-    assert await contacts.query("a", ListNodes()) == ("nodes",)
-    assert await contacts.query("a", ClusterSamples(1.0)) == ("metrics", 1.0)
+    assert await contacts.query("a", ListNodes()) == ListNodes()
+    assert await contacts.query("a", ClusterSamples(1.0)) == ClusterSamples(1.0)
     assert len(opened.made) == 1
     await contacts.close()
     assert not opened.made[0].alive
@@ -88,7 +88,7 @@ async def test_silent_cluster_does_not_delay_others() -> None:
         with pytest.raises(SessionError, match="'hangs' did not respond within 0.05 s"):
             await contacts.query("hangs", ListNodes())
     contacts._timeout = 10  # shorter than the hanging queries, and enough on a busy machine
-    assert await contacts.query("answers", ListNodes()) == ("nodes",)
+    assert await contacts.query("answers", ListNodes()) == ListNodes()
     released.set()
     await contacts.close()
 
@@ -105,7 +105,7 @@ async def test_next_query_retries_after_a_connection_error() -> None:
     contacts = Contacts(connect, timeout=5, idle=60)
     with pytest.raises(ClusterStartError):
         await contacts.query("a", ListNodes())
-    assert await contacts.query("a", ListNodes()) == ("nodes",)
+    assert await contacts.query("a", ListNodes()) == ListNodes()
     await contacts.close()
 
 

@@ -10,11 +10,12 @@ from typing import Any
 import pytest
 
 from rustray.wire.channels import Channel, ChannelServer, dial
-from rustray.wire.frames import Message
+from rustray.wire.messages import Message
+from rustray.wire.messages.node_node import PullHello
 from rustray.wire.security import Security
 
 SECURITY = Security("a token of thirty-two characters")
-HELLO = ("hello", 1)
+HELLO = PullHello(1)
 TIMEOUT_S = 20.0
 
 

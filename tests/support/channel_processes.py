@@ -21,8 +21,8 @@ def on_channel(channel, hello):
     def on_messages(messages):
         nonlocal chunks
         for message in messages:
-            if message[0] == "count":
-                channel.send(("count", chunks))
+            if isinstance(message, Ack):
+                channel.send(Ack(chunks))
             else:
                 chunks += 1
     channel.on_messages = on_messages
@@ -34,7 +34,7 @@ asyncio.run(main())
 """
 DIALLER = """
 async def main():
-    await dial(sys.argv[1], ("hello", 1), SECURITY, 20)
+    await dial(sys.argv[1], PullHello(1), SECURITY, 20)
     await asyncio.sleep(60)
 asyncio.run(main())
 """

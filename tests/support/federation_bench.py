@@ -72,7 +72,7 @@ class Nodes:
     def deliver(self, source: int, target: int) -> None:
         """Deliver one message."""
         message = self.links[source, target].popleft()
-        self.messages.append(message[0])
+        self.messages.append(type(message).__name__)
         self.carry_out(target, self.ledgers[target].federation.receive(source, [message]))
 
     def settle(self) -> list[Action]:

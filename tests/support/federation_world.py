@@ -13,6 +13,8 @@ from random import Random
 from typing import Any
 
 from rustray.model.ids import node_of, owner_node_of
+from rustray.wire.messages.client_node import HoldFor
+from rustray.wire.messages.node_node import Borrow, OfferCopy, SmallValue
 from tests.support.federation_node import NodeSim, Tag
 from tests.support.federation_process import Process
 
@@ -121,7 +123,7 @@ class World:
         self.delivered[source, target] += 1
         node = self.nodes[target]
         if kind == "ledger":
-            self.seen[content[0]] += 1
+            self.seen[type(content).__name__] += 1
             node.do(node.ledger.federation.receive(source, [content]))
         else:
             client, answer = content
@@ -168,10 +170,10 @@ class World:
             self.await_forgetting(dead)
 
     def taint_message(self, kind: str, content: Any) -> None:
-        if kind == "ledger" and content[0] in ("hold_for", "borrow"):
-            self.tainted.update(content[2])
-        elif kind == "ledger" and content[0] in ("value", "source"):
-            self.tainted.update(content[-1])
+        if kind == "ledger" and isinstance(content, HoldFor | Borrow):
+            self.tainted.update(content.objects)
+        elif kind == "ledger" and isinstance(content, SmallValue | OfferCopy):
+            self.tainted.update(content.contains)
 
     def taint_hand_over(self, call: tuple[Any, ...]) -> None:
         if call[0] == "hold_for":

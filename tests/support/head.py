@@ -2,15 +2,41 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
-from rustray.head.commits import LocalLog, Then
+from rustray.errors import SessionError
+from rustray.errors.error_packing import pack_system_error
+from rustray.head.commits import LocalLog, Responder, Then
 from rustray.head.control_plane import Head
 from rustray.model import ids
+from rustray.wire.messages import Message, node_head
+from rustray.wire.messages.client_node import ActorDead, Answer, CreateActor, ToClient
 from tests.support import invariants
 
 DRIVER, OTHER = ids.node_client(1) + 1, ids.node_client(1) + 2
 GIB = float(2**30)
+
+
+PACKED = pack_system_error(SessionError("an error of the test"))
+ENVIRONMENT = {"env": {}, "cwd": "/", "sys_path": [], "runtime_env": None, "warnings": None}
+
+
+def job_spec(fields: dict[str, Any]) -> Any:
+    return {"environment": ENVIRONMENT, **fields}
+
+
+def node_spec(name: str, resources: dict[str, float], more: dict[str, Any] | None = None) -> Any:
+    defaults = {"number": 0, "labels": {}, "address": "", "hostname": "", "pid": 0, "gateway": False}
+    return {"name": name, "resources": resources, **defaults, **(more or {})}
+
+
+def ask_head(head: Head, query: Any) -> list[Answer]:
+    """Return a list that receives the answer, now or later."""
+    answers: list[Answer] = []
+    nodes: Any = SimpleNamespace(to_client=lambda _client, answer: answers.append(answer))
+    head.queries.handlers(query, Responder(nodes, DRIVER, 1))
+    return answers
 
 
 class HeldLog(LocalLog):
@@ -42,32 +68,31 @@ class Bench:
         self.log = HeldLog()
         self.wakes: list[float] = []
         self.head = Head(lambda: self.now, lambda: self.now, self.log, wake_at=self.wakes.append)
-        self._received: dict[str, list[tuple[Any, ...]]] = {}
+        self._received: dict[str, list[Any]] = {}
         self._next = 0
         for name, resources in (nodes or {"n1": {"CPU": 2.0, "memory": GIB}}).items():
             self._received[name] = []
-            self.head.members.on_node_up(name, resources, {}, {}, self._received[name].append)
+            self.head.members.on_node_up(node_spec(name, resources), self._received[name].append)
         for messages in self._received.values():
             messages.clear()  # about the other nodes
         self.driver(DRIVER)
 
     def driver(self, client: int, namespace: str = "ns") -> None:
-        self.send("job_start", client, {"namespace": namespace, "env": {}})
-        ((op, *_),) = self.received()
-        assert op == "job_started"
+        self.send(node_head.StartJob(client, job_spec({"namespace": namespace})))
+        assert self.ops() == [node_head.JobStarted]
 
-    def send(self, *message: Any, node: str = "n1") -> None:
+    def send(self, message: Any, node: str = "n1") -> None:
         """Send a message of a node to the head."""
         self.head.receive(node, message)
         invariants.check(self.head.scheduler)
 
-    def received(self, node: str = "n1") -> list[tuple[Any, ...]]:
+    def received(self, node: str = "n1") -> list[Any]:
         """Return the messages that the head has sent to a node since the previous call."""
         messages, self._received[node][:] = list(self._received[node]), []
         return messages
 
-    def ops(self, node: str = "n1") -> list[str]:
-        return [message[0] for message in self.received(node)]
+    def ops(self, node: str = "n1") -> list[type]:
+        return [type(getattr(message, "message", message)) for message in self.received(node)]
 
     def create(self, client: int = DRIVER, job: int = 1, request: int = 0, **more: Any) -> bytes:
         self._next += 1
@@ -80,11 +105,19 @@ class Bench:
             "get_if_exists": False,
             "max_restarts": 0,
             "resources": {},
-            "complete": True,
+            "env_key": b"",
+            "concurrency": 1,
+            "groups": {},
+            "asynchronous": False,
+            "surroundings": ("", "", False, (), ""),
+            "code": b"",
+            "arguments": b"",
             "handle": {"name": "Counter"},
             **more,
         }
-        self.send("create_actor", client, request, actor, job, spec)
+        if not spec.pop("complete", True):
+            del spec["arguments"]
+        self.send(CreateActor(request, actor, spec, job, client))
         return actor
 
     def alive(self, worker: int = 2000, **more: Any) -> tuple[bytes, int]:
@@ -93,19 +126,31 @@ class Bench:
         return actor, self.up(actor, worker)
 
     def up(self, actor: bytes, worker: int) -> int:
-        (start,) = [message for message in self.received() if message[0] == "start_actor"]
-        assert start[2] == actor
-        self.send("actor_ready", actor, worker, start[4]["incarnation"], 77)
-        return int(start[1])
+        (start,) = [message for message in self.received() if isinstance(message, node_head.StartActor)]
+        assert start.actor == actor
+        self.send(node_head.ActorReady(node_head.ActorProcess(actor, worker, start.spec["incarnation"]), 77))
+        return start.lease
 
     def incarnation(self, actor: bytes) -> int:
         return self.head.state.actors[actor].incarnation
 
     def exited(self, actor: bytes, lease: int, worker: int = 2000, text: str = "was killed") -> None:
         """The node reports the end of an actor's process, and then of its lease."""
-        self.send("actor_exited", actor, worker, "signal", text, self.incarnation(actor))
-        self.send("returned", lease)
+        self.send(
+            node_head.ActorExited(
+                node_head.ActorProcess(actor, worker, self.incarnation(actor)), "signal", text
+            )
+        )
+        self.send(node_head.LeaseReturned(lease))
 
 
-def dead_causes(messages: list[tuple[Any, ...]]) -> dict[int, Any]:
-    return {message[1]: message[-1] for message in messages if message[0] == "actor_dead"}
+def dead_causes(messages: list[Any]) -> dict[int, Any]:
+    deaths = [each for each in messages if isinstance(each, ToClient) and isinstance(each.message, ActorDead)]
+    return {each.client: each.message.error or each.message.reason for each in deaths}
+
+
+def to_clients(messages: list[Any], kind: type = Message) -> list[Any]:
+    """Return the messages of a class that the head has sent to clients."""
+    return [
+        each.message for each in messages if isinstance(each, ToClient) and isinstance(each.message, kind)
+    ]

@@ -16,8 +16,8 @@ from tests.support import eventually
 QUICK, SLOW, SLOW_S, SLOW_CPU_S = 300, 4, 0.2, 0.05
 
 
-def query(what: str, *args: Any) -> Any:
-    return current().requests.query(what, *args)
+def query(question: Any) -> Any:
+    return current().requests.query(question)
 
 
 @rustray.remote

@@ -95,7 +95,7 @@ class TestGateway:
             rustray.init(sys.argv[1])
             for number in range(4):
                 rustray.put(bytes([number]) * 300_000, name="replaced", keep=1)
-            eventually(lambda: current().requests.query("store")["objects"] == 1)
+            eventually(lambda: current().requests.query(StoreStats())["objects"] == 1)
             print(rustray.get("replaced")[0])
         """
         assert run_program(program, cluster.address) == "3\n"

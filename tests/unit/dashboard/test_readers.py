@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from rustray.wire.messages.tables import QUESTIONS
-
-from rustray.dashboard.feed import PANELS, Feed, new_readers
+from rustray.dashboard.feed import PANELS, QUERIES, Feed, new_readers
 from rustray.dashboard.readers import (
     BARS_PER_WORKER,
     PAUSE_S,
@@ -19,7 +17,11 @@ from rustray.dashboard.readers import (
     TaskTimeline,
 )
 from rustray.text.colours import FUNCTIONS, Colours
+from rustray.wire.codec import decoder_of, encode
+from rustray.wire.messages.client_node import Ask
+from rustray.wire.messages.directions import ClientToNode
 from tests.support.dashboard_rows import ANSWERS, NOW, function
+from tests.support.queries import name_of
 
 
 def test_history_requests_only_new_samples() -> None:
@@ -181,15 +183,16 @@ def test_functions_without_tasks_disappear_after_a_while() -> None:
 def test_heads_accept_the_queries_of_all_panels() -> None:
     readers = new_readers()
     for name in {name for panel in PANELS.values() for name in panel.queries}:
-        QUESTIONS[name].check(readers[name].arguments(NOW) if name in readers else ())
+        ask = Ask(1, QUERIES[name](*(readers[name].arguments(NOW) if name in readers else ())))
+        assert decoder_of(ClientToNode).decode(encode([ask])) == [ask]
 
 
 def test_expensive_queries_run_less_often() -> None:
     queries: list[str] = []
 
-    def query(what: str, *_args: Any) -> Any:
-        queries.append(what)
-        return ANSWERS[what]
+    def query(asked: object) -> Any:
+        queries.append(name_of(asked))
+        return ANSWERS[name_of(asked)]
 
     now = NOW
     feed = Feed(lambda: now)

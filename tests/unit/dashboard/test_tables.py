@@ -23,12 +23,13 @@ from rustray.dashboard.task_tables import FUNCTIONS_SHOWN, RUNNING_ALPHA
 from rustray.errors import OptionError
 from rustray.text.colours import FAILED, FUNCTIONS, GREEN
 from tests.support.dashboard_rows import ANSWERS, GIB, NOW, function, node_sample
+from tests.support.queries import name_of
 
 
 def tables(*panels: str, **answers: Any) -> dict[str, dict[str, Any]]:
     """Return the tables made from ANSWERS and these changes."""
     changed = {**ANSWERS, **answers}
-    return Feed(lambda: NOW).fetch(lambda name, *_args: changed[name], panels)
+    return Feed(lambda: NOW).fetch(lambda query: changed[name_of(query)], panels)
 
 
 TABLES = tables(*PANELS)

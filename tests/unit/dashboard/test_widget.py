@@ -14,6 +14,7 @@ import pytest
 from rustray.errors import NotCommittedError, UnsupportedError
 from tests.support import eventually
 from tests.support.dashboard_rows import ANSWERS
+from tests.support.queries import name_of
 
 pytest.importorskip("anywidget")
 
@@ -35,7 +36,8 @@ class Session:
         self.on_end: list[Callable[[], None]] = []
         self.requests = SimpleNamespace(query=self.query)
 
-    def query(self, name: str, *_args: Any) -> Any:
+    def query(self, query: object) -> Any:
+        name = name_of(query)
         self.queries += 1
         if self.error is not None and self.failing in ("", name):
             raise self.error

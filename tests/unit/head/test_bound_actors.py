@@ -7,7 +7,10 @@ from typing import Any
 import pytest
 
 from rustray.errors import InfeasibleError, error_packing
-from tests.support.head import DRIVER, Bench, dead_causes
+from rustray.wire.messages import node_head
+from rustray.wire.messages.client_node import ActorDead, Ask
+from rustray.wire.messages.queries import CreateGroup, RemoveGroup
+from tests.support.head import DRIVER, Bench, dead_causes, to_clients
 
 G = b"g" * 16
 EVICTED = "was stopped because its placement group was removed"
@@ -25,7 +28,7 @@ def bench() -> Bench:
         "detached": False,
         "actor": b"",
     }
-    bench.send("query", DRIVER, 7, "group_create", (G, 1, spec))
+    bench.send(Ask(7, CreateGroup(G, 1, spec), DRIVER))
     bench.received()
     return bench
 
@@ -35,8 +38,8 @@ def in_group(bench: Bench, **more: Any) -> bytes:
 
 
 def remove_group(bench: Bench) -> list[tuple[Any, ...]]:
-    bench.send("query", DRIVER, 8, "group_remove", (G,))
-    return [message for message in bench.received() if message[0] == "evict"]
+    bench.send(Ask(8, RemoveGroup(G), DRIVER))
+    return [message for message in bench.received() if isinstance(message, node_head.Evict)]
 
 
 @pytest.mark.parametrize("max_restarts", [0, 1, -1])
@@ -44,18 +47,18 @@ def remove_group(bench: Bench) -> list[tuple[Any, ...]]:
 def test_an_actor_dies_with_its_group(bench: Bench, max_restarts: int, slow: bool) -> None:
     actor = in_group(bench, max_restarts=max_restarts)
     lease = bench.up(actor, 2000)
-    assert [message[1] for message in remove_group(bench)] == [lease]
+    assert [message.lease for message in remove_group(bench)] == [lease]
     bench.log.held = slow  # then the lease returns before the actor is dead
-    bench.send("actor_exited", actor, 2000, "evicted", EVICTED, 0)
-    bench.send("returned", lease)
+    bench.send(node_head.ActorExited(node_head.ActorProcess(actor, 2000, 0), "evicted", EVICTED))
+    bench.send(node_head.LeaseReturned(lease))
     assert not slow or bench.received() == []
     bench.log.release()
     messages = bench.received()
-    assert [message[3] for message in messages if message[0] == "actor_dead"] == ["text"]
+    assert [dead.error for dead in to_clients(messages, ActorDead)] == [None]
     cause = dead_causes(messages)[DRIVER]
     assert cause.startswith(f"its worker {EVICTED}")
     assert ("it cannot be started again: placement group" in cause) == bool(max_restarts)
-    assert "start_actor" not in [message[0] for message in messages]
+    assert node_head.StartActor not in map(type, messages)
     assert bench.head.state.actors[actor].state == "DEAD"
     assert not bench.head.scheduler.ledger.classes
 
@@ -75,19 +78,20 @@ def test_an_actor_with_a_restart_delay_dies_with_its_group(bench: Bench) -> None
 def test_an_actor_that_was_never_alive_is_infeasible(bench: Bench) -> None:
     remove_group(bench)
     in_group(bench)
-    ((_op, _client, _actor, kind, packed),) = [m for m in bench.received() if m[0] == "actor_dead"]
-    assert kind == "error" and isinstance(error_packing.unpack_error(packed), InfeasibleError)
+    (dead,) = to_clients(bench.received(), ActorDead)
+    packed = dead.error
+    assert not dead.in_constructor and isinstance(error_packing.unpack_error(packed), InfeasibleError)
 
 
 @pytest.mark.parametrize("max_restarts", [0, -1])
 def test_an_actor_dies_with_the_node_that_it_needs(bench: Bench, max_restarts: int) -> None:
     actor = bench.create(resources={"CPU": 1.0}, constraint={"node": "n2"}, max_restarts=max_restarts)
-    (start,) = [message for message in bench.received("n2") if message[0] == "start_actor"]
-    bench.send("actor_ready", actor, 2000, 0, 77, node="n2")
-    assert start[2] == actor
+    (start,) = [message for message in bench.received("n2") if isinstance(message, node_head.StartActor)]
+    bench.send(node_head.ActorReady(node_head.ActorProcess(actor, 2000, 0), 77), node="n2")
+    assert start.actor == actor
     bench.head.members.on_node_lost("n2", "no message for 3.0 s")
     messages = bench.received()
-    assert [message[3] for message in messages if message[0] == "actor_dead"] == ["text"]
+    assert [dead.error for dead in to_clients(messages, ActorDead)] == [None]
     cause = dead_causes(messages)[DRIVER]
     assert "no message for 3.0 s" in cause
     assert ("it cannot be started again: there is no node n2" in cause) == bool(max_restarts)

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from rustray.api.explain import Explanation
 from rustray.errors import OptionError, SessionError, error_packing
+from rustray.head.commits import Responder
 from rustray.head.queries import OWNER_ANSWERS_S
 from rustray.model import ids
+from rustray.wire.messages import client_node
 from rustray.wire.messages.queries import CompleteDescription, ExplainTask
 from tests.support.explained_facts import (
     KEY,
@@ -26,17 +29,24 @@ def bench() -> Bench:
     return Bench()
 
 
-def ask(bench: Bench, what: str, *args: Any) -> list[tuple[bool, Any]]:
+def ask(bench: Bench, query: Any) -> list[tuple[bool, Any]]:
+    """Return a list that receives (True, value) or (False, packed error), now or later."""
     answers: list[tuple[bool, Any]] = []
-    bench.head.queries.ask(what, args, lambda ok, value: answers.append((ok, value)))
+    nodes: Any = SimpleNamespace(
+        to_client=lambda _client, one: answers.append((not one.error, one.error or one.value))
+    )
+    try:
+        bench.head.queries.handlers(query, Responder(nodes, DRIVER, 1))
+    except OptionError as error:
+        Responder(nodes, DRIVER, 1).fail(error)
     return answers
 
 
 def test_the_holders_of_missing_resources_are_added(bench: Bench) -> None:
     bench.alive(resources={"CPU": 1.0})
-    bench.send("class", KEY, 1, SPEC, DRIVER)
-    bench.send("demand", KEY, DRIVER, 1)
-    bench.send("run_times", [(KEY, 1, 3.0)])
+    bench.send(client_node.AddClass(KEY, SPEC, 1, DRIVER))
+    bench.send(client_node.NeedLeases(KEY, 1, client=DRIVER))
+    bench.send(client_node.MeasuredRunTimes([(KEY, 1, 3.0)]))
     ((ok, details),) = ask(bench, CompleteDescription(WAITING))
     assert ok and details["lease"]["state"] == "waiting" and details["lease"]["missing"] == {"CPU": 1.0}
     (holder,) = details["lease"]["holders"]
@@ -59,10 +69,10 @@ def test_the_holders_of_missing_resources_are_added(bench: Bench) -> None:
 def test_the_start_is_estimated_from_the_run_time(
     bench: Bench, description: dict[str, Any], start: float | None
 ) -> None:
-    bench.send("class", KEY, 1, SPEC, DRIVER)
+    bench.send(client_node.AddClass(KEY, SPEC, 1, DRIVER))
     ((_ok, details),) = ask(bench, CompleteDescription(description))
     assert Explanation(details).predicted_start_s is None
-    bench.send("run_times", [(KEY, 1, 3.0)])
+    bench.send(client_node.MeasuredRunTimes([(KEY, 1, 3.0)]))
     ((_ok, details),) = ask(bench, CompleteDescription(description))
     assert Explanation(details).predicted_start_s == start
 
@@ -89,17 +99,20 @@ def test_the_owner_is_asked_about_its_task(bench: Bench) -> None:
     bench.received()
     for name in (ids.make_object_id(DRIVER, 7, 0).hex(), ids.make_object_id(DRIVER, 7, 1)[:14].hex()):
         answers = ask(bench, ExplainTask(name))
-        ((op, client, token, number),) = bench.received()
-        assert (op, client, number) == ("explain", DRIVER, 7) and answers == []
-        bench.send("explained", token, {"task": name, "state": "ended"})
-        bench.send("explained", token, {"task": name, "state": "ended"})
+        (describe,) = bench.received()
+        token = describe.token
+        assert describe == client_node.DescribeTask(DRIVER, token, 7) and answers == []
+        bench.send(client_node.TaskDescribed(token, {"task": name, "state": "ended"}))
+        bench.send(client_node.TaskDescribed(token, {"task": name, "state": "ended"}))
         assert answers == [(True, {"task": name, "state": "ended"})]
 
 
 def test_an_owner_that_does_not_answer_is_an_error_after_a_deadline(bench: Bench) -> None:
     gone, silent = (ask(bench, ExplainTask(ids.make_object_id(OTHER, 7, 0).hex())) for _ in range(2))
-    token = next(message[2] for message in bench.received() if message[0] == "explain")
-    bench.send("explained", token, None)
+    token = next(
+        message.token for message in bench.received() if isinstance(message, client_node.DescribeTask)
+    )
+    bench.send(client_node.TaskDescribed(token, None))
     bench.head.tick()
     assert not silent
     bench.now += OWNER_ANSWERS_S

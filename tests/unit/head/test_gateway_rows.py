@@ -8,32 +8,31 @@ import pytest
 
 from rustray.head.commits import LocalLog
 from rustray.head.control_plane import Head
+from rustray.wire.messages.queries import ListLinks, ListNodes
+from tests.support.head import ask_head, node_spec
 
 
 @pytest.fixture
 def head() -> Head:
     head = Head(lambda: 100.0, lambda: 100.0, LocalLog())
-    head.members.on_node_up("n1", {"CPU": 2.0}, {}, {"gateway": False}, lambda _message: None)
-    head.members.on_node_up("gateway", {}, {}, {"gateway": True}, lambda _message: None)
+    head.members.on_node_up(node_spec("n1", {"CPU": 2.0}, {"gateway": False}), lambda _message: None)
+    head.members.on_node_up(node_spec("gateway", {}, {"gateway": True}), lambda _message: None)
     return head
 
 
-def answer(head: Head, what: str, *args: Any) -> list[dict[str, Any]]:
-    answers: list[tuple[bool, Any]] = []
-    head.queries.ask(what, args, lambda ok, value: answers.append((ok, value)))
-    ((ok, rows),) = answers
-    assert ok, rows
-    return rows  # type: ignore[no-any-return]
+def answer(head: Head, query: Any) -> Any:
+    (found,) = ask_head(head, query)
+    return found.value
 
 
 def test_gateways_are_listed_on_request_only(head: Head) -> None:
-    assert [row["name"] for row in answer(head, "nodes")] == ["n1"]
-    assert [row["name"] for row in answer(head, "nodes", True)] == ["n1", "gateway"]
+    assert [row["name"] for row in answer(head, ListNodes())] == ["n1"]
+    assert [row["name"] for row in answer(head, ListNodes(True))] == ["n1", "gateway"]
 
 
 def test_the_network_has_no_gateways(head: Head) -> None:
     head.metrics.head_rtt.update({"n1": 0.001, "gateway": 0.002})
-    numbers = {row["name"]: row["number"] for row in answer(head, "nodes", True)}
+    numbers = {row["name"]: row["number"] for row in answer(head, ListNodes(True))}
     head.metrics.network["n1"] = [(numbers["gateway"], 0.003, 10.0)]
     head.metrics.network["gateway"] = [(numbers["n1"], 0.003, 10.0)]
-    assert [row["to"] for row in answer(head, "network")] == ["n1"]
+    assert [row["to"] for row in answer(head, ListLinks())] == ["n1"]

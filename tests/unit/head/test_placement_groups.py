@@ -11,8 +11,11 @@ from rustray.head import records
 from rustray.head.commits import LocalLog
 from rustray.head.control_plane import Head
 from rustray.model import ids
+from rustray.wire.messages.client_node import AddClass, Answer, Ask, ClassInfeasible, NeedLeases
+from rustray.wire.messages.node_head import EndJob, Evict, Grant, LeaseReturned, NodeReport, StartJob
 from rustray.wire.messages.queries import CreateGroup, FindGroup, ListGroups, RemoveGroup
 from tests.support import invariants
+from tests.support.head import job_spec, node_spec, to_clients
 
 DRIVER = ids.node_client(1) + 1
 G, H = b"g" * 16, b"h" * 16
@@ -32,25 +35,24 @@ class Bench:
     def node(self, name: str, **report: Any) -> None:
         self.received[name] = []
         self.head.members.on_node_up(
-            name, {"CPU": 2.0}, {}, {}, self.received[name].append, report=report or None
+            node_spec(name, {"CPU": 2.0}), self.received[name].append, report=NodeReport(**report)
         )
 
-    def send(self, *message: Any, node: str = "n1") -> None:
+    def send(self, message: Any, node: str = "n1") -> None:
         self.head.receive(node, message)
         invariants.check(self.head.scheduler)
 
     def driver(self) -> None:
-        self.send("job_start", DRIVER, {"namespace": "ns", "env": {}})
+        self.send(StartJob(DRIVER, job_spec({"namespace": "ns"})))
 
-    def query(self, what: str, *args: Any) -> Any:
+    def query(self, query: Any) -> Any:
         """Return the answer to a query, or raise its error."""
         self.received["n1"].clear()
-        self.send("query", DRIVER, 7, what, args)
-        (answer,) = [message for message in self.received["n1"] if message[0] == "answer"]
-        ok, value = answer[3:]
-        if not ok:
-            raise error_packing.unpack_error(value)
-        return value
+        self.send(Ask(7, query, DRIVER))
+        (answer,) = to_clients(self.received["n1"], Answer)
+        if answer.error:
+            raise error_packing.unpack_error(answer.error)
+        return answer.value
 
     def create(self, group: bytes = G, *cpus: float, **more: Any) -> records.PlacementGroup:
         spec = {
@@ -69,14 +71,14 @@ class Bench:
     def run_in(self, group: bytes, key: bytes = b"f") -> int:
         """Run a task in the group and return its lease."""
         spec = {"name": "f", "resources": {"CPU": 1.0}, "constraint": {"group": group}}
-        self.send("class", key, 1, spec, 0)
+        self.send(AddClass(key, spec, 1, 0))
         self.received["n1"].clear()
-        self.send("demand", key, DRIVER, 1)
-        ((_op, lease, _key, _client),) = [message for message in self.received["n1"] if message[0] == "grant"]
-        return int(lease)
+        self.send(NeedLeases(key, 1, client=DRIVER))
+        (grant,) = [message for message in self.received["n1"] if isinstance(message, Grant)]
+        return grant.lease
 
-    def ops(self, node: str = "n1") -> list[str]:
-        return [message[0] for message in self.received[node]]
+    def ops(self, node: str = "n1") -> list[type]:
+        return [type(getattr(message, "message", message)) for message in self.received[node]]
 
 
 @pytest.fixture
@@ -102,7 +104,7 @@ def test_a_group_with_enough_resources_is_created_at_once(bench: Bench) -> None:
 def test_a_waiting_group_has_a_reason(bench: Bench) -> None:
     assert bench.create(G, 3.0).state == "PENDING"
     assert bench.query(ListGroups(G))[0]["reason"] == "no node has 3 CPU for bundle 0"
-    bench.head.members.on_node_up("big", {"CPU": 3.0}, {}, {}, lambda _message: None)
+    bench.head.members.on_node_up(node_spec("big", {"CPU": 3.0}), lambda _message: None)
     assert bench.head.state.groups[G].nodes == ["big"]
 
 
@@ -112,7 +114,7 @@ def test_invalid_requests_raise(bench: Bench) -> None:
         bench.create(H, name="mine")
     with pytest.raises(PlacementGroupNotFoundError, match="'other'"):
         bench.query(FindGroup("other", "ns"))
-    bench.send("job_end", 1)
+    bench.send(EndJob(1))
     with pytest.raises(SessionError, match="has ended"):
         bench.create(H)
 
@@ -121,19 +123,19 @@ def test_removal_kills_the_tasks_in_the_group(bench: Bench) -> None:
     bench.create()
     lease = bench.run_in(G)
     bench.query(RemoveGroup(G))
-    assert ("evict", lease, "its placement group was removed") in bench.received["n1"]
+    assert Evict(lease, "n1") in bench.received["n1"]
     assert bench.head.state.groups[G].state == "REMOVED" and bench.head.status.available()["CPU"] == 1
     bench.received["n1"].clear()
-    bench.send("returned", lease)
+    bench.send(LeaseReturned(lease))
     assert bench.head.status.available()["CPU"] == 2
-    assert bench.ops() == ["infeasible"] and "has been removed" in bench.received["n1"][0][3]
+    assert bench.ops() == [ClassInfeasible] and "has been removed" in bench.received["n1"][0].message.reason
     bench.query(RemoveGroup(G))
 
 
 def test_a_group_ends_with_its_job_unless_it_is_detached(bench: Bench) -> None:
     bench.create(G)
     bench.create(H, detached=True)
-    bench.send("job_end", 1)
+    bench.send(EndJob(1))
     assert [bench.head.state.groups[g].state for g in (G, H)] == ["REMOVED", "CREATED"]
     assert bench.head.status.available()["CPU"] == 1
 
@@ -153,7 +155,7 @@ def test_bundles_stay_while_their_node_reconnects(bench: Bench) -> None:
     bench.create()
     lease = bench.run_in(G)
     row = (lease, b"f", DRIVER, False, False)
-    bench.node("n1", number=1, clients=[(DRIVER, 1)], jobs=[1], leases=[row], demands=[(b"f", DRIVER, 1)])
+    bench.node("n1", clients=[DRIVER], jobs=[1], leases=[row], demands=[NeedLeases(b"f", 1, client=DRIVER)])
     invariants.check(bench.head.scheduler)
     assert bench.head.status.leases_on("n1") == [lease] and bench.head.status.available()["CPU"] == 1
 
@@ -167,15 +169,15 @@ def test_a_new_leader_restores_the_groups(bench: Bench) -> None:
     successor = Bench(log=bench.log)
     successor.node(
         "n1",
-        clients=[(DRIVER, 1)],
+        clients=[DRIVER],
         jobs=[1],
         classes=[(b"f", 1, spec, True)],
         leases=[(lease, b"f", DRIVER, False, False)],
-        demands=[(b"f", DRIVER, 1)],
+        demands=[NeedLeases(b"f", 1, client=DRIVER)],
     )
     invariants.check(successor.head.scheduler)
     assert successor.head.status.leases_on("n1") == [lease]
     assert successor.head.status.available()["CPU"] == 1
     assert [row["state"] for row in successor.query(ListGroups(None))] == ["CREATED", "REMOVED"]
     successor.query(RemoveGroup(G))
-    assert ("evict", lease, "its placement group was removed") in successor.received["n1"]
+    assert Evict(lease, "n1") in successor.received["n1"]

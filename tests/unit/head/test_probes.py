@@ -11,6 +11,7 @@ from rustray.head.connections import Probes, accepts_connections
 from rustray.head.control_plane import Head
 from rustray.head.nodes import HUNG_S, NODE_TIMEOUT_S
 from rustray.wire.messages.queries import ListNodes
+from tests.support.head import ask_head, node_spec
 
 
 async def answer(probes: Probes, address: str) -> bool:
@@ -37,14 +38,13 @@ def removed_after(accepts_connections: Callable[[str], bool | None]) -> float:
     """Return the seconds until a new leader removes a node that does not join again."""
     now, log = [0.0], LocalLog()
     first = Head(lambda: now[0], lambda: now[0], log, 1, may_grow=True)
-    first.members.on_node_up("n1", {"CPU": 1.0}, {}, {"address": "a:1"}, lambda _message: None)
+    first.members.on_node_up(node_spec("n1", {"CPU": 1.0}, {"address": "a:1"}), lambda _message: None)
     second = Head(
         lambda: now[0], lambda: now[0], log, 2, may_grow=True, accepts_connections=accepts_connections
     )
-    answers: list[list[dict[str, object]]] = []
     while log.state.nodes["n1"].removed is None:
-        second.queries.ask(ListNodes((), lambda _ok, rows: answers.append(rows)))
-        (row,) = answers[-1]
+        answers = ask_head(second, ListNodes())
+        (row,) = answers[-1].value
         assert row["alive"] and row["resources"]["CPU"] == 1.0
         now[0] += 0.5
         second.tick()

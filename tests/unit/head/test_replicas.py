@@ -8,17 +8,18 @@ from typing import Any
 from rustray.head.commits import Shared
 from rustray.head.version_queries import NamedObjects
 from rustray.model.ids import make_object_id, node_client
+from rustray.wire.messages.node_head import Backups, CopyObject, Replicate
 
 
 def test_a_copy_counts_before_the_owner_node_knows_it() -> None:
     sent: list[Any] = []
     links = {f"node {number}": SimpleNamespace(number=number, info={}) for number in (1, 2, 3)}
-    nodes = SimpleNamespace(by_name=links, to_client=lambda *message: sent.append(message))
+    nodes = SimpleNamespace(by_name=links, to_node_of=lambda *message: sent.append(message))
     objects = NamedObjects(Shared._make(nodes if field == "nodes" else None for field in Shared._fields))
     oid = make_object_id(node_client(1) + 1, 1, 0)
-    objects.on_backups("node 2", [oid], True)
-    objects.on_replicate("node 1", oid, [1], 2)
+    objects.on_backups(Backups([oid], True), "node 2")
+    objects.on_replicate(Replicate(oid, [1], 2), "node 1")
     assert sent == []
-    objects.on_backups("node 2", [oid], False)
-    objects.on_replicate("node 1", oid, [1], 2)
-    assert [message for _client, message in sent] == [("copy", oid, False)]
+    objects.on_backups(Backups([oid], False), "node 2")
+    objects.on_replicate(Replicate(oid, [1], 2), "node 1")
+    assert [message for _client, message in sent] == [CopyObject(oid, False)]

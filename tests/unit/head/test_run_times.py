@@ -9,7 +9,9 @@ import pytest
 from rustray.head.jobs import Estimate
 from rustray.model import ids
 from rustray.scheduler import events
-from tests.support.head import DRIVER, Bench
+from rustray.wire.messages.client_node import AddClass, MeasuredRunTimes
+from rustray.wire.messages.node_head import WorkerMemory
+from tests.support.head import DRIVER, Bench, node_spec
 
 KEY, OTHER_KEY, F = b"class", b"other class", b"f" * 16
 SPEC = {"name": "f", "function": F, "resources": {"CPU": 1.0}, "runtime_env": None, "env_key": b""}
@@ -36,28 +38,28 @@ def stepped(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> list[Any]:
 
 
 def test_the_scheduler_receives_run_times_and_memory(bench: Bench, stepped: list[Any]) -> None:
-    bench.send("class", KEY, 1, SPEC, DRIVER)
+    bench.send(AddClass(KEY, SPEC, 1, DRIVER))
     assert stepped[0].predicted is None and bench.received() == []
-    bench.send("run_times", [(KEY, 2, 6.0)])
-    bench.send("worker_memory", [(KEY, 1 << 20), (b"unknown", 5)])
+    bench.send(MeasuredRunTimes([(KEY, 2, 6.0)]))
+    bench.send(WorkerMemory({KEY: 1 << 20, b"unknown": 5}))
     assert stepped[1:] == [events.EstimateChanged(KEY, 3.0, 0), events.EstimateChanged(KEY, 3.0, 1 << 20)]
 
 
 def test_a_new_class_of_a_known_function_starts_with_its_estimate(bench: Bench, stepped: list[Any]) -> None:
-    bench.send("class", KEY, 1, SPEC, DRIVER)
-    bench.send("run_times", [(KEY, 2, 6.0)])
-    bench.send("worker_memory", [(KEY, 1 << 20)])
-    bench.send("class", OTHER_KEY, 1, SPEC, DRIVER)
+    bench.send(AddClass(KEY, SPEC, 1, DRIVER))
+    bench.send(MeasuredRunTimes([(KEY, 2, 6.0)]))
+    bench.send(WorkerMemory({KEY: 1 << 20}))
+    bench.send(AddClass(OTHER_KEY, SPEC, 1, DRIVER))
     assert (stepped[-1].predicted, stepped[-1].predicted_memory) == (3.0, 1 << 20)
 
 
 def test_another_function_of_the_same_name_has_no_estimate(bench: Bench, stepped: list[Any]) -> None:
-    bench.send("class", KEY, 1, SPEC, DRIVER)
-    bench.send("run_times", [(KEY, 2, 6.0)])
-    bench.send("worker_memory", [(KEY, 1 << 20)])
-    bench.send("class", OTHER_KEY, 1, {**SPEC, "function": b"g" * 16}, DRIVER)
+    bench.send(AddClass(KEY, SPEC, 1, DRIVER))
+    bench.send(MeasuredRunTimes([(KEY, 2, 6.0)]))
+    bench.send(WorkerMemory({KEY: 1 << 20}))
+    bench.send(AddClass(OTHER_KEY, {**SPEC, "function": b"g" * 16}, 1, DRIVER))
     assert bench.received() == [] and (stepped[-1].predicted, stepped[-1].predicted_memory) == (None, 0)
-    bench.send("run_times", [(OTHER_KEY, 1, 0.001)])
+    bench.send(MeasuredRunTimes([(OTHER_KEY, 1, 0.001)]))
     assert stepped[-1] == events.EstimateChanged(OTHER_KEY, 0.001, 0)
     rows = bench.head.run_times.functions()
     assert [row["name"] for row in rows] == ["f", "f"], "the rows have the names"
@@ -65,19 +67,19 @@ def test_another_function_of_the_same_name_has_no_estimate(bench: Bench, stepped
 
 
 def test_reports_of_all_nodes_count(bench: Bench, stepped: list[Any]) -> None:
-    bench.head.members.on_node_up("n2", {"CPU": 1.0}, {}, {}, lambda _message: None)
+    bench.head.members.on_node_up(node_spec("n2", {"CPU": 1.0}), lambda _message: None)
     client = ids.node_client(2) + 1
-    bench.send("class", KEY, 1, SPEC, client, node="n2")
-    bench.send("run_times", [(KEY, 1, 3.0)], node="n2")
-    bench.send("class", OTHER_KEY, 1, SPEC, DRIVER)
+    bench.send(AddClass(KEY, SPEC, 1, client), node="n2")
+    bench.send(MeasuredRunTimes([(KEY, 1, 3.0)]), node="n2")
+    bench.send(AddClass(OTHER_KEY, SPEC, 1, DRIVER))
     assert stepped[-1].predicted == 3.0
 
 
 def test_the_run_times_of_classes_that_have_run(bench: Bench) -> None:
-    bench.send("class", KEY, 1, SPEC, DRIVER)
-    bench.send("class", OTHER_KEY, 1, {**SPEC, "function": b"g" * 16}, DRIVER)
+    bench.send(AddClass(KEY, SPEC, 1, DRIVER))
+    bench.send(AddClass(OTHER_KEY, {**SPEC, "function": b"g" * 16}, 1, DRIVER))
     assert bench.head.run_times.expected([KEY]) == {}
-    bench.send("run_times", [(KEY, 2, 6.0)])
+    bench.send(MeasuredRunTimes([(KEY, 2, 6.0)]))
     assert bench.head.run_times.expected([KEY, OTHER_KEY, b"unknown"]) == {KEY: 3.0}
 
 
@@ -91,29 +93,33 @@ def estimate(bench: Bench) -> Estimate:
 class TestEstimates:
     @pytest.fixture
     def reported(self, bench: Bench) -> Bench:
-        bench.send("class", KEY, 1, {**SPEC, "function": KEY}, DRIVER)
+        bench.send(AddClass(KEY, {**SPEC, "function": KEY}, 1, DRIVER))
         return bench
 
     def test_the_first_tasks_have_equal_weights(self, reported: Bench) -> None:
-        reported.send("run_times", [(KEY, 1, seconds) for seconds in (1.0, 2.0, 3.0)])
+        reported.send(MeasuredRunTimes([(KEY, 1, seconds) for seconds in (1.0, 2.0, 3.0)]))
         assert estimate(reported).run_s == pytest.approx(2.0)
 
     def test_a_report_of_many_tasks_has_the_weight_of_many(self, reported: Bench) -> None:
-        reported.send("run_times", [(KEY, 100, 50.0), (KEY, 1, 5.0)])
+        reported.send(MeasuredRunTimes([(KEY, 100, 50.0), (KEY, 1, 5.0)]))
         assert estimate(reported).run_s == pytest.approx(0.5 + 0.1 * 4.5)
 
     def test_the_mean_follows_a_change(self, reported: Bench) -> None:
-        reported.send("run_times", [(KEY, 1000, 0.01), *[(KEY, 1, 1.0)] * 40])
+        reported.send(MeasuredRunTimes([(KEY, 1000, 0.01), *[(KEY, 1, 1.0)] * 40]))
         assert estimate(reported).run_s == pytest.approx(1.0, rel=0.05)
 
     def test_memory_rises_at_once_and_falls_slowly(self, reported: Bench) -> None:
-        reported.send("worker_memory", [(KEY, size << 20) for size in (100, 300, 100)])
+        for size in (100, 300, 100):
+            reported.send(WorkerMemory({KEY: size << 20}))
         assert estimate(reported).run_s is None
         assert 250 << 20 < estimate(reported).memory < 300 << 20
-        reported.send("worker_memory", [(KEY, 100 << 20)] * 60)
+        for _report in range(60):
+            reported.send(WorkerMemory({KEY: 100 << 20}))
         assert estimate(reported).memory == pytest.approx(100 << 20, rel=0.05)
 
     def test_invalid_reports_are_ignored(self, reported: Bench) -> None:
-        reported.send("run_times", [(KEY, 0, 1.0), (KEY, -1, 1.0), (KEY, 1, -1.0), (KEY, 1, float("nan"))])
-        reported.send("worker_memory", [(KEY, -1)])
+        reported.send(
+            MeasuredRunTimes([(KEY, 0, 1.0), (KEY, -1, 1.0), (KEY, 1, -1.0), (KEY, 1, float("nan"))])
+        )
+        reported.send(WorkerMemory({KEY: -1}))
         assert reported.head.run_times.estimate({"function": KEY}) is None

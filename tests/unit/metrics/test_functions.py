@@ -1,6 +1,5 @@
 from __future__ import annotations
 
-import marshal
 from bisect import bisect_left
 from typing import Any
 
@@ -19,14 +18,14 @@ from rustray.metrics.histogram import SECONDS
 NOW = 1000.0
 
 
-def ran(name: str = "f", seconds: float = 0.5, count: int = 1, **more: Any) -> tuple[Any, ...]:
+def ran(name: str = "f", seconds: float = 0.5, count: int = 1, **more: Any) -> Any:
     runs = [(bisect_left(SECONDS, seconds), count)]
     row = Ran(name, runs, seconds * count, 0, seconds, 0.1, 1 << 20, 0)
-    return tuple(row._replace(**more))
+    return row._replace(**more)
 
 
-def owned(name: str = "f", **more: Any) -> tuple[Any, ...]:
-    return tuple(Owned(name, 0, [], [], [], 0.0, 0, 0, 0)._replace(**more))
+def owned(name: str = "f", **more: Any) -> Any:
+    return Owned(name, 0, [], [], [], 0.0, 0, 0, 0)._replace(**more)
 
 
 def test_workers_report_runs_and_owners_report_tasks() -> None:
@@ -117,13 +116,13 @@ def test_replication_transfers_all_functions() -> None:
     leader.ran([ran(f"f{at}", count=3, longest=0.7) for at in range(FUNCTIONS + 50)], NOW)
     leader.owned("n", [owned("f7", waits=[(3, 2)], waited=0.1, failed=1, cancelled=2, retried=3)], NOW)
     assert len(leader.changes()) == FUNCTIONS + 1
-    late.apply(marshal.loads(marshal.dumps(leader.changes())))
+    late.apply(leader.changes())
     leader.ran([ran("f3")], NOW + 1)
     changed = leader.changes(everything=False)
     assert len(changed) == FUNCTIONS + 1, "the earlier reports have the time of the previous call"
     leader.ran([ran("f3")], NOW + 2)
     assert {name for name, _metrics in leader.changes(everything=False)} == {"f3", OTHER}
-    late.apply(marshal.loads(marshal.dumps(leader.changes())))
+    late.apply(leader.changes())
 
     def plain(functions: Functions) -> dict[str, Any]:
         return {row["name"]: row for row in functions.rows()}

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from rustray.errors import OptionError, error_packing
 from rustray.head.metrics import NODE_COLUMNS, Samples
 from rustray.head.queries import NODES_ANSWER_S
+from rustray.metrics.task_events import Event, RunningTask
 from rustray.wire.messages import queries
-from tests.support.head import DRIVER, GIB, Bench
+from rustray.wire.messages.client_node import Answer, Ask, ToClient
+from rustray.wire.messages.node_head import Gather, Gathered, LinkUsage, TaskReport, UsageSample
+from tests.support.head import DRIVER, GIB, Bench, ask_head, node_spec, to_clients
 from tests.unit.metrics.test_functions import owned, ran
 
 
@@ -24,19 +26,13 @@ SCHEDULED = {"waiting": 3, "levels": [1, 2, 0, 0], "suspended": 1, "leases": 4, 
 def two_nodes() -> Bench:
     bench = Bench()
     messages = bench._received["n2"] = []
-    bench.head.members.on_node_up("n2", {"CPU": 2.0, "memory": GIB}, {}, {}, messages.append)
+    bench.head.members.on_node_up(node_spec("n2", {"CPU": 2.0, "memory": GIB}), messages.append)
     return bench
 
 
-def ask(bench: Bench, what: str, *args: Any) -> Any:
-    """Return the answer to a driver's query."""
-    bench.received()
-    bench.send("query", DRIVER, 9, what, args)
-    ((_op, _client, _request, ok, value),) = (
-        message for message in bench.received() if message[0] == "answer"
-    )
-    assert ok, error_packing.error_text(value)
-    return value
+def ask(bench: Bench, query: Any) -> Any:
+    (answer,) = ask_head(bench.head, query)
+    return answer.value
 
 
 # -- samples
@@ -115,13 +111,17 @@ def test_tasks_are_counted_at_the_node_that_ran_them() -> None:
 
 def test_queries_return_the_reports_of_nodes() -> None:
     bench = two_nodes()
-    bench.send("sample", sample(5.0, links=[(2, 0.001, 500.0)]))
+    bench.send(UsageSample("m", sample(5.0), [], [LinkUsage(2, 0.001, 500.0)]))
     bench.head.metrics.head_rtt["n2"] = 0.004
-    event = (4.0, 0.5, 77, "f", "ok", "aa")
+    event = Event(4.0, 0.5, "", 77, "f", "ok", "aa")
     bench.send(
-        "task_metrics", [ran()], [owned(waiting=2, running=[(1, 1)])], [event], 3, [(6.0, 78, "g", "bb")]
+        TaskReport(
+            [ran()], [owned(waiting=2, running=[(1, 1)])], [event], 3, [RunningTask(6.0, "", 78, "g", "bb")]
+        )
     )
-    bench.send("task_metrics", [], [owned(running=[(2, 2)])], [], 0, [(7.0, 5, "h", "cc")], node="n2")
+    bench.send(
+        TaskReport([], [owned(running=[(2, 2)])], [], 0, [RunningTask(7.0, "", 5, "h", "cc")]), node="n2"
+    )
     assert [row["time"] for row in ask(bench, queries.ClusterSamples())] == [5.0] and ask(
         bench, queries.ClusterSamples(5.0)
     ) == []
@@ -152,21 +152,6 @@ def test_queries_return_the_reports_of_nodes() -> None:
     )
 
 
-def test_unknown_queries_and_invalid_arguments_are_rejected() -> None:
-    bench = Bench()
-    for what, *args in (
-        ("_measured",),
-        ("on_sample",),
-        ("nonsense",),
-        ("objects", "many"),
-        ("metrics", 1.0, 2.0),
-    ):
-        bench.received()
-        bench.send("query", DRIVER, 9, what, tuple(args))
-        ((_op, _client, _request, ok, value),) = bench.received()
-        assert not ok and isinstance(error_packing.unpack_error(value), OptionError)
-
-
 # -- queries to the nodes
 
 
@@ -174,20 +159,20 @@ def test_objects_are_gathered_without_nodes_that_respond_late() -> None:
     bench = two_nodes()
     for node in ("n1", "n2"):
         bench.received(node)
-    bench.send("query", DRIVER, 9, "objects", (7,))
+    bench.send(Ask(9, queries.ListObjects(7), DRIVER))
     asked = {node: bench.received(node) for node in ("n1", "n2")}
-    assert asked["n1"] == asked["n2"] == [("gather", 1, 7)]
-    bench.send("gathered", 1, {"used": 5, "objects": []}, node="n2")
+    assert asked["n1"] == asked["n2"] == [Gather(1, 7)]
+    bench.send(Gathered(1, {"used": 5, "objects": []}), node="n2")
     assert bench.received() == []
-    bench.send("gathered", 1, {"used": 4, "objects": []})
+    bench.send(Gathered(1, {"used": 4, "objects": []}))
     rows = [{"node": "n1", "used": 4, "objects": []}, {"node": "n2", "used": 5, "objects": []}]
-    assert bench.received() == [("answer", DRIVER, 9, True, rows)]
-    bench.send("query", DRIVER, 10, "objects", ())
+    assert bench.received() == [ToClient(DRIVER, Answer(9, rows))]
+    bench.send(Ask(10, queries.ListObjects(), DRIVER))
     bench.received()
-    bench.send("gathered", 2, {"used": 5, "objects": []}, node="n2")
+    bench.send(Gathered(2, {"used": 5, "objects": []}), node="n2")
     bench.now += NODES_ANSWER_S
     bench.head.tick()
-    ((_op, _client, _request, ok, value),) = (m for m in bench.received() if m[0] == "answer")
-    assert ok and [row["node"] for row in value] == ["n2"]
-    bench.send("gathered", 2, {"used": 4, "objects": []})
+    (answer,) = to_clients(bench.received())
+    assert [row["node"] for row in answer.value] == ["n2"]
+    bench.send(Gathered(2, {"used": 4, "objects": []}))
     assert bench.received() == [], "a late answer is ignored"

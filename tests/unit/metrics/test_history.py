@@ -6,7 +6,7 @@ from typing import Any
 
 from rustray.head.metrics import ALL_SAMPLES_EVERY, KEEP, MAX_MESSAGE_BYTES, NODES_SENT, History
 from rustray.metrics.functions import FUNCTIONS
-from rustray.metrics.task_events import BUDGET
+from rustray.metrics.task_events import BUDGET, Event
 from tests.unit.metrics.test_functions import NOW, owned, ran
 from tests.unit.metrics.test_head import SCHEDULED, sample
 
@@ -33,7 +33,7 @@ def test_samples_and_counters_continue_at_the_next_leader() -> None:
         feed(first, float(at), "b")
         first.functions.ran([ran(count=5)], NOW + at)
         first.functions.owned("a", [owned(failed=1, waiting=7)], NOW + at)
-        first.events.add([(float(at), 0.5, "a", 77, "f", "ok", f"{at}")])
+        first.events.add([Event(float(at), 0.5, "a", 77, "f", "ok", f"{at}")])
         second.apply(first.changes())
     assert second.samples.of_nodes(0.0) == first.samples.of_nodes(0.0)
     second.become_leader(2)
@@ -90,11 +90,13 @@ def test_replicated_messages_have_a_bounded_size() -> None:
     buckets = [(at, 1000) for at in range(33)]
     for at in range(FUNCTIONS + 50):
         first.functions.ran([ran(f"some.module.function_{at}", runs=buckets)], NOW)
-    first.events.add((float(at), 0.5, "node", 77, f"f{at}", "ok", "ab" * 14) for at in range(10 * BUDGET))
+    first.events.add(
+        Event(float(at), 0.5, "node", 77, f"f{at}", "ok", "ab" * 14) for at in range(10 * BUDGET)
+    )
     changes = first.changes()
     assert 0 < len(changes) < MAX_MESSAGE_BYTES
     second.apply(changes)
     assert len(times(second)) == KEEP and len(second.samples.of_nodes(0.0)) == NODES_SENT
     assert len(second.events.since(0)["events"]) == BUDGET
-    first.events.add([(0.0, 0.5, "node", 77, "f" * MAX_MESSAGE_BYTES, "ok", "")])
+    first.events.add([Event(0.0, 0.5, "node", 77, "f" * MAX_MESSAGE_BYTES, "ok", "")])
     assert first.changes() == b""

@@ -16,10 +16,11 @@ import pytest
 from rustray.client.records import Running, TaskMetrics
 from rustray.metrics.functions import Owned, Ran
 from rustray.metrics.histogram import SECONDS
-from rustray.metrics.task_events import BUDGET
+from rustray.metrics.task_events import BUDGET, Event, RunningTask
 from rustray.node import monitor
 from rustray.node.metrics import HELD, MetricsCollector
 from rustray.node.monitor import GpuUsage, Rates
+from rustray.wire.messages.client_node import TasksOwned, TasksRan
 from rustray.worker.metrics import EVENTS, FUNCTIONS, LONG_S, RunMetrics
 from tests.support import eventually
 from tests.unit.metrics.test_functions import owned, ran
@@ -118,8 +119,8 @@ def node(**workers: int) -> MetricsCollector:
 
 def test_node_reports_all_runs_and_the_longest_events() -> None:
     metrics = node(w1=77)
-    events = [(float(at), 0.001 * at, "f", "ok", "aa") for at in range(BUDGET + 10)]
-    metrics.on_tasks_ran(1, [ran(count=300, errors=2)], events, 40, [])
+    events = [Event(float(at), 0.001 * at, "", 0, "f", "ok", "aa") for at in range(BUDGET + 10)]
+    metrics.on_tasks_ran(TasksRan([ran(count=300, errors=2)], events, 40, []), 1)
     message = metrics.take()
     assert message is not None
     op, runs, own, kept, skipped, _running = message
@@ -131,19 +132,21 @@ def test_node_reports_all_runs_and_the_longest_events() -> None:
 
 def test_internal_tasks_are_not_counted() -> None:
     metrics = node(w1=77)
-    metrics.on_tasks_ran(1, [ran(name="CellServer.news", count=3, errors=1), ran(count=2)], [], 0, [])
+    metrics.on_tasks_ran(
+        TasksRan([ran(name="CellServer.news", count=3, errors=1), ran(count=2)], [], 0, []), 1
+    )
     assert (metrics.ran, metrics.errors) == (2, 0)
 
 
 def test_present_state_is_repeated_and_counters_are_reported_once() -> None:
     metrics = node()
-    metrics.on_tasks_owned(5, [owned(waiting=3, failed=1), owned("g", retried=1)])
-    metrics.on_tasks_owned(5, [owned(waiting=2, cancelled=1)])
+    metrics.on_tasks_owned(TasksOwned([owned(waiting=3, failed=1), owned("g", retried=1)]), 5)
+    metrics.on_tasks_owned(TasksOwned([owned(waiting=2, cancelled=1)]), 5)
 
     def report() -> list[Owned]:
         message = metrics.take()
         assert message is not None
-        return [Owned._make(row) for row in message[2]]
+        return message.owned
 
     rows = report()
     assert [row.waiting for row in rows if row.waiting] == [2]
@@ -157,11 +160,13 @@ def test_present_state_is_repeated_and_counters_are_reported_once() -> None:
 def test_node_without_a_head_keeps_a_bounded_report() -> None:
     metrics = node(w1=77)
     for at in range(HELD + 5):
-        metrics.on_tasks_ran(1, [ran(f"f{at}")], [(float(at), 0.1, "f", "ok", "aa")], 1, [])
-        metrics.on_tasks_owned(5, [owned(f"f{at}", failed=1)])
+        metrics.on_tasks_ran(
+            TasksRan([ran(f"f{at}")], [Event(float(at), 0.1, "", 0, "f", "ok", "aa")], 1, []), 1
+        )
+        metrics.on_tasks_owned(TasksOwned([owned(f"f{at}", failed=1)]), 5)
     message = metrics.take()
     assert message is not None
-    _op, runs, own, events, skipped, _running = message
+    runs, own, events, skipped = message.ran, message.owned, message.ended, message.skipped
     assert len(runs) == len(own) == HELD and own[-1][0] == f"f{HELD + 4}"
     assert len(events) == BUDGET and len(events) + skipped == 2 * (HELD + 5)
 
@@ -177,7 +182,8 @@ class Node:
         self.sent += messages
 
     def take(self) -> tuple[dict[str, Ran], list[tuple[Any, ...]], int]:
-        ((_op, rows, events, skipped, _running),) = self.sent
+        (report,) = self.sent
+        rows, events, skipped = report.rows, report.events, report.skipped
         self.sent.clear()
         return {row[0]: Ran._make(row) for row in rows}, events, skipped
 
@@ -195,7 +201,7 @@ def test_worker_reports_runs_since_its_previous_report() -> None:
     assert (rows["f"].errors, rows["f"].stopped, rows["f"].longest, skipped) == (1, 1, 0.5, 0) and rows[
         "f"
     ].memory > 1 << 20
-    assert [(event[3], event[4][-16:]) for event in events] == [
+    assert [(event.outcome, event.task[-16:]) for event in events] == [
         ("ok", f"{7:016x}"),
         ("failed", f"{8:016x}"),
         ("cancelled", f"{9:016x}"),
@@ -225,7 +231,7 @@ def test_worker_over_its_budget_reports_only_long_and_failed_tasks() -> None:
         metrics.end("f", 0.001, number >= EVENTS + 5, False, 1, number)
     metrics.end("f", 0.001, False, True, 1, 1000)
     metrics.report(False)
-    outcomes = [event[3] for event in receiver.take()[1]]
+    outcomes = [event.outcome for event in receiver.take()[1]]
     assert outcomes.count("ok") == EVENTS and outcomes[EVENTS:] == ["failed"] * (EVENTS - 5) + ["cancelled"]
     metrics.end("f", 0.001, False, False, 1, 1001)
     metrics.report(False)
@@ -285,7 +291,7 @@ def test_long_running_task_is_reported_until_it_ends() -> None:
 
     def at(now: float, *tasks: Running) -> list[Any]:
         metrics.tick(now, lambda: tasks)
-        reports = [message[4] for message in receiver.sent if message[0] == "tasks_ran"]
+        reports = [message.running for message in receiver.sent]
         receiver.sent.clear()
         return reports
 
@@ -302,18 +308,18 @@ def test_long_running_task_is_reported_until_it_ends() -> None:
 
 def test_node_reports_running_tasks_until_their_worker_ends() -> None:
     metrics = node(w1=77, w2=78)
-    metrics.on_tasks_ran(1, [], [], 0, [(5.0, "f", "aa")])
-    metrics.on_tasks_ran(2, [], [], 0, [(6.0, "g", "bb")])
+    metrics.on_tasks_ran(TasksRan([], [], 0, [RunningTask(5.0, "", 0, "f", "aa")]), 1)
+    metrics.on_tasks_ran(TasksRan([], [], 0, [RunningTask(6.0, "", 0, "g", "bb")]), 2)
 
     def report() -> Any:
         message = metrics.take()
-        return message and message[5]
+        return message and message.running
 
-    assert report() == report() == [(5.0, 77, "f", "aa"), (6.0, 78, "g", "bb")], (
+    assert report() == report() == [(5.0, "", 77, "f", "aa"), (6.0, "", 78, "g", "bb")], (
         "each report has all running tasks"
     )
-    metrics.on_tasks_ran(1, [], [], 0, [])
-    assert report() == [(6.0, 78, "g", "bb")]
+    metrics.on_tasks_ran(TasksRan([], [], 0, []), 1)
+    assert report() == [(6.0, "", 78, "g", "bb")]
     metrics.forget(2)
     assert report() == [] and report() is None
 
@@ -323,11 +329,15 @@ def test_node_reports_running_tasks_until_their_worker_ends() -> None:
 )
 def test_killed_worker_leaves_an_event_for_its_task(kind: str, outcome: str) -> None:
     metrics = node(w1=77)
-    metrics.on_tasks_ran(1, [], [], 0, [(5.0, "f", "aa")])
+    metrics.on_tasks_ran(TasksRan([], [], 0, [RunningTask(5.0, "", 0, "f", "aa")]), 1)
     metrics.on_exited(1, kind, 8.0)
     metrics.forget(1)
     message = metrics.take()
-    assert message is not None and message[3:] == ([(5.0, 3.0, 77, "f", outcome, "aa")], 0, [])
+    assert message is not None and (message.ended, message.skipped, message.running) == (
+        [(5.0, 3.0, "", 77, "f", outcome, "aa")],
+        0,
+        [],
+    )
     assert metrics.take() is None
 
 

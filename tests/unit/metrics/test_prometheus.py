@@ -12,7 +12,8 @@ import pytest
 from rustray.dashboard import prometheus
 from rustray.dashboard.prometheus import METRICS
 from rustray.metrics.functions import FUNCTIONS, OTHER, Functions
-from rustray.metrics.series import CustomMetrics
+from rustray.metrics.series import CustomMetrics, Series
+from tests.support.queries import name_of
 from tests.unit.metrics.test_functions import owned, ran
 
 DOCS = Path(__file__).resolve().parents[3] / "docs"
@@ -60,7 +61,7 @@ def answers() -> dict[str, Any]:
 def rendered(**more: Any) -> dict[str, str]:
     """Samples by name and labels."""
     changed = answers() | more
-    text = prometheus.render(lambda what, *_args: changed[what])
+    text = prometheus.render(lambda query: changed[name_of(query)])
     return dict(line.rsplit(" ", 1) for line in text.splitlines() if not line.startswith("#"))
 
 
@@ -94,11 +95,13 @@ def test_histograms_are_cumulative_and_labels_escaped() -> None:
 def test_metrics_of_programs() -> None:
     metrics = CustomMetrics()
     for _ in range(2):
-        metrics.add([("requests", "counter", "", [("model", "a")], 1.5, (), ())])
-        metrics.add([("length", "gauge", "", (), 3, (), ()), ("heads", "gauge", "", (), 3, (), ())])
-        metrics.add([("seconds", "histogram", "", (), 2.5, (1.0, 2.0), (1, 0, 1))])
-    metrics.add([("requests", "gauge", "", (), 1, (), ())])
-    samples = rendered(custom_metrics=[series._asdict() for series in metrics.rows()])
+        metrics.add([Series("requests", "counter", "", (("model", "a"),), 1.5, (), ())])
+        metrics.add(
+            [Series("length", "gauge", "", (), 3, (), ()), Series("heads", "gauge", "", (), 3, (), ())]
+        )
+        metrics.add([Series("seconds", "histogram", "", (), 2.5, (1.0, 2.0), (1, 0, 1))])
+    metrics.add([Series("requests", "gauge", "", (), 1, (), ())])
+    samples = rendered(custom_metrics=metrics.rows())
     assert samples['rustray_requests_total{model="a"}'] == "3.0" and samples["rustray_length"] == "3"
     buckets = [samples[f'rustray_seconds_bucket{{le="{bound}"}}'] for bound in ("1.0", "2.0", "+Inf")]
     assert (buckets, samples["rustray_seconds_sum"], samples["rustray_seconds_count"]) == (
@@ -110,7 +113,7 @@ def test_metrics_of_programs() -> None:
 
 def test_names_with_invalid_characters_are_encoded() -> None:
     head = {**HEAD, "address": "h\udc80"}
-    text = prometheus.render(lambda what, *_args: (answers() | {"heads": [head]})[what])
+    text = prometheus.render(lambda query: (answers() | {"heads": [head]})[name_of(query)])
     assert b'"h?"' in text.encode()
 
 
@@ -123,7 +126,7 @@ def test_prometheus_client_can_parse_the_text() -> None:
     parser = pytest.importorskip("prometheus_client.parser")
     values = answers()
     families = list(
-        parser.text_string_to_metric_families(prometheus.render(lambda what, *_args: values[what]))
+        parser.text_string_to_metric_families(prometheus.render(lambda query: values[name_of(query)]))
     )
     by_name = {family.name: family for family in families}
     assert len(by_name) == len(METRICS)

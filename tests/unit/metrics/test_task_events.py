@@ -1,12 +1,10 @@
 from __future__ import annotations
 
-from typing import Any
-
-from rustray.metrics.task_events import FAILED, TaskEvents, notable
+from rustray.metrics.task_events import FAILED, Event, TaskEvents, notable
 
 
-def event(start: float, seconds: float = 0.1) -> tuple[Any, ...]:
-    return (start, seconds, "n1", 7, "f", "ok", "00")
+def event(start: float, seconds: float = 0.1) -> Event:
+    return Event(start, seconds, "n1", 7, "f", "ok", "00")
 
 
 def events_from(first: int) -> TaskEvents:
@@ -17,19 +15,19 @@ def events_from(first: int) -> TaskEvents:
 
 def test_reader_receives_each_event_once_and_the_number_of_missed_ones() -> None:
     events = events_from(100)
-    assert events.since(0) == {"next": 100, "events": [], "skipped": 0}
+    assert events.since(0) == {"next": 100, "events": [], "skipped": 0, "running": []}
     events.add([event(1), event(2)], skipped=5)
     first = events.since(0)
-    assert first == {"next": 107, "events": [event(1), event(2)], "skipped": 5}
+    assert first == {"next": 107, "events": [event(1), event(2)], "skipped": 5, "running": []}
     assert events.since(107)["events"] == []
     events.add([event(3)])
-    assert events.since(107) == {"next": 108, "events": [event(3)], "skipped": 0}
+    assert events.since(107) == {"next": 108, "events": [event(3)], "skipped": 0, "running": []}
 
 
 def test_removed_events_count_as_skipped() -> None:
     events = TaskEvents(keep=2)
     events.add([event(1), event(2), event(3)])
-    assert events.since(0) == {"next": 3, "events": [event(2), event(3)], "skipped": 1}
+    assert events.since(0) == {"next": 3, "events": [event(2), event(3)], "skipped": 1, "running": []}
 
 
 def test_long_answers_are_divided() -> None:
@@ -48,7 +46,7 @@ def test_long_answers_are_divided() -> None:
 def test_negative_cursor_returns_the_newest_events() -> None:
     events = events_from(50)
     events.add([event(at) for at in range(5)])
-    assert events.since(-2) == {"next": 55, "events": [event(3), event(4)], "skipped": 0}
+    assert events.since(-2) == {"next": 55, "events": [event(3), event(4)], "skipped": 0, "running": []}
 
 
 def test_cursor_of_an_earlier_leader_returns_all_new_events() -> None:
@@ -66,7 +64,12 @@ def test_reader_continues_after_a_change_of_the_leader() -> None:
     cursor = leader.since(0)["next"]
     follower.become_leader(2 << 32)
     follower.add([event(3)], skipped=4)
-    assert follower.since(cursor) == {"next": (2 << 32) + 5, "events": [event(3)], "skipped": 4}
+    assert follower.since(cursor) == {
+        "next": (2 << 32) + 5,
+        "events": [event(3)],
+        "skipped": 4,
+        "running": [],
+    }
     assert follower.since(0) == {
         "next": (2 << 32) + 5,
         "events": [event(1), event(2), event(3)],

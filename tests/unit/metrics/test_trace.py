@@ -7,6 +7,7 @@ from random import Random
 
 from rustray.api.status import task_events, write
 from rustray.metrics.task_events import THREADS, chrome_trace
+from rustray.wire.messages.queries import ListTaskEvents
 
 EVENTS = [
     (10.0, 0.5, "n1", 7, "f", "ok", "aa"),
@@ -66,7 +67,8 @@ def test_events_of_a_thread_never_overlap() -> None:
 
 
 def test_timeline_reads_all_pages_and_writes_the_trace(tmp_path: Path) -> None:
-    def query(_what: str, cursor: int) -> dict[str, object]:
+    def query(asked: ListTaskEvents) -> dict[str, object]:
+        cursor = asked.cursor
         return {
             "next": min(cursor + 1, 3),
             "events": EVENTS[cursor : cursor + 1],

@@ -39,7 +39,7 @@ async def join(monkeypatch: pytest.MonkeyPatch, fail: Callable[[str], Any]) -> l
         return channel
 
     monkeypatch.setattr(head_link, "dial", dial)
-    node: Any = SimpleNamespace(join_message=lambda number, epoch: ("join", number, epoch))
+    node: Any = SimpleNamespace(join_message=lambda number: ("join", number))
     link = HeadLink(asyncio.get_running_loop(), node, ["a:1", "b:1"], Security("t" * 32))
     link.start()
     async with asyncio.timeout(5):
@@ -56,7 +56,7 @@ def test_unexpected_error_does_not_end_the_search(
         if address == "a:1":
             raise OSError("too many open files")
 
-    assert asyncio.run(join(monkeypatch, fail)) == [("join", 0, 0)]
+    assert asyncio.run(join(monkeypatch, fail)) == [("join", 0)]
     assert "cannot connect to the head at a:1" in caplog.text and "too many open files" in caplog.text
 
 
@@ -71,5 +71,5 @@ def test_dial_without_an_answer_is_cancelled(monkeypatch: pytest.MonkeyPatch) ->
             finally:
                 cancelled.append(address)
 
-    assert asyncio.run(join(monkeypatch, hang)) == [("join", 0, 0)]
+    assert asyncio.run(join(monkeypatch, hang)) == [("join", 0)]
     assert cancelled == ["a:1"]

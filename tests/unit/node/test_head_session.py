@@ -13,19 +13,20 @@ from rustray.node.head_session import (
     Deliver,
     Dial,
     HeadSession,
-    Joined,
     Lost,
     Refused,
     Removed,
     Send,
     State,
 )
+from rustray.wire.messages import node_head
+from rustray.wire.messages.client_node import NeedLeases
 
 HEADS = ["a:1", "b:1", "c:1"]
 
 
 def make(addresses: list[str] = HEADS) -> HeadSession:
-    return HeadSession(addresses, lambda number, epoch: ("join", 1, number, epoch))
+    return HeadSession(addresses, lambda number: ("join", number))
 
 
 def joined(addresses: list[str] = HEADS, epoch: int = 1, now: float = 0.0) -> HeadSession:
@@ -37,17 +38,17 @@ def joined(addresses: list[str] = HEADS, epoch: int = 1, now: float = 0.0) -> He
 
 
 def accept(session: HeadSession, now: float, epoch: int, number: int = 7) -> list[Any]:
-    message = ("joined", number, epoch, [(number, "me", "x:1")], HEADS)
-    return session.on_messages(now, [("epoch", epoch), message])
+    message = node_head.Joined(number, epoch, [node_head.NodeUp(number, "me", "x:1")], HEADS)
+    return session.on_messages(now, [node_head.Epoch(epoch), message])
 
 
 def test_joins_the_leader() -> None:
     session = make()
     assert session.tick(0.0) == [Dial("a:1")]
     assert session.tick(0.0) == []
-    assert session.on_open(0.1) == ("join", 1, 0, 0)
+    assert session.on_open(0.1) == ("join", 0)
     actions = accept(session, 0.2, 3)
-    assert actions == [Joined(7, 3, ((7, "me", "x:1"),), tuple(HEADS))]
+    assert actions == [node_head.Joined(7, 3, [node_head.NodeUp(7, "me", "x:1")], HEADS)]
     assert (session.number, session.epoch, session.head) == (7, 3, "a:1")
 
 
@@ -55,7 +56,7 @@ def test_dials_the_leader_that_a_follower_names() -> None:
     session = make()
     session.tick(0.0)
     session.on_open(0.0)
-    assert session.on_messages(0.0, [("refused", "not_leader", "c:1")]) == [Close()]
+    assert session.on_messages(0.0, [node_head.JoinRefused("not_leader", "c:1")]) == [Close()]
     assert session.tick(0.0) == [Dial("c:1")]
 
 
@@ -63,7 +64,7 @@ def test_dials_a_named_leader_that_was_unknown() -> None:
     session = make(["a:1"])
     session.tick(0.0)
     session.on_open(0.0)
-    session.on_messages(0.0, [("refused", "not_leader", "d:1")])
+    session.on_messages(0.0, [node_head.JoinRefused("not_leader", "d:1")])
     assert session.tick(0.0) == [Dial("d:1")]
     assert session.addresses == ["a:1", "d:1"]
 
@@ -89,7 +90,7 @@ def test_does_not_dial_a_named_leader_that_did_not_answer() -> None:
     session.on_unavailable(0.0, "gone")
     assert session.tick(0.0) == [Dial("b:1")]
     session.on_open(0.0)
-    session.on_messages(0.0, [("refused", "not_leader", "a:1")])
+    session.on_messages(0.0, [node_head.JoinRefused("not_leader", "a:1")])
     assert session.tick(0.0) == []  # no head has accepted the node, and an election takes time
 
 
@@ -102,7 +103,7 @@ def test_followers_that_name_each_other_cause_no_busy_loop() -> None:
             dials += 1
             other = {"a:1": "b:1", "b:1": "a:1"}[session.head]
             session.on_open(now)
-            session.on_messages(now, [("refused", "not_leader", other)])
+            session.on_messages(now, [node_head.JoinRefused("not_leader", other)])
     assert 2 < dials < 20
 
 
@@ -119,9 +120,9 @@ def test_dials_the_lost_head_last() -> None:
 def test_silent_head_is_lost() -> None:
     session = joined()
     assert session.tick(BEAT_S - 0.01) == []
-    assert session.tick(BEAT_S) == [Send((("heartbeat",),))]
-    session.on_messages(2.0, [("epoch", 1), ("heartbeat",)])
-    assert session.tick(2.0 + SILENCE_S - 0.1) == [Send((("heartbeat",),))]
+    assert session.tick(BEAT_S) == [Send((node_head.Ping(),))]
+    session.on_messages(2.0, [node_head.Epoch(1), node_head.Ping()])
+    assert session.tick(2.0 + SILENCE_S - 0.1) == [Send((node_head.Ping(),))]
     close, lost = session.tick(2.0 + SILENCE_S + 0.1)
     assert close == Close() and f"was silent for {SILENCE_S:g} s" in lost.reason
     assert session.on_closed(9.0, "later") == []
@@ -138,66 +139,75 @@ def test_unanswered_join_is_cancelled() -> None:
 
 def test_messages_of_an_old_epoch_are_ignored() -> None:
     session = joined(epoch=5)
-    assert session.on_messages(1.0, [("epoch", 5), ("grant", 1)]) == [Deliver(("grant", 1))]
-    actions = session.on_messages(1.1, [("epoch", 4), ("grant", 2)])
+    assert session.on_messages(1.0, [node_head.Epoch(5), node_head.EndJob(1)]) == [
+        Deliver(node_head.EndJob(1))
+    ]
+    actions = session.on_messages(1.1, [node_head.Epoch(4), node_head.EndJob(2)])
     assert actions[0] == Close() and isinstance(actions[1], Lost) and len(actions) == 2
     session.tick(1.2)
     session.on_open(1.2)
     assert accept(session, 1.3, 4)[0] == Close()
     session.tick(1.4)
     session.on_open(1.4)
-    assert isinstance(accept(session, 1.5, 6)[0], Joined)
+    assert isinstance(accept(session, 1.5, 6)[0], node_head.Joined)
 
 
 def test_later_epoch_from_another_node_ends_the_connection() -> None:
     session = joined(epoch=5)
     session.on_epoch(4)
-    assert session.on_messages(1.0, [("epoch", 5), ("grant", 1)]) == [Deliver(("grant", 1))]
+    assert session.on_messages(1.0, [node_head.Epoch(5), node_head.EndJob(1)]) == [
+        Deliver(node_head.EndJob(1))
+    ]
     session.on_epoch(6)
-    messages = [("epoch", 5), ("grant", 2), ("heartbeat", 1.0), ("grant", 3)]
+    messages = [node_head.Epoch(5), node_head.EndJob(2), node_head.Ping(1.0), node_head.EndJob(3)]
     close, lost = session.on_messages(1.1, messages)
     assert close == Close()
-    assert lost == Lost("the head at a:1 has epoch 5, but epoch 6 exists: ignored grant, heartbeat")
+    assert lost == Lost("the head at a:1 has epoch 5, but epoch 6 exists: ignored EndJob, Ping")
     assert session.tick(1.1) == [Dial("b:1")]
 
 
 def test_unacknowledged_messages_are_sent_again() -> None:
     session = make()
-    assert session.send(("job_start", 1)) == []
+    assert session.send(node_head.StartJob(1, {})) == []
     session.tick(0.0)
     session.on_open(0.0)
-    assert session.send(("kill_actor", 2)) == []
-    assert accept(session, 0.1, 1)[1] == Send((("keep", 1, ("job_start", 1)), ("keep", 2, ("kill_actor", 2))))
-    assert session.send(("job_end", 3)) == [Send((("keep", 3, ("job_end", 3)),))]
-    session.on_messages(0.2, [("epoch", 1), ("ack", 1), ("ack", 3), ("ack", 99)])
+    assert session.send(node_head.ClientGone(2)) == []
+    assert accept(session, 0.1, 1)[1] == Send(
+        (node_head.Numbered(1, node_head.StartJob(1, {})), node_head.Numbered(2, node_head.ClientGone(2)))
+    )
+    assert session.send(node_head.EndJob(3)) == [Send((node_head.Numbered(3, node_head.EndJob(3)),))]
+    session.on_messages(0.2, [node_head.Epoch(1), node_head.Ack(1), node_head.Ack(3), node_head.Ack(99)])
     assert len(session._kept) == 1
     session.on_closed(0.3, "reset")
     session.tick(0.3)
     session.on_open(0.3)
-    assert accept(session, 0.4, 2)[1] == Send((("keep", 2, ("kill_actor", 2)),))
+    assert accept(session, 0.4, 2)[1] == Send((node_head.Numbered(2, node_head.ClientGone(2)),))
 
 
 def test_messages_with_reported_state_are_not_sent_again() -> None:
     session = joined()
-    assert session.send(("demand", b"k", 1, 2)) == [Send((("demand", b"k", 1, 2),))]
+    assert session.send(NeedLeases(b"k", 2)) == [Send((NeedLeases(b"k", 2),))]
     session.on_closed(1.0, "reset")
-    assert session.send(("demand", b"k", 1, 3)) == []  # the next report contains this demand
+    assert session.send(NeedLeases(b"k", 3)) == []  # the next report contains this demand
     session.tick(1.0)
     session.on_open(1.0)
-    session.send(("demand", b"k", 1, 4))  # the report was made before this demand
-    assert accept(session, 1.1, 2)[1] == Send((("demand", b"k", 1, 4),))
+    session.send(NeedLeases(b"k", 4))  # the report was made before this demand
+    assert accept(session, 1.1, 2)[1] == Send((NeedLeases(b"k", 4),))
 
 
 def test_removed_node_joins_as_a_new_node() -> None:
     session = joined()
-    session.send(("job_start", 1))
+    session.send(node_head.StartJob(1, {}))
     session.on_closed(1.0, "reset")
     session.tick(1.0)
     session.on_open(1.0)
-    assert session.on_messages(1.0, [("epoch", 2), ("refused", "removed", "")]) == [Close(), Removed()]
+    assert session.on_messages(1.0, [node_head.Epoch(2), node_head.JoinRefused("removed", "")]) == [
+        Close(),
+        Removed(),
+    ]
     assert len(session._kept) == 0
     assert session.tick(1.0) == [Dial("b:1")]
-    assert session.on_open(1.0) == ("join", 1, 0, 2)
+    assert session.on_open(1.0) == ("join", 0) and session.epoch == 2
 
 
 def test_wrong_token_is_final_only_before_the_first_join() -> None:
@@ -219,7 +229,7 @@ def test_different_version_is_final() -> None:
     session = make()
     session.tick(0.0)
     session.on_open(0.0)
-    assert session.on_messages(0.0, [("refused", "version", "install 2")]) == [
+    assert session.on_messages(0.0, [node_head.JoinRefused("version", "install 2")]) == [
         Close(),
         Refused("install 2", "version"),
     ]
@@ -230,7 +240,9 @@ def test_head_with_a_temporary_problem_is_dialled_again() -> None:
     session = make(["a:1"])
     session.tick(0.0)
     session.on_open(0.0)
-    assert session.on_messages(0.0, [("refused", "unable", "the disk of head a:1 is full")]) == [Close()]
+    assert session.on_messages(0.0, [node_head.JoinRefused("unable", "the disk of head a:1 is full")]) == [
+        Close()
+    ]
     assert session.trouble == "the disk of head a:1 is full"
     assert session.tick(MAX_PAUSE_S) == [Dial("a:1")]
     assert session.addresses == ["a:1"]

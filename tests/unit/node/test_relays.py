@@ -11,7 +11,8 @@ from typing import Any
 from rustray.node.neighbours import RETRY_S, Neighbours, _Neighbour
 from rustray.node.relays import WINDOW, Relays
 from rustray.wire.channels import Channel, ChannelServer, dial
-from rustray.wire.frames import Message
+from rustray.wire.messages import Message
+from rustray.wire.messages.client_node import HeadFound, LeaseLost, NewLease, ToClient
 from rustray.wire.security import Security
 
 CLIENT = 7
@@ -31,8 +32,8 @@ class Node:
         """Received in messages to clients."""
         self.neighbours = Neighbours(self.loop, number, (1, 2), self._dial, self.epochs.append)
         self.relays = Relays(self.loop, self.neighbours, self._deliver)
-        handlers = {"to_client": lambda _node, _client, number: self.numbers.append(number)}
-        self.neighbours.serve({**self.relays.handlers, **handlers}, self.down.append)
+        self.neighbours.handlers.on(ToClient, lambda message, _node: self.numbers.append(message.client))
+        self.neighbours.serve(self.down.append)
         self.delivered: asyncio.Queue[tuple[Message, list[int]]] = asyncio.Queue()
         self.accepts = True
         self.server = ChannelServer(security, self._on_channel)
@@ -73,10 +74,10 @@ class Pair:
 
     async def lend(self) -> tuple[socket.socket, socket.socket]:
         """Open a relay. Return the sockets of the client and of the worker."""
-        self.relay, fd, self.page = self.two.relays.lend(1, CLIENT, ("lease", b"k", 5, 9))
+        self.relay, fd, self.page = self.two.relays.lend(1, CLIENT, NewLease(b"k", 5, 9))
         worker = socket.socket(fileno=fd)
         message, fds = await asyncio.wait_for(self.one.delivered.get(), LIMIT_S)
-        assert message == ("lease", b"k", 5, 9)
+        assert message == NewLease(b"k", 5, 9)
         client = socket.socket(fileno=fds[0])
         self.client_page = fds[1]
         for sock in (client, worker):
@@ -85,7 +86,7 @@ class Pair:
 
     def send(self, *numbers: int) -> None:
         """Send numbers from node 1 to node 2."""
-        self.one.neighbours.send(2, *[("to_client", 1, number) for number in numbers])
+        self.one.neighbours.send(2, *[ToClient(number, HeadFound()) for number in numbers])
 
 
 async def receive(sock: socket.socket, size: int) -> bytes:
@@ -159,10 +160,10 @@ def test_end_of_a_worker_arrives_after_its_data() -> None:
         os.pwrite(pair.page, (77).to_bytes(8, "little"), 0)
         worker.send(b"x" * 100_000)
         worker.close()
-        pair.two.relays.end(pair.relay, ("lease_lost", 5, "signal", "died"))
+        pair.two.relays.end(pair.relay, LeaseLost(5, "signal", "died"))
         assert await receive(client, 200_000) == b"x" * 100_000
         message, _fds = await asyncio.wait_for(pair.one.delivered.get(), LIMIT_S)
-        assert message == ("lease_lost", 5, "signal", "died")
+        assert message == LeaseLost(5, "signal", "died")
         assert int.from_bytes(os.pread(pair.client_page, 8, 0), "little") == 77
         assert not pair.one.relays._relays and not pair.two.relays._relays
 
@@ -181,7 +182,7 @@ def test_client_that_disconnects_closes_the_socket_of_the_worker() -> None:
 
 def test_relay_to_a_disconnected_client_closes() -> None:
     async def test(pair: Pair) -> None:
-        _relay, fd, page = pair.two.relays.lend(1, CLIENT + 1, ("lease", b"k", 5, 9))
+        _relay, fd, page = pair.two.relays.lend(1, CLIENT + 1, NewLease(b"k", 5, 9))
         worker = socket.socket(fileno=fd)
         worker.setblocking(False)
         os.close(page)
@@ -255,7 +256,7 @@ def test_messages_of_a_removed_node_are_discarded() -> None:
 def test_later_node_at_the_same_address_receives_no_old_messages() -> None:
     async def test(pair: Pair) -> None:
         pair.one.neighbours.add(3, pair.two.address)
-        pair.one.neighbours.send(3, ("to_client", 1, 1))
+        pair.one.neighbours.send(3, ToClient(1, HeadFound()))
         await until(lambda: pair.one.channels)
         pair.send(2, 3)
         await until(lambda: 3 in pair.two.numbers)
@@ -295,7 +296,7 @@ def test_connected_nodes_exchange_the_epoch_of_the_leader() -> None:
 def test_older_node_is_down_unless_it_was_running_at_the_join() -> None:
     async def test() -> None:
         neighbours = Neighbours(asyncio.get_running_loop(), 9, older=[4])
-        neighbours.send(3, ("to_client", 1, 1))
+        neighbours.send(3, ToClient(1, HeadFound()))
         assert neighbours.is_down(3) and not neighbours.is_down(4) and not neighbours.is_down(10)
         assert not neighbours._nodes
 

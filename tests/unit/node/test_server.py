@@ -16,6 +16,7 @@ import pytest
 from rustray.clusters import registry
 from rustray.clusters.processes import NodeSettings
 from rustray.node.server import NodeHost, NodeProcess
+from rustray.wire.messages.node_head import Joined
 from rustray.wire.security import Security
 from tests.support.registry import register
 
@@ -52,13 +53,13 @@ def test_node_joins_although_the_disk_is_full(
 
     monkeypatch.setattr(registry, "update", write)
     for epoch in (1, 2):
-        node.on_joined(1, epoch, [], ["h:1"])
+        node.on_joined(Joined(1, epoch, [], ["h:1"]))
         node.on_head_lost("it was cut")
     assert node._first_join.done()
     assert {record.levelname for record in caplog.records} == {"ERROR"}
     assert "No space left" in caplog.text and node.folder in caplog.text
     full = False
-    node.on_joined(1, 3, [], ["h:1"])
+    node.on_joined(Joined(1, 3, [], ["h:1"]))
     assert registry.read(node.folder).joined
 
 
@@ -70,7 +71,7 @@ def test_driver_may_disconnect_before_it_is_accepted(tmp_path: Path, node: NodeP
     with pytest.raises(BlockingIOError):
         listener.accept()
     host._accept(listener)  # without an agent
-    node.on_joined(1, 1, [], [])
+    node.on_joined(Joined(1, 1, [], []))
     host._accept(listener)
     node.loop.remove_reader(listener.fileno())
     listener.close()

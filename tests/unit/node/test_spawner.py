@@ -13,7 +13,9 @@ import pytest
 
 from rustray.node.spawner import MAX_PAUSE_S, Spawner
 from rustray.wire.frames import Connection
+from rustray.wire.messages.node_zygote import Fork, Forked, NodeToZygote, NotForked, WorkerExited
 from rustray.worker.process import NO_THREAD
+from tests.support.head import job_spec
 
 
 class Node:
@@ -45,7 +47,7 @@ class Bench:
     def __init__(self) -> None:
         self.loop = asyncio.new_event_loop()
         ours, theirs = socket.socketpair()
-        self.zygote = Connection(theirs, takes_fds=True)
+        self.zygote = Connection(theirs, NodeToZygote, takes_fds=True)
         self.node = Node()
         self.pid = os.posix_spawnp("true", ["true"], {})  # the spawner waits for the end of this child
         self.spawner = Spawner(self.loop, self.node, self.pid, ours)
@@ -54,7 +56,7 @@ class Bench:
         read, write = os.pipe()
         for worker in workers:
             self.node.needed.add(worker)
-            self.spawner.fork(worker, {}, read)
+            self.spawner.fork(Fork(worker, 1, job_spec({})["environment"], ""), read)
         os.close(read)
         os.close(write)
 
@@ -62,7 +64,7 @@ class Bench:
         """Return the workers that were requested since the last call."""
         workers = []
         while messages := self.zygote.receive():
-            workers += [message[1] for message in messages if message[0] == "fork"]
+            workers += [message.worker for message in messages if isinstance(message, Fork)]
         for _ in workers:
             os.close(self.zygote.fds.popleft())
         return workers
@@ -94,17 +96,17 @@ def bench() -> Iterator[Bench]:
 def test_failed_forks_are_repeated_in_order(bench: Bench) -> None:
     bench.fork(1, 2, 3)
     assert bench.asked() == [1, 2, 3]
-    bench.answer(*(("not_forked", worker, errno.EAGAIN) for worker in (1, 2, 3)))
+    bench.answer(*(NotForked(worker, errno.EAGAIN) for worker in (1, 2, 3)))
     assert "Resource temporarily unavailable" in bench.node.reason and "ulimit -u" in bench.node.reason
     assert bench.until(bench.asked) == [1]
-    bench.answer(("not_forked", 1, errno.ENOMEM))
+    bench.answer(NotForked(1, errno.ENOMEM))
     assert "not enough memory" in bench.node.reason
     assert bench.until(bench.asked) == [1]
-    bench.answer(("forked", 1, 101))
+    bench.answer(Forked(1, 101))
     assert bench.asked() == [2]
-    bench.answer(("forked", 2, 102))
+    bench.answer(Forked(2, 102))
     assert bench.asked() == [3]
-    bench.answer(("forked", 3, 103))
+    bench.answer(Forked(3, 103))
     for worker in (1, 2, 3):
         bench.spawner.on_started(worker)
     assert bench.node.reason == ""
@@ -115,19 +117,19 @@ def test_failed_forks_are_repeated_in_order(bench: Bench) -> None:
 def test_worker_without_a_thread_gets_another_process(bench: Bench) -> None:
     bench.fork(1)
     assert bench.asked() == [1]
-    bench.answer(("forked", 1, 101), ("exited", 1, 101, NO_THREAD))
+    bench.answer(Forked(1, 101), WorkerExited(1, 101, NO_THREAD))
     assert bench.node.events == [("forked", 1, 101), ("forked", 1, 0)] and bench.node.reason
     assert bench.until(bench.asked) == [1]
-    bench.answer(("forked", 1, 102))
+    bench.answer(Forked(1, 102))
     bench.spawner.on_started(1)
-    bench.answer(("exited", 1, 102, NO_THREAD))  # a task may exit with the same status
+    bench.answer(WorkerExited(1, 102, NO_THREAD))  # a task may exit with the same status
     assert bench.node.events[-1] == ("exited", 1, NO_THREAD) and not bench.asked()
 
 
 def test_worker_without_tasks_is_dropped(bench: Bench) -> None:
     bench.fork(1, 2)
     assert bench.asked() == [1, 2]
-    bench.answer(("not_forked", 1, errno.EAGAIN), ("not_forked", 2, errno.EAGAIN))
+    bench.answer(NotForked(1, errno.EAGAIN), NotForked(2, errno.EAGAIN))
     bench.node.needed.clear()
     bench.until(lambda: not bench.node.reason)
     assert bench.node.events == [("exited", 1, 0), ("exited", 2, 0)] and not bench.asked()
@@ -135,9 +137,9 @@ def test_worker_without_tasks_is_dropped(bench: Bench) -> None:
 
 def test_end_of_a_worker_starts_the_next_attempt(bench: Bench) -> None:
     bench.fork(1)
-    bench.answer(("forked", 1, 101))
+    bench.answer(Forked(1, 101))
     bench.spawner.on_started(1)
     bench.fork(2)
     assert bench.asked() == [1, 2]
-    bench.answer(("not_forked", 2, errno.EAGAIN), ("exited", 1, 101, 0))
+    bench.answer(NotForked(2, errno.EAGAIN), WorkerExited(1, 101, 0))
     assert bench.asked() == [2]

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from rustray.client.records import BLOCK, ERROR, VALUE
+from rustray.client.records import ERROR, VALUE
 from rustray.errors import RustRayError
 from rustray.model.ids import make_object_id, node_client
 from rustray.node import transfer
@@ -24,7 +24,9 @@ from rustray.store import shared_memory
 from rustray.store.records import DropSegment
 from rustray.store.shared_memory import SegmentFile, create_segment
 from rustray.system import mappings
-from rustray.wire.frames import Message
+from rustray.wire.messages import Dispatcher, Message, client_node
+from rustray.wire.messages.node_node import Chunk
+from rustray.wire.messages.specs import Location
 
 X = b"x" * 16
 PAGE = mmap.PAGESIZE
@@ -44,12 +46,12 @@ class End:
         self.alter: Callable[[Message], Message | None] = lambda message: message
 
     def send(self, *messages: Message) -> None:
-        size = sum(len(field) for message in messages for field in message if isinstance(field, bytes))
+        size = sum(len(message.data) for message in messages if isinstance(message, Chunk))
         self.backlog += size
         self.loop.call_soon(self._arrive, messages, size)
 
-    def send_data(self, message: Message, data: bytes) -> None:
-        self.send((*message, data))
+    def send_chunk(self, number: int, data: bytes) -> None:
+        self.send(Chunk(number, data))
 
     def _arrive(self, messages: tuple[Message, ...], size: int) -> None:
         self.backlog -= size
@@ -188,7 +190,7 @@ def test_pull_continues_after_a_lost_connection(way: Way) -> None:
     way.alter = alter
     assert way.pull() is None
     assert way.arrived() and way.dials == 2
-    sent = sum(len(message[2]) for message in way.sent)
+    sent = sum(len(message.data) for message in way.sent)
     assert sent < 2 * len(way.value), "the second connection sent the whole object"
 
 
@@ -213,7 +215,7 @@ def test_objects_take_turns(way: Way, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transfer, "AHEAD_BYTES", 1)
     way.puller.pull(b"y" * 16, (way.here, PAGE, len(way.value)))
     assert way.pull() is None
-    numbers = [message[1] for message in way.sent if message[0] == "chunk"]
+    numbers = [message.number for message in way.sent if isinstance(message, Chunk)]
     assert numbers[1:5] == [1, 2, 1, 2]
 
 
@@ -255,13 +257,11 @@ class FakeNeighbours:
     def _deliver(self, node: int, message: Message) -> None:
         other = self._others.get(node)
         if other is not None:
-            op, messages = message
-            assert op == "objects"
-            other.service.on_objects(self.number, messages)
+            other.service.on_store_messages(message, self.number)
 
     async def open_bulk(self, node: int, hello: Message) -> Any:
         ours, theirs = pair(self._loop)
-        self._others[node].service.on_channel(theirs, hello)
+        self._others[node].service.on_channel(theirs, hello.number)
         return ours
 
 
@@ -286,16 +286,18 @@ class Services:
     def send(self, client: int, *messages: Message, fds: Any = ()) -> None:
         self.inbox.setdefault(client, []).extend(messages)
 
-    def handle_message(self, number: int, op: str, *fields: Any) -> None:
-        self.services[number].handlers[op](self.client(number), *fields)
+    def handle_message(self, number: int, message: Message) -> None:
+        handlers: Any = Dispatcher()
+        self.services[number].serve(handlers)
+        handlers(message, self.client(number))
 
-    def next_message(self, number: int, op: str) -> Message:
-        """Wait for the next message with this name to the client."""
+    def next_message(self, number: int, kind: type) -> Any:
+        """Wait for the next message of this class to the client."""
 
         async def wait() -> Message:
             while True:
                 for message in self.inbox.get(self.client(number), []):
-                    if message[0] == op:
+                    if isinstance(message, kind):
                         self.inbox[self.client(number)].remove(message)
                         return message
                 await asyncio.sleep(0.005)
@@ -303,10 +305,13 @@ class Services:
         return self.loop.run_until_complete(asyncio.wait_for(wait(), 10))
 
     def put(self, number: int, oid: bytes, value: bytes, holder: int) -> None:
-        self.handle_message(number, "alloc", 1, len(value))
-        _op, _request, segment, offset, _size, _count = self.next_message(number, "block")
+        self.handle_message(number, client_node.Allocate(1, len(value)))
+        block = self.next_message(number, client_node.Allocated)
+        segment, offset = block.segment, block.offset
         os.pwrite(self.services[number]._segments[segment].fd, value, offset)
-        self.handle_message(number, "seal", oid, segment, offset, len(value), [], holder, "")
+        self.handle_message(
+            number, client_node.Seal(oid, Location(segment, offset, len(value)), [], holder, "")
+        )
 
     def read(self, number: int, location: tuple[int, int, int]) -> bytes:
         segment, offset, size = location
@@ -332,13 +337,13 @@ def test_object_of_another_node_is_copied_and_freed(services: Services) -> None:
     oid = make_object_id(services.client(1), 1, 0)
     value = os.urandom(2_500_000)
     services.put(2, oid, value, services.client(1))
-    services.handle_message(1, "want", oid)
-    op, got, status, location = services.next_message(1, "object")
-    assert (op, got, status) == ("object", oid, BLOCK)
-    assert services.read(1, location) == value
-    services.handle_message(1, "unread", oid)
-    services.handle_message(1, "release", [oid])
-    assert services.next_message(1, "freed") == ("freed", [oid])
+    services.handle_message(1, client_node.Want(oid))
+    found = services.next_message(1, client_node.ObjectInBlock)
+    assert found.object == oid
+    assert services.read(1, found.location) == value
+    services.handle_message(1, client_node.Unread(oid))
+    services.handle_message(1, client_node.Release([oid]))
+    assert services.next_message(1, client_node.ObjectsFreed) == client_node.ObjectsFreed([oid])
     services.rest()
     assert services.objects() == [0, 0]
 
@@ -347,8 +352,8 @@ def test_object_of_another_node_is_copied_and_freed(services: Services) -> None:
 def test_dropped_segment_is_unmapped_and_closed(services: Services) -> None:
     oid = make_object_id(services.client(1), 1, 0)
     services.put(2, oid, bytes(2_500_000), services.client(1))
-    services.handle_message(1, "want", oid)
-    services.next_message(1, "object")
+    services.handle_message(1, client_node.Want(oid))
+    services.next_message(1, client_node.ObjectInBlock)
     source = services.services[2]
     ((number, fd),) = [(number, segment.fd) for number, segment in source._segments.items()]
     file = os.fstat(fd)
@@ -360,36 +365,36 @@ def test_dropped_segment_is_unmapped_and_closed(services: Services) -> None:
 
 def test_small_value_is_sent_in_a_message(services: Services) -> None:
     oid = make_object_id(services.client(1), 1, 0)
-    services.handle_message(1, "hold", [oid])
-    services.handle_message(1, "declare", oid)
-    services.handle_message(1, "hold_for", services.client(2), [oid])
-    services.handle_message(2, "want", oid)
-    services.handle_message(1, "publish", oid, VALUE, b"value", [])
-    assert services.next_message(2, "object") == ("object", oid, VALUE, b"value")
+    services.handle_message(1, client_node.Hold([oid]))
+    services.handle_message(1, client_node.Declare(oid))
+    services.handle_message(1, client_node.HoldFor(services.client(2), [oid]))
+    services.handle_message(2, client_node.Want(oid))
+    services.handle_message(1, client_node.Publish(oid, VALUE, b"value", []))
+    assert services.next_message(2, client_node.ObjectValue) == client_node.ObjectValue(oid, VALUE, b"value")
 
 
 def test_spilled_object_is_copied(services: Services) -> None:
     oid, other = (make_object_id(services.client(1), number, 0) for number in (1, 2))
     value = os.urandom(5 << 20)
     services.put(1, oid, value, services.client(1))
-    services.handle_message(1, "unread", oid)
+    services.handle_message(1, client_node.Unread(oid))
     services.put(1, other, os.urandom(5 << 20), services.client(1))
-    services.handle_message(1, "unread", other)
+    services.handle_message(1, client_node.Unread(other))
     assert services.services[1].ledger.stats()["spilled_bytes"] > 0
-    services.handle_message(2, "want", oid)
-    _op, _oid, status, location = services.next_message(2, "object")
-    assert status == BLOCK and services.read(2, location) == value
+    services.handle_message(2, client_node.Want(oid))
+    location = services.next_message(2, client_node.ObjectInBlock).location
+    assert services.read(2, location) == value
 
 
 def test_readers_receive_an_error_when_the_node_of_the_owner_is_gone(services: Services) -> None:
     oid = make_object_id(services.client(1), 1, 0)
-    services.handle_message(1, "hold", [oid])
-    services.handle_message(1, "declare", oid)
-    services.handle_message(2, "want", oid)
+    services.handle_message(1, client_node.Hold([oid]))
+    services.handle_message(1, client_node.Declare(oid))
+    services.handle_message(2, client_node.Want(oid))
     services.rest()
     del services.neighbours[1]
     services.services[2].on_node_down(1)
-    assert services.next_message(2, "object")[:3] == ("object", oid, ERROR)
+    assert services.next_message(2, client_node.ObjectValue).status == ERROR
 
 
 def test_cancelled_dial_closes_its_connection_after_its_puller_is_gone(

@@ -13,6 +13,7 @@ import pytest
 from rustray.node import worker_pool
 from rustray.node.clients import Setting, WorkerProcess
 from rustray.node.worker_pool import EXIT_S, INTERRUPT_S, WorkerPool, worker_variables
+from rustray.wire.messages.client_node import Terminate
 
 
 class Workers:
@@ -48,7 +49,7 @@ def workers(monkeypatch: pytest.MonkeyPatch) -> Workers:
 def test_worker_that_cannot_be_interrupted_is_killed(workers: Workers) -> None:
     workers.end(1)
     workers.end(1)
-    assert workers.sent == [(1, ("terminate",))]
+    assert workers.sent == [(1, Terminate())]
     workers.pool.tick(time.monotonic())
     assert workers.killed == []
     workers.pool.tick(time.monotonic() + INTERRUPT_S)

@@ -34,7 +34,7 @@ def is_read(nodes: Nodes, client: int, oid: bytes) -> bool:
 def test_the_owner_node_pulls_the_only_copy(nodes: Nodes) -> None:
     nodes.put(B1, X, holder=A1)
     assert evacuate(nodes, 2) == set()
-    assert nodes.messages == ["evacuate", "pull", "source", "unread", "drop"]
+    assert nodes.messages == ["Evacuate", "WantCopy", "OfferCopy", "Unread", "DropCopies"]
     assert nodes.knows(X) == {1}
     assert nodes.down(2) == []
     assert is_read(nodes, A1, X)
@@ -56,7 +56,7 @@ def test_another_copy_becomes_primary(nodes: Nodes) -> None:
     nodes.do("hold_for", A1, C1, [X])
     assert is_read(nodes, C1, X)
     assert evacuate(nodes, 2) == set()
-    assert nodes.messages == ["evacuate", "keep", "kept", "drop"]
+    assert nodes.messages == ["Evacuate", "KeepCopy", "CopyKept", "DropCopies"]
     assert nodes.knows(X) == {1, 3}
     nodes.down(2)
     assert is_read(nodes, A1, X)
@@ -97,7 +97,7 @@ def test_a_copy_on_the_owner_node_becomes_primary(nodes: Nodes) -> None:
     nodes.put(B1, X, holder=A1)
     assert is_read(nodes, A1, X)
     assert evacuate(nodes, 2) == set()
-    assert nodes.messages == ["evacuate", "drop"]
+    assert nodes.messages == ["Evacuate", "DropCopies"]
     remote = nodes.ledgers[1]._table.entries[X].remote
     assert remote is not None and not remote.is_secondary
 

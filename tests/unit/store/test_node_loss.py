@@ -8,6 +8,7 @@ from rustray.model.ids import node_client
 from rustray.store.allocator import MIB
 from rustray.store.ledger import Ledger
 from rustray.store.records import IN_BLOCK, OWNER_DIED, Deliver, Freed, Recover, SendToNode
+from rustray.wire.messages.client_node import Want
 from tests.support.federation_bench import A1, A2, B1, B2, C1, Nodes, X, Z, hold
 
 
@@ -91,7 +92,7 @@ def test_a_pulled_copy_becomes_primary(nodes: Nodes) -> None:
     nodes.put(B1, X, holder=A1)
     nodes.do("want", C1, X)
     nodes.do("unread", C1, X)
-    assert nodes.down(2) == [] and nodes.messages[-2:] == ["keep", "kept"]
+    assert nodes.down(2) == [] and nodes.messages[-2:] == ["KeepCopy", "CopyKept"]
     [delivered] = nodes.do("want", A1, X)
     assert isinstance(delivered, Deliver) and delivered.status == IN_BLOCK
 
@@ -103,4 +104,4 @@ def test_a_new_node_does_not_wait_for_nodes_that_were_lost_before(nodes: Nodes) 
     ledger.connect(client)
     assert ledger.want(client, X) == [Deliver(client, X, OWNER_DIED, None)]
     [asked] = ledger.want(client, Z)
-    assert asked == SendToNode(2, ("want", Z))
+    assert asked == SendToNode(2, Want(Z))

@@ -8,6 +8,7 @@ from rustray.model.ids import make_object_id, node_client
 from rustray.store.allocator import MIB
 from rustray.store.lifecycle import MAX_PREFETCHES
 from rustray.store.records import IN_BLOCK, Action, Deliver, Freed, Spill
+from rustray.wire.messages.client_node import Want
 from tests.support.federation_bench import Nodes
 
 A1, B1 = node_client(1) + 1, node_client(2) + 1
@@ -53,7 +54,7 @@ def test_a_client_can_wait_for_a_running_prefetch(nodes: Nodes) -> None:
     nodes.send("want", B1, X)
     [delivered] = nodes.settle()
     assert isinstance(delivered, Deliver) and delivered.client == B1
-    assert nodes.messages.count("want") == 1
+    assert nodes.messages.count("Want") == 1
 
 
 def test_the_number_of_concurrent_prefetches_is_limited(nodes: Nodes) -> None:
@@ -61,8 +62,8 @@ def test_the_number_of_concurrent_prefetches_is_limited(nodes: Nodes) -> None:
         nodes.put(A1, oid, size=MIB)
     nodes.send("prefetch", A1, 2, OBJECTS)
     nodes.deliver(1, 2)
-    asked = [message for message in nodes.links[2, 1] if message[0] == "want"]
-    assert [message[1] for message in asked] == OBJECTS[:MAX_PREFETCHES]
+    asked = [message for message in nodes.links[2, 1] if isinstance(message, Want)]
+    assert [message.object for message in asked] == OBJECTS[:MAX_PREFETCHES]
     nodes.settle()
     assert nodes.ledgers[2].stats()["used"] == len(OBJECTS) * MIB
 

@@ -63,7 +63,7 @@ def test_a_reference_for_a_disconnected_client_is_dropped(nodes: Nodes) -> None:
 
 def test_a_result_from_another_node_gets_one_reference(nodes: Nodes) -> None:
     nodes.put(B1, X, holder=A1)
-    assert nodes.messages == ["copy"]
+    assert nodes.messages == ["CreatedCopy"]
     [delivered] = nodes.do("want", A1, X)
     assert isinstance(delivered, Deliver) and delivered.status == IN_BLOCK
     nodes.do("unread", A1, X)
@@ -105,9 +105,11 @@ def test_a_node_pulls_from_the_node_with_the_copy(nodes: Nodes) -> None:
     nodes.put(B1, X, holder=A1)
     nodes.messages.clear()
     nodes.do("want", C1, X)  # an argument of its task, which A1 holds
-    assert nodes.messages[:4] == ["want", "at", "pull", "source"] and set(nodes.messages[4:]) == {
-        "unread",
-        "have",
+    assert nodes.messages[:4] == ["Want", "CopiesAt", "WantCopy", "OfferCopy"] and set(
+        nodes.messages[4:]
+    ) == {
+        "Unread",
+        "HaveCopy",
     }
     nodes.do("unread", C1, X)
     assert nodes.do("release", A1, [X]) == [Freed(A1, [X])]
@@ -163,7 +165,7 @@ def test_refs_in_a_small_value_are_protected_until_the_client_holds_them(nodes: 
     assert nodes.do("want", C1, X) == [Deliver(C1, X, 0, "list")]
     nodes.send("release", A1, [X])  # X is freed before C1 holds Z
     nodes.deliver(1, 2)
-    assert nodes.actions == [Freed(A1, [X])] and nodes.messages[-1] == "release"
+    assert nodes.actions == [Freed(A1, [X])] and nodes.messages[-1] == "Release"
     nodes.send("hold", C1, [Z])
     assert nodes.settle() == [Freed(A1, [X])]
     assert nodes.do("want", C1, Z) == [Deliver(C1, Z, 0, "value")]
@@ -194,7 +196,7 @@ def test_pulled_copies_are_dropped_and_not_spilled() -> None:
         nodes.do("want", B1, oid)
         nodes.do("unread", B1, oid)
     assert nodes.put(B1, Z, size=3 * MIB) == []
-    assert "evicted" in nodes.messages
+    assert "CopyEvicted" in nodes.messages
     [delivered] = nodes.do("want", C1, oids[0])
     assert isinstance(delivered, Deliver) and delivered.status == IN_BLOCK
 

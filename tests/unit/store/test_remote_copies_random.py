@@ -14,9 +14,26 @@ from tests.support.federation_world import Process, World
 from tests.support.ledger_checks import check_ledger, ledger_stats
 
 MESSAGES = {
-    "hold", "release", "hold_for", "take_over", "taken", "want", "value", "at", "source", "pull", "unread", "copy",
-    "have", "evicted", "drop", "Spill", "Pull", "Freed", "status -3",
-}  # fmt: skip
+    "Hold",
+    "Release",
+    "HoldFor",
+    "TakeOver",
+    "TakenOver",
+    "Want",
+    "SmallValue",
+    "CopiesAt",
+    "OfferCopy",
+    "WantCopy",
+    "Unread",
+    "CreatedCopy",
+    "HaveCopy",
+    "CopyEvicted",
+    "DropCopies",
+    "Spill",
+    "Pull",
+    "Freed",
+    "status -3",
+}
 
 
 def step(world: World, deaths: float, drains: float) -> None:
@@ -198,7 +215,7 @@ def test_random_events_with_leaving_nodes(deaths: float) -> None:
         except AssertionError as error:
             error.add_note(f"storm({seed}, {3 + seed % 2}, 1500, {deaths}, drains=0.3)")
             raise
-    assert {"left", "evacuate", "keep", "kept"} <= seen.keys(), "some messages were never sent"
+    assert {"left", "Evacuate", "KeepCopy", "CopyKept"} <= seen.keys(), "some messages were never sent"
 
 
 @pytest.mark.slow

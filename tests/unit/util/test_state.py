@@ -11,6 +11,7 @@ from rustray.errors import OptionError, SessionError
 from rustray.util import list_named_actors, state
 from rustray.util.state import ended_rows
 from tests.support.dashboard_rows import OBJECT
+from tests.support.queries import name_of
 
 
 @pytest.fixture
@@ -18,7 +19,8 @@ def answers(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     """The answers of a simulated cluster by query."""
     by_query: dict[str, Any] = {}
     requests = SimpleNamespace(
-        query_within=lambda _timeout, what, *_args: by_query[what], query=lambda what, *_args: by_query[what]
+        query_within=lambda _timeout, query: by_query[name_of(query)],
+        query=lambda query: by_query[name_of(query)],
     )
     monkeypatch.setattr(
         "rustray.client.session._current", SimpleNamespace(requests=requests, info={"namespace": "n"})

@@ -11,9 +11,13 @@ import pytest
 from rustray.errors import OptionError, SessionError, error_packing
 from rustray.head.commits import LocalLog
 from rustray.head.control_plane import Head
-from rustray.wire.schema import ErrorBoundary, FieldError
+from rustray.wire.boundary import ErrorBoundary
+from rustray.wire.messages import FieldError, queries
+from rustray.wire.messages.client_node import AddClass, Answer, Ask, CreateActor, ToClient
+from rustray.wire.messages.node_head import ClassRefused, JobRefused, StartJob
+from rustray.wire.messages.queries import KvPut
 from tests.support import invariants
-from tests.support.head import DRIVER, OTHER, Bench
+from tests.support.head import DRIVER, OTHER, Bench, job_spec, node_spec, to_clients
 
 
 class LateLog(LocalLog):
@@ -45,32 +49,34 @@ class Cluster:
 
     def lead(self, epoch: int) -> None:
         self.head = Head(lambda: 1.0, lambda: 1.0, self.log, epoch, may_grow=True)
-        self.head.members.on_node_up("n1", {"CPU": 1.0}, {}, {"number": epoch - 1}, self.received.append)
+        self.head.members.on_node_up(
+            node_spec("n1", {"CPU": 1.0}, {"number": epoch - 1}), self.received.append
+        )
         self.log.commit()
 
-    def send(self, number: int, *message: Any) -> None:
+    def send(self, number: int, message: Any) -> None:
         self.head.receive("n1", message, f"node1.{number}", lambda: self.acknowledged.append(number))
 
 
 def test_refused_job_does_not_delay_other_jobs() -> None:
     cluster = Cluster()
-    cluster.send(1, "job_start", DRIVER, {"env": {}, "name": "large"})
-    cluster.send(2, "query", OTHER, 5, "kv_put", ("ns", b"key", b"value", True))
-    cluster.send(3, "job_start", OTHER, {"env": {}})
+    cluster.send(1, StartJob(DRIVER, job_spec({"name": "large"})))
+    cluster.send(2, Ask(5, KvPut("ns", b"key", b"value", True), OTHER))
+    cluster.send(3, StartJob(OTHER, job_spec({})))
     cluster.log.commit()
     refused, answer, started = cluster.received
-    assert refused[:2] == ("job_refused", DRIVER)
-    assert isinstance(error_packing.unpack_error(refused[2]), OptionError)
-    assert answer == ("answer", OTHER, 5, True, True)
-    assert started[:2] == ("job_started", OTHER)
+    assert isinstance(refused, JobRefused) and refused.client == DRIVER
+    assert isinstance(error_packing.unpack_error(refused.error), OptionError)
+    assert answer == ToClient(OTHER, Answer(5, True))
+    assert started.job.driver == OTHER
     assert sorted(cluster.acknowledged) == [1, 2, 3]  # so the node does not send them to the next leader
 
 
 @pytest.mark.parametrize("options", [{"weight": "heavy"}, {"unknown": 1}, 7])
 def test_invalid_options_of_a_job_are_not_committed(options: Any) -> None:
     cluster = Cluster()
-    cluster.send(1, "job_start", DRIVER, {"env": {}, "options": options})
-    cluster.send(2, "job_start", OTHER, {"env": {}})
+    cluster.send(1, StartJob(DRIVER, job_spec({"options": options})))
+    cluster.send(2, StartJob(OTHER, job_spec({})))
     cluster.log.commit()
     assert cluster.acknowledged == [1, 2]
     cluster.lead(2)
@@ -104,28 +110,23 @@ def test_new_leader_ignores_invalid_records() -> None:
         assert "error" not in cluster.log.state.apply(op, payload)
     cluster.lead(2)
     assert cluster.head.state.actors[bytes(16)].state == "DEAD"
-    cluster.send(1, "job_start", OTHER, {"env": {}})
+    cluster.send(1, StartJob(OTHER, job_spec({})))
     cluster.log.commit()
-    assert cluster.received[-1][:2] == ("job_started", OTHER)
+    assert cluster.received[-1].job.driver == OTHER
 
 
-@pytest.mark.parametrize(
-    ("message", "answer"),
-    [
-        (("create_actor", DRIVER, 7, bytes(16), 1, {"resources": 3}), ("answer", DRIVER, 7, False)),
-        (("query", DRIVER, 7, "kv_put", (1, 2)), ("answer", DRIVER, 7, False)),
-        (
-            ("class", b"key", 1, {"name": "f", "resources": {"CPU": "x"}}, DRIVER),
-            ("class_refused", DRIVER, b"key"),
-        ),
-    ],
-)
-def test_client_of_a_refused_message_receives_a_typed_error(message: Any, answer: Any) -> None:
+def test_client_of_a_failed_message_receives_a_typed_error() -> None:
     bench = Bench()
-    bench.send(*message)
-    refused = bench.received()[-1]
-    assert refused[: len(answer)] == answer
-    assert isinstance(error_packing.unpack_error(refused[-1]), OptionError | SessionError)
+    bench.send(CreateActor(7, bytes(16), {"resources": 3}, 1, DRIVER))
+    bench.send(Ask(8, queries.ExplainTask("no id"), DRIVER))
+    errors = {
+        answer.request: type(error_packing.unpack_error(answer.error))
+        for answer in to_clients(bench.received())
+    }
+    assert errors == {7: SessionError, 8: OptionError}
+    bench.send(AddClass(b"key", {"name": "f", "resources": {"CPU": "x"}}, 1, DRIVER))
+    (refused,) = bench.received()
+    assert isinstance(refused, ClassRefused) and (refused.client, refused.key) == (DRIVER, b"key")
 
 
 def test_repeated_failures_do_not_fill_the_log(caplog: pytest.LogCaptureFixture) -> None:

@@ -10,7 +10,9 @@ import pytest
 
 from rustray.wire import channels
 from rustray.wire.channels import ChannelUnavailable, dial
-from rustray.wire.frames import Message, encode_parts
+from rustray.wire.frames import encode_parts
+from rustray.wire.messages import Message
+from rustray.wire.messages.node_head import Ack
 from tests.support.channel_ends import HELLO, SECURITY, TIMEOUT_S, End, Server, pair, run, until
 from tests.support.channel_processes import DIALLER, other_process, start
 
@@ -50,7 +52,7 @@ def test_end_of_the_server_is_reported_once(caplog: pytest.LogCaptureFixture) ->
         process.wait()
         await until(lambda: end.closed)
         for _again in range(10):
-            end.channel.send(("n",))
+            end.channel.send(Ack(0))
             await asyncio.sleep(0.01)  # there is no event to wait for
         assert len(end.closed) == 1 and end.closed[0]
         assert end.channel.closed and end.channel.backlog == 0
@@ -107,7 +109,7 @@ def test_failing_handler_ends_the_channel(caplog: pytest.LogCaptureFixture) -> N
                 raise KeyError("defect")
 
             far.channel.on_messages = fail
-            near.channel.send(("n",))
+            near.channel.send(Ack(0))
             await until(lambda: near.closed)
             assert "failed: KeyError" in far.closed[0]
 

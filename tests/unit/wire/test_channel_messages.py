@@ -12,7 +12,10 @@ import pytest
 
 from rustray.wire import channels
 from rustray.wire.channels import LOW_WATER, dial
-from rustray.wire.frames import Message
+from rustray.wire.messages import Message
+from rustray.wire.messages.client_node import HeadFound
+from rustray.wire.messages.node_head import Ack
+from rustray.wire.messages.node_node import Chunk, ChunksFailed, EndRelay, RelayData
 from rustray.wire.security import split_address
 from tests.support.channel_ends import HELLO, SECURITY, TIMEOUT_S, End, Server, pair, run, until
 from tests.support.channel_processes import other_process
@@ -22,8 +25,8 @@ def test_messages_arrive_in_order_in_both_directions(caplog: pytest.LogCaptureFi
     async def test() -> None:
         async with Server() as server:
             near, far = await pair(server)
-            sent = [("n", i, b"x" * (i * 7919 % 50_000)) for i in range(200)]
-            sent += [("big", os.urandom(5 << 20)), ("deep", [(1, None, {"a": 2.5})], True)]
+            sent = [RelayData(i, b"x" * (i * 7919 % 50_000)) for i in range(200)]
+            sent += [RelayData(0, os.urandom(5 << 20)), EndRelay(1, 2, HeadFound())]
             for end, other in ((near, far), (far, near)):
                 end.channel.send(*sent[:3])
                 for message in sent[3:]:
@@ -45,10 +48,10 @@ def test_data_arrives_as_the_last_field_of_its_message(caplog: pytest.LogCapture
             sent: list[Message] = []
             for number in range(20):
                 data = os.urandom((number % 3) << 18)
-                near.channel.send(("before", number, ...))
-                near.channel.send_data(("data", number), data)
-                near.channel.send(("after", number, data[:10]))
-                sent += [("before", number, ...), ("data", number, data), ("after", number, data[:10])]
+                near.channel.send(Ack(number))
+                near.channel.send_chunk(number, data)
+                near.channel.send(RelayData(number, data[:10]))
+                sent += [Ack(number), Chunk(number, data), RelayData(number, data[:10])]
             await until(lambda: len(far.messages) == len(sent))
             assert far.messages == sent
             await until(lambda: near.channel.backlog == 0)
@@ -62,9 +65,9 @@ def test_buffers_may_change_after_send(caplog: pytest.LogCaptureFixture) -> None
         async with Server() as server:
             near, far = await pair(server)
             block = bytearray(b"before")
-            near.channel.send(("chunk", memoryview(block)))
+            near.channel.send(RelayData(0, memoryview(block)))
             block[:] = b"after!"
-            assert (await until(lambda: far.messages)) == [("chunk", b"before")]
+            assert (await until(lambda: far.messages)) == [RelayData(0, b"before")]
             near.channel.close()
 
     run(test, caplog)
@@ -74,11 +77,11 @@ def test_messages_before_the_close_arrive(caplog: pytest.LogCaptureFixture) -> N
     async def test() -> None:
         async with Server() as server:
             near, far = await pair(server)
-            near.channel.send(*[("n", i) for i in range(1000)])
+            near.channel.send(*[RelayData(i, b"") for i in range(1000)])
             near.channel.close()
             near.channel.send(("too late",))
             await until(lambda: far.closed)
-            assert far.messages == [("n", i) for i in range(1000)]
+            assert far.messages == [RelayData(i, b"") for i in range(1000)]
             assert far.closed == [f"{far.channel.peer} closed the connection"]
             assert near.closed == []
 
@@ -89,10 +92,10 @@ def test_server_sends_the_reason_of_a_close(caplog: pytest.LogCaptureFixture) ->
     async def test() -> None:
         async with Server() as server:
             near, far = await pair(server)
-            far.channel.send(("refused", "not_leader", "10.0.0.1:1"))
+            far.channel.send(ChunksFailed(1, "not_leader"))
             far.channel.close("another head leads")
             await until(lambda: near.closed)
-            assert near.messages == [("refused", "not_leader", "10.0.0.1:1")]
+            assert near.messages == [ChunksFailed(1, "not_leader")]
             assert near.closed == ["another head leads"]
             assert far.closed == []
 
@@ -104,11 +107,11 @@ def test_stopping_server_closes_its_channels(caplog: pytest.LogCaptureFixture) -
         server = Server()
         async with server:
             near, far = await pair(server)
-            far.channel.send(("last",))
+            far.channel.send(Ack(1))
         await until(lambda: near.closed)
-        assert near.messages == [("last",)]
+        assert near.messages == [Ack(1)]
         assert near.closed == ["the other process is shutting down"]
-        near.channel.send(("discarded",))
+        near.channel.send(Ack(2))
         assert near.channel.backlog == 0
 
     run(test, caplog)
@@ -152,18 +155,18 @@ def test_slow_reader_causes_a_backlog(caplog: pytest.LogCaptureFixture) -> None:
             os.kill(process.pid, signal.SIGSTOP)
             chunk = bytes(1 << 20)
             for number in range(64):
-                end.channel.send(("chunk", number, chunk))
+                end.channel.send(RelayData(number, chunk))
             await asyncio.sleep(0.3)  # there is no event to wait for
             assert 4 * LOW_WATER < end.channel.backlog < 65 << 20
             assert end.drained == 0
             os.kill(process.pid, signal.SIGCONT)
             await until(lambda: end.channel.backlog == 0)
             assert end.drained > 0
-            end.channel.send(("count",))
-            assert (await until(lambda: end.messages)) == [("count", 64)]
+            end.channel.send(Ack(0))
+            assert (await until(lambda: end.messages)) == [Ack(64)]
             # The channel ends although the other process reads nothing.
             os.kill(process.pid, signal.SIGSTOP)
-            end.channel.send(*[("chunk", number, chunk) for number in range(64)])
+            end.channel.send(*[RelayData(number, chunk) for number in range(64)])
             end.channel.close()
             await asyncio.wait_for(end.channel.wait_closed(), 3 * channels.CLOSE_S)
             assert end.closed == []

@@ -10,6 +10,7 @@ import pytest
 from rustray.clusters import certificates
 from rustray.errors import ClusterStartError
 from rustray.wire.channels import ChannelRefused, dial
+from rustray.wire.messages.node_head import Ack
 from rustray.wire.security import Security, check_bind, read_token
 from tests.support.channel_ends import HELLO, SECURITY, TIMEOUT_S, Server, run, until
 
@@ -64,8 +65,8 @@ def test_tls_settings_must_match(authority: str, tmp_path: Path, caplog: pytest.
         async with Server(secure) as server:
             for _again in range(2):
                 channel = await dial(server.address, HELLO, secure, TIMEOUT_S)
-                channel.send(("secret",))
-                await until(lambda: server.ends and server.ends[-1].messages == [("secret",)])
+                channel.send(Ack(0))
+                await until(lambda: server.ends and server.ends[-1].messages == [Ack(0)])
                 channel.close()
                 await channel.wait_closed()
             with pytest.raises(ChannelRefused, match="not signed by the authority"):

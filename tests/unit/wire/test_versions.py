@@ -20,6 +20,8 @@ from rustray.node.server import NodeProcess
 from rustray.notebook import connect as notebook_connect
 from rustray.wire import builds
 from rustray.wire.builds import BUILD, PYTHON, VERSIONS, version_mismatch
+from rustray.wire.messages.node_head import Join, JoinRefused, NodeReport
+from tests.support.head import node_spec
 from tests.unit.node.test_agent import agent, head  # noqa: F401  fixtures
 
 OTHER_PYTHON = (BUILD, "3.99")
@@ -106,11 +108,10 @@ def test_node_is_refused(theirs: object) -> None:
     loop = asyncio.new_event_loop()
     connections = NodeConnections(loop, LocalLog(), 1, ["a:1"])
     channel = FakeChannel()
-    info = {"name": "n9", "number": 0, "resources": {"CPU": 1.0}, "labels": {}, "address": ""}
-    connections.on_channel(channel, ("join", theirs, info, {}))  # type: ignore[arg-type]
-    assert channel.sent == [("refused", "version", version_mismatch(theirs, "node"))] and channel.closed
+    connections.on_channel(channel, Join(theirs, node_spec("n", {}), NodeReport()))  # type: ignore[arg-type]
+    assert channel.sent == [JoinRefused("version", version_mismatch(theirs, "node"))] and channel.closed
     assert "n9" not in connections.head.state.nodes
-    connections.on_channel(FakeChannel(), ("join", VERSIONS, info, {}))  # type: ignore[arg-type]
+    connections.on_channel(FakeChannel(), Join(VERSIONS, node_spec("n", {}), NodeReport()))  # type: ignore[arg-type]
     assert "n9" in connections.head.state.nodes
     connections.close()
     loop.close()

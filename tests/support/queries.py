@@ -1,0 +1,19 @@
+"""Names for queries, so that tests can keep the answers of a simulated cluster in a dict."""
+
+from __future__ import annotations
+
+from rustray.dashboard.feed import QUERIES
+from rustray.wire.messages import queries
+
+_NAMES: dict[object, str] = {
+    **{kind: name for name, kind in QUERIES.items()},
+    queries.ListSeries: "custom_metrics",
+    queries.ListActors: "actors",
+    queries.ListJobs: "jobs",
+    queries.ListGroups: "group_table",
+    queries.ListActorNames: "actor_names",
+}
+
+
+def name_of(query: object) -> str:
+    return _NAMES[type(query)]
