@@ -5,6 +5,8 @@
   with the same id.
 - Messages from a node are handled in order. The next message waits until the commands of the previous message are
   committed. Exceptions: `_NEED_NOT_WAIT`, and messages with `is_ordered`.
+- A query about names waits until the reports of its node about the durable store have taken effect. The log does not
+  guarantee this, because a read does not wait for commands that are not committed yet.
 - If a handler raises, only this message is refused, and its sender receives the error. The message is still
   acknowledged, so the node does not send it to the next leader.
 """
@@ -26,7 +28,7 @@ from rustray.model.ids import ClientNumber, JobNumber, NodeNumber
 from rustray.scheduler.events import Event
 from rustray.scheduler.status import Status
 from rustray.wire.messages import Message
-from rustray.wire.messages.client_node import ActorArguments, Answer, CreateActor, ToClient
+from rustray.wire.messages.client_node import ActorArguments, Answer, Ask, CreateActor, ToClient
 from rustray.wire.messages.directions import Acknowledged, HeadToNode, NodeToClient, Reported
 from rustray.wire.messages.node_head import StartJob
 from rustray.wire.messages.specs import NodeSpec, Row
@@ -68,7 +70,8 @@ class NodeLink:
     info: the node's description of itself.
     delayed: why the node cannot start worker processes now, or "".
     busy: number of commands for messages from this node that are not committed yet.
-    waiting: messages that wait until these commands are committed.
+    open_reports: number of reports about the node's durable store that have not taken effect yet.
+    waiting: messages that wait for these commands or reports.
     """
 
     name: str
@@ -80,6 +83,7 @@ class NodeLink:
     clients: set[ClientNumber] = field(default_factory=set)
     delayed: str = ""
     busy: int = 0
+    open_reports: int = 0
     waiting: deque[tuple[Message, str, Done | None]] = field(default_factory=deque)
 
 
@@ -238,8 +242,8 @@ class Commits:
                 self._handling = previous
             if not handling.pending and handling.done is not None and previous is None:
                 handling.done()
-            if not link.busy and previous is None:
-                self._handle_waiting(link)
+            if previous is None:
+                self.handle_waiting(link)
 
         self._commit(command, operation, committed, retry_on)
 
@@ -329,16 +333,20 @@ class Commits:
         operation: the id of the message, the same if the node sends the message again. "" if it is sent only once.
         done: called when all commands of the message are committed.
         """
-        is_ordered = isinstance(message, Acknowledged) and message.is_ordered
-        if not is_ordered and (link.waiting or link.busy and not isinstance(message, _NEED_NOT_WAIT)):
+        if isinstance(message, Acknowledged) and message.is_ordered:
+            must_wait = link.open_reports > 0 and _reads_names(message)
+        else:
+            must_wait = bool(link.waiting) or link.busy > 0 and not isinstance(message, _NEED_NOT_WAIT)
+        if must_wait:
             link.waiting.append((message, operation, done))
         else:
             self._handle(link, message, operation, done)
 
-    def _handle_waiting(self, link: NodeLink) -> None:
+    def handle_waiting(self, link: NodeLink) -> None:
+        """Handle the messages of a node that no longer have to wait."""
         if self._nodes.by_name.get(link.name) is not link:
             link.waiting.clear()  # the node was lost, or has joined again and sends these messages again
-        while link.waiting and not link.busy:
+        while link.waiting and not (link.open_reports if _reads_names(link.waiting[0][0]) else link.busy):
             self._handle(link, *link.waiting.popleft())
 
     def _handle(self, link: NodeLink, message: Message, operation: str, done: Done | None) -> None:
@@ -351,6 +359,10 @@ class Commits:
             self._handling = None
         if not handling.pending and done is not None:
             done()
+
+
+def _reads_names(message: Message) -> bool:
+    return isinstance(message, Ask) and message.query.reads_names
 
 
 class Log(Protocol):

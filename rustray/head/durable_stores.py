@@ -16,16 +16,12 @@ CHECK_S = 1.0
 
 
 class DurableStores(Part):
-    """The durable stores of the nodes.
-
-    Attributes
-    ----------
-    open_reports: the number of reports that are not committed yet.
-    """
+    """The durable stores of the nodes."""
 
     def __init__(self, shared: Shared) -> None:
         super().__init__(shared)
-        self.open_reports = 0
+        self._deferred: list[tuple[int, NodeLink, Then]] = []
+        """The reports that wait for the outcome of a write: its number, the reporting node, and what to call then."""
         self._waiting: dict[int, list[Then]] = {}
         """The functions that wait for the result of each ticket."""
         self._sent: tuple[int, NodeLink] | None = None
@@ -61,24 +57,39 @@ class DurableStores(Part):
             link.send(node_head.DurableWrite(state.write))
 
     def on_written(self, message: node_head.DurableWritten, _node: str) -> None:
-        self._commits.submit(
-            version_commands.end_write(message.number, message.outcome, message.store, message.reason)
-        )
+        command = version_commands.end_write(message.number, message.outcome, message.store, message.reason)
+        self._commits.submit(command, lambda _result: self._end_deferred())
 
     def on_records(self, message: node_head.DurableRecords, node: str) -> None:
-        def committed(_result: Result) -> None:
-            self.open_reports -= 1
+        def took_effect(_result: Result) -> None:
+            link.open_reports -= 1
 
-        self.open_reports += 1
+        def committed(result: Result) -> None:
+            state = self._state.durable
+            if state.deferred and state.write is not None and state.writer != link.number:
+                self._deferred.append((state.write["number"], link, self._commits.hold(took_effect)))
+            else:
+                took_effect(result)
+
+        link = self._nodes.by_name[node]
         new = [record for record in message.records if self._state.durable.is_new(record)]
-        number = self._nodes.by_name[node].number
+        link.open_reports += 1
         self._commits.submit(
-            version_commands.report_store(number, message.store, new, message.problem), committed
+            version_commands.report_store(link.number, message.store, new, message.problem), committed
         )
+
+    def _end_deferred(self) -> None:
+        """Continue with the queries of the nodes whose deferred reports have taken effect."""
+        write = self._state.durable.write
+        while self._deferred and (write is None or self._deferred[0][0] != write["number"]):
+            _number, link, took_effect = self._deferred.pop(0)
+            took_effect({})
+            self._commits.handle_waiting(link)
 
     def tick(self, now: float) -> None:
         """If the store of a value has left the cluster, try once to write a copy in memory to another store."""
         self.advance()
+        self._end_deferred()  # a write also ends if its node is removed
         state = self._state.durable
         if now < self._next_check or not state.times:
             return

@@ -8,7 +8,8 @@ Several clusters share a durable store, so the store decides, and each cluster h
 3. The commit takes effect after the node has written it. So no program sees a durable value that a crash can take back.
 4. The store refuses a write if another cluster has changed a name that the commit depends on. The node then reports the
    new records, and the commit is checked again.
-5. Nodes also report new records before they pass on a query about names. The later record of a name counts.
+5. Nodes also report new records before they pass on a query about names, and the query waits until the report has
+   taken effect. The later record of a name counts.
 """
 
 from __future__ import annotations

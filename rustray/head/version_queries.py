@@ -118,7 +118,7 @@ class VersionQueries(Part):
     # -- reads -----------------------------------------------------------------------------------------
 
     def _read(self, answer: Responder, read: Callable[[], object]) -> None:
-        """Answer with `read()` after all earlier changes."""
+        """Answer with `read()` after all changes that are committed now."""
         self._commits.submit(
             version_commands.read_versions(), lambda result: _answer(answer, result, read), retry_on=()
         )
@@ -162,10 +162,7 @@ class VersionQueries(Part):
                 for each in newest
             ]
 
-        if self._durable.open_reports:
-            self._read(answer, find)
-        else:
-            _answer(answer, {}, find)
+        _answer(answer, {}, find)
 
     def _find_in_snapshot(self, query: queries.FindInSnapshot, answer: Responder) -> None:
         namespace, name, version, commit = query.namespace, query.name, query.version, query.commit

@@ -23,7 +23,7 @@ class Acknowledged(NodeToHead):
 
     is_ordered = False
     """Whether the head handles the message at once, even if earlier messages of the node wait for their commits. The
-    log keeps the order of such changes and reads."""
+    log keeps the order of such changes, and a read sees each change that was answered."""
 
 
 class Reported(NodeToHead):
