@@ -37,6 +37,8 @@ TAKE_S = 10.0
 """Seconds for which a request for events waits."""
 CALLS_AT_ONCE = 10_000
 START_ATTEMPTS = 3
+WORKER_START_S = 600
+"""Seconds for the start of a worker in a cluster that RustRay starts. A busy machine can exceed Ray's default of 60."""
 RELEASE_S = 0.01
 """Seconds for which `RayEngine.release` interrupts a task. Ray starts other tasks at the beginning of this time."""
 
@@ -96,8 +98,9 @@ def _start(given: Mapping[str, object]) -> None:
     """Start a cluster on this machine.
 
     Ray gives up if its processes need more than 15 s to start, for example because their files are not in memory yet.
-    The next attempt is faster.
+    No option of `ray.init` raises this limit, but the next attempt is faster.
     """
+    os.environ.setdefault("RAY_worker_register_timeout_seconds", str(WORKER_START_S))
     this = psutil.Process()
     for attempt in range(1, START_ATTEMPTS + 1):
         present = this.children()
@@ -114,13 +117,14 @@ def _start(given: Mapping[str, object]) -> None:
 
 
 def _join(address: str, given: Mapping[str, object]) -> None:
-    """Connect to a running cluster. Ray starts a server for each client. This server sometimes crashes at once."""
+    """Connect to a running cluster. Ray starts a server for each client, which may crash or start too slowly."""
+    failures = ("Starting Ray client server failed", "Proxy failed to Connect to backend")
     for attempt in range(1, START_ATTEMPTS + 1):
         try:
             ray.init(address, **given)
             return
         except ConnectionAbortedError as error:
-            if attempt == START_ATTEMPTS or "Starting Ray client server failed" not in str(error):
+            if attempt == START_ATTEMPTS or not any(failure in str(error) for failure in failures):
                 raise
 
 

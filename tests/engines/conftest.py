@@ -16,20 +16,43 @@ import pytest
 
 from tests.support import eventually
 
-START_S = 120
-"""Time limit for the start of a cluster on a busy machine."""
+START_S = 600
+"""Time limit for the start of a cluster, or for a connection to it. On a busy machine, Ray needs minutes."""
+RAY_SETTINGS = {
+    # By default, Ray gives its workers a low priority. Their tasks would hardly run on a busy machine.
+    "RAY_worker_niceness": "0",
+    # Otherwise Ray replaces 127.0.0.1 with the machine's address in its network.
+    "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",
+    # Ray's time limits for the start of its control server, an agent, a worker, and the server of a client.
+    "RAY_gcs_server_port_wait_time_s": str(START_S),
+    "RAY_agent_register_timeout_ms": str(START_S * 1000),
+    "RAY_worker_register_timeout_seconds": str(START_S),
+    "RAY_CLIENT_SERVER_CHECK_CHANNEL_TIMEOUT_S": str(START_S),
+    "TIMEOUT_FOR_SPECIFIC_SERVER_S": str(START_S),
+}
 
 
 def pytest_ignore_collect(config: pytest.Config) -> bool | None:
     return None if any("engines" in argument for argument in config.args) else True
 
 
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """The time limit of a test includes its fixtures, which may start a cluster and connect to it."""
+    for item in items:
+        if Path(__file__).parent in item.path.parents:
+            item.add_marker(pytest.mark.timeout(2 * START_S))
+
+
+def is_listening(port: int) -> bool:
+    with socket.socket() as sock:
+        return not sock.connect_ex(("127.0.0.1", port))
+
+
 def free_port(first: int) -> int:
     """Return a free port from `first` on. Ray does not accept some ports for its client server."""
     for port in range(first, first + 100):
-        with socket.socket() as sock:
-            if sock.connect_ex(("127.0.0.1", port)):
-                return port
+        if not is_listening(port):
+            return port
     raise OSError("no free port")
 
 
@@ -65,28 +88,19 @@ def ray_address(python: Python, tmp_path_factory: pytest.TempPathFactory) -> Ite
     ]
     options += ["--node-ip-address=127.0.0.1", f"--temp-dir=/tmp/r{os.getpid()}", "--include-dashboard=false"]
     options += ["--disable-usage-stats", "--object-store-memory=200000000"]
-    # By default, Ray gives its workers a low priority. Their tasks would hardly run on a busy machine.
-    settings = {"RAY_worker_niceness": "0"}
-    # Otherwise Ray replaces 127.0.0.1 with the machine's address in its network.
-    settings["RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER"] = "0"
-    with contextlib.ExitStack() as cluster:
-        # Ray gives up if its processes need more than 15 s to start. The next attempt is faster.
-        for _attempt in range(3):
-            ray = cluster.enter_context(
-                running(python, ["ray.scripts.scripts", "start", *options], log, settings)
-            )
-            if eventually(lambda ray=ray: _state(ray, log), START_S) == "running":
-                yield f"ray://127.0.0.1:{client_port}"
-                return
-            cluster.close()
-    pytest.fail(log.read_text())
+    # Ray waits only 15 s for an agent to choose its port. It does not wait for an agent whose port is given.
+    agent_port = free_port(6600)
+    options += [f"--runtime-env-agent-port={agent_port}", f"--metrics-export-port={free_port(6700)}"]
+    options += [f"--dashboard-agent-grpc-port={free_port(6800)}"]
+    options += [f"--dashboard-agent-listen-port={free_port(6900)}"]
 
+    def is_ready() -> bool:
+        assert ray.poll() is None, "Ray has ended"
+        return "Ray runtime started" in log.read_text() and all(map(is_listening, (agent_port, client_port)))
 
-def _state(ray: subprocess.Popen[bytes], log: Path) -> str:
-    """Return "running", "ended" or "" while the cluster starts."""
-    if ray.poll() is not None:
-        return "ended"
-    return "running" if "Ray runtime started" in log.read_text() else ""
+    with running(python, ["ray.scripts.scripts", "start", *options], log, RAY_SETTINGS) as ray:
+        eventually(is_ready, START_S, pause=0.2)
+        yield f"ray://127.0.0.1:{client_port}"
 
 
 @pytest.fixture(scope="session")

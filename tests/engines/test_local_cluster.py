@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-LIMIT_S = 280
+from tests.engines.conftest import RAY_SETTINGS, START_S
+
 PROGRAM = """
 import sys
 import rustray
@@ -26,33 +27,34 @@ def run(folder: Path, engine: str, options: str, **environment: str) -> str:
     program.write_text(PROGRAM)
     ended = subprocess.run(
         [sys.executable, program, engine, options],
-        env=os.environ | environment,
+        env=os.environ | RAY_SETTINGS | environment,
         capture_output=True,
         text=True,
-        timeout=LIMIT_S,
+        timeout=START_S,
     )
     assert not ended.returncode, ended.stderr
     return ended.stdout.splitlines()[-1]
 
 
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize(("engine", "package"), [("ray", "ray"), ("dask", "distributed")])
 def test_a_program_starts_its_own_cluster(engine: str, package: str, tmp_path: Path) -> None:
     pytest.importorskip(package)
     assert run(tmp_path, engine, "{'num_cpus': 2}") == "[0, 1, 4, 9] 2.0"
 
 
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize("address", ["ray"], indirect=True)
 def test_ray_uses_the_address_in_the_environment(address: str, tmp_path: Path) -> None:
     assert run(tmp_path, "ray", "{}", RAY_ADDRESS=address) == "[0, 1, 4, 9] 4.0"
 
 
-def test_a_server_that_ray_cannot_start_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    "text", ["Starting Ray client server failed.", "Proxy failed to Connect to backend!"]
+)
+def test_a_server_that_ray_cannot_start_is_tried_again(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
     ray = pytest.importorskip("ray")
     from rustray.engines import ray_engine
 
-    answers = [ConnectionAbortedError("RuntimeError: Starting Ray client server failed."), None]
+    answers = [ConnectionAbortedError(f"RuntimeError: {text}"), None]
 
     def init(_address: str, **_options: object) -> None:
         if (error := answers.pop(0)) is not None:

@@ -9,15 +9,15 @@ from pathlib import Path
 
 import pytest
 
+from tests.engines.conftest import START_S
 from tests.support import notebook as notebooks
 from tests.support.notebook import Notebook
-
-pytestmark = pytest.mark.timeout(300)
 
 
 @pytest.fixture(scope="module")
 def notebook(address: str) -> Iterator[Notebook]:
     opened = Notebook(PYDEVD_DISABLE_FILE_VALIDATION="1")
+    opened.cell_s = START_S  # each new worker of Ray can take minutes
     try:
         shown = opened.run(f"%load_ext rustray\nimport rustray, time\nrustray.init({address!r})")
         assert not shown.error and not shown.text["stderr"]

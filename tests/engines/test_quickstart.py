@@ -5,20 +5,19 @@ from __future__ import annotations
 from typing import Any
 
 import nbformat
-import pytest
 from nbclient import NotebookClient
 
+from tests.engines.conftest import START_S
 from tests.support import ROOT
 
 
-@pytest.mark.timeout(300)
 def test_the_quickstart_notebook(address: str) -> None:
     notebook = nbformat.read(ROOT / "notebooks" / "quickstart.ipynb", as_version=4)
     first = next(cell for cell in notebook.cells if cell.cell_type == "code")
     assert "%rustray init" in first.source
     first.source = first.source.replace("%rustray init", f"%rustray init {address}")
     resources = {"metadata": {"path": str(ROOT / "notebooks")}}
-    NotebookClient(notebook, timeout=200, kernel_name="python3", resources=resources).execute()
+    NotebookClient(notebook, timeout=START_S, kernel_name="python3", resources=resources).execute()
     text = "\n".join(_texts(notebook))
     for expected in ("[0, 1, 4, 9]", "5,000,050,000", "'to'", "32 of 32 done", "step 2", "[0, 1, 8, 27, 64]"):
         assert expected in text

@@ -65,6 +65,10 @@ class Notebook:
     Parameters
     ----------
     environment: environment variables of the kernel, in addition to the variables of this process.
+
+    Attributes
+    ----------
+    cell_s: timeout for a cell, in seconds.
     """
 
     def __init__(self, **environment: str) -> None:
@@ -75,6 +79,7 @@ class Notebook:
             extra_arguments=["--log-level=ERROR"], cwd=str(ROOT), env={**os.environ, **environment}
         )
         self.shown: dict[str, Shown] = {}
+        self.cell_s = CELL_S
         self._connect()
 
     def _connect(self) -> None:
@@ -134,7 +139,7 @@ class Notebook:
 
     def read(self, until: Callable[[dict[str, Any]], bool]) -> None:
         """Read messages until `until` returns True for one of them."""
-        deadline = time.monotonic() + CELL_S
+        deadline = time.monotonic() + self.cell_s
         while True:
             message = self.client.get_iopub_msg(timeout=max(0.1, deadline - time.monotonic()))
             self._take(message)
