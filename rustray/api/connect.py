@@ -338,7 +338,7 @@ def _connect(
 
 def _connect_engine(address: str, options: dict[str, Any], log_to_driver: bool) -> Session:
     """Connect to a cluster of Ray or Dask."""
-    engines = importlib.import_module("rustray.engines.backend")  # only now, because it imports Ray or Dask
+    engines = importlib.import_module("rustray.engines.connect")  # only now, because it imports Ray or Dask
     output = Output(terminal.take if log_to_driver else None, has_logs=True)
     session: Session = engines.open_session(address, options, output)
     # Register it again, so that it runs before Ray's own function. Ray ends the process if a thread uses it later.

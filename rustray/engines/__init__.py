@@ -6,7 +6,6 @@ RustRay node: `engines.backend` passes tasks, actors and large values to an `Eng
 
 from __future__ import annotations
 
-import importlib
 import os
 import platform
 import struct
@@ -105,20 +104,6 @@ class Engine(Protocol):
         """Return the result of `installed` in a worker. Blocks."""
 
     def close(self) -> None: ...
-
-
-ENGINES = {"ray": "rustray.engines.ray_engine", "dask": "rustray.engines.dask_engine"}
-"""The modules of the engines, by the first part of an address such as "ray://HOST:PORT"."""
-
-
-def open_engine(address: str, options: Mapping[str, Any]) -> Engine:
-    """Connect to the cluster at `address`.
-
-    `options` are arguments of `rustray.init`. "new" contains the arguments that the user has given for a new cluster.
-    """
-    module = importlib.import_module(ENGINES[address.partition(":")[0]])
-    engine: Engine = module.connect(address, options)
-    return engine
 
 
 def unsupported(engine: Engine | type[Engine], what: str) -> UnsupportedError:

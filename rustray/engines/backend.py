@@ -2,25 +2,21 @@
 
 from __future__ import annotations
 
-import json
 import queue
 import random
-import tempfile
 import threading
 import time
-import uuid
 from collections import Counter, deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
 from typing import Any, cast
 from weakref import WeakValueDictionary
 
 from rustray.client.functions import Code
 from rustray.client.reactor import Awaited
-from rustray.client.records import QUEUED, SENT, WAITING, Entry, OutputReceiver, Task
+from rustray.client.records import QUEUED, SENT, WAITING, Entry, Task
 from rustray.client.session import Session
-from rustray.console import cells
-from rustray.engines import Engine, check_scheduling, differences, installed, open_engine, unsupported
+from rustray.engines import Engine, check_scheduling, unsupported
 from rustray.engines.activity import Activity
 from rustray.engines.calls import Calls, EngineActor, EngineFunction
 from rustray.engines.objects import EngineStore
@@ -29,12 +25,10 @@ from rustray.errors import (
     ActorAlreadyExistsError,
     ActorNotFoundError,
     RustRayError,
-    VersionMismatchError,
     error_packing,
 )
 from rustray.model.ids import ClientNumber
 from rustray.model.options import TaskOptions
-from rustray.wire.builds import changed_files
 from rustray.wire.messages import client_node, queries
 from rustray.wire.messages.directions import ClientToNode
 from rustray.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec, SessionInfo
@@ -308,35 +302,3 @@ _UNAVAILABLE: dict[type, str] = {
     **dict.fromkeys((queries.FindSafety, queries.FindVersion), "A named value"),
 }
 """Queries for which no engine has data, with their names in error messages."""
-
-
-def open_session(address: str, options: Mapping[str, Any], output: OutputReceiver) -> Session:
-    """Connect this program to the cluster of another engine.
-
-    `options` are arguments of `rustray.init`. "scheduling" is the result of `model.options.job_options`.
-    """
-    if changed := changed_files("program"):  # the workers get these files
-        raise VersionMismatchError(changed)
-    engine = open_engine(address, options)
-    info = {
-        "namespace": options.get("namespace") or uuid.uuid4().hex,
-        "job": random.getrandbits(31),
-        "node": engine.name,
-        "folder": tempfile.gettempdir(),
-        "socket": address,
-        "runtime_env": None,
-    }
-    try:
-        if options["scheduling"]:
-            raise unsupported(engine, f"init() with {' and '.join(options['scheduling'])}")
-        different = differences(installed(), engine.versions(), engine.name)
-    except BaseException:
-        engine.close()
-        raise
-    if different:
-        text = f"These packages have other versions on {engine.name}, so tasks may behave differently:"
-        data = {"text/plain": f"{text}\n{different!r}", "text/html": f"{text}{different._repr_html_()}"}
-        cells.writer()("display_data", json.dumps({"data": data, "metadata": {}}))
-    session = Session(EngineBackend(engine, info), output)
-    session.start(0.0)
-    return session

@@ -29,7 +29,6 @@ import distributed
 from distributed import threadpoolexecutor
 from distributed.worker_state_machine import SecedeEvent
 
-import rustray
 from rustray import errors
 from rustray.engines import (
     PACKAGES,
@@ -42,7 +41,7 @@ from rustray.engines import (
 from rustray.engines.channel import EngineChannel
 from rustray.engines.records import Events, Job, Native, Request
 from rustray.engines.worker import HostedActor, run_task, with_stored_values, worker_of_process
-from rustray.wire.builds import BUILD
+from rustray.wire.builds import BUILD, FOLDER
 from rustray.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
 
 CONNECT_S = 30.0
@@ -107,7 +106,7 @@ def _send_package(client: distributed.Client) -> None:
     """Send RustRay to all present and future workers, so that it need not be installed there."""
     archive = io.BytesIO()
     with zipfile.ZipFile(archive, "w") as files:
-        for file, content in package_files(os.path.dirname(rustray.__file__)):
+        for file, content in package_files(FOLDER):
             files.writestr(zipfile.ZipInfo(file), content, zipfile.ZIP_DEFLATED, 1)
     data = archive.getvalue()
     name = f"rustray-{hashlib.sha1(data, usedforsecurity=False).hexdigest()}"

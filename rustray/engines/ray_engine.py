@@ -9,6 +9,7 @@ import logging
 import os
 import pathlib
 import signal
+import sys
 import tempfile
 import threading
 import types
@@ -21,7 +22,6 @@ import psutil
 import ray
 from ray import exceptions as ray_errors
 
-import rustray
 from rustray import errors
 from rustray.engines import installed, package_files, unsupported
 from rustray.engines.records import Events, Job, Native, Request
@@ -68,7 +68,7 @@ def connect(address: str, options: Mapping[str, Any]) -> RayEngine:
     log.setLevel(logging.ERROR)  # Ray would fill the first cell of the notebook with lines about its packages
     folder = tempfile.TemporaryDirectory(prefix="rustray-")
     try:
-        modules = [_copy(module, folder.name) for module in (rustray, cloudpickle)]
+        modules = [_copy(module, folder.name) for module in (sys.modules["rustray"], cloudpickle)]
         runtime_env["py_modules"] = [*runtime_env.get("py_modules", ()), *modules]
         if address.startswith("ray://"):
             _use_token()

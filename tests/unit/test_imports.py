@@ -64,10 +64,6 @@ def graph() -> grimp.ImportGraph:
     """The imports between the modules of RustRay, also inside functions, for types, and by name."""
     graph = grimp.build_graph("rustray", cache_dir=None)
     files = {module_name(path): path for path in PACKAGE.rglob("*.py")}
-    del (
-        files["rustray.engines"],
-        files["rustray.engines.backend"],
-    )  # the engines still import each other by name
     for module, path in files.items():
         for name in {*BY_NAME.get(module, ()), *MODULE_IN_TEXT.findall(path.read_text())} & files.keys():
             graph.add_import(importer=module, imported=name)

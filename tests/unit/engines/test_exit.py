@@ -10,7 +10,7 @@ from tests.support import ROOT
 PROGRAM = """
 import atexit
 import rustray
-from rustray.engines import backend, installed
+from rustray.engines import connect, installed
 
 class Engine:
     name, lend = "Test", None
@@ -23,7 +23,7 @@ class Engine:
     def close(self):
         print("the session ends")
 
-backend.open_engine = Engine
+connect.open_engine = Engine
 rustray.init("ray")
 """
 

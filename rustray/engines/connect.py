@@ -1,0 +1,64 @@
+"""Connects a program to a cluster of Ray or Dask. Only this module loads the module of an engine."""
+
+from __future__ import annotations
+
+import importlib
+import json
+import random
+import tempfile
+import uuid
+from collections.abc import Mapping
+from typing import Any
+
+from rustray.client.records import OutputReceiver
+from rustray.client.session import Session
+from rustray.console import cells
+from rustray.engines import Engine, differences, installed, unsupported
+from rustray.engines.backend import EngineBackend
+from rustray.errors import VersionMismatchError
+from rustray.wire.builds import changed_files
+
+ENGINES = {"ray": "rustray.engines.ray_engine", "dask": "rustray.engines.dask_engine"}
+"""The modules of the engines, by the first part of an address such as "ray://HOST:PORT"."""
+
+
+def open_engine(address: str, options: Mapping[str, Any]) -> Engine:
+    """Connect to the cluster at `address`.
+
+    `options` are arguments of `rustray.init`. "new" contains the arguments that the user has given for a new cluster.
+    """
+    module = importlib.import_module(ENGINES[address.partition(":")[0]])
+    engine: Engine = module.connect(address, options)
+    return engine
+
+
+def open_session(address: str, options: Mapping[str, Any], output: OutputReceiver) -> Session:
+    """Connect this program to the cluster of another engine.
+
+    `options` are arguments of `rustray.init`. "scheduling" is the result of `model.options.job_options`.
+    """
+    if changed := changed_files("program"):  # the workers get these files
+        raise VersionMismatchError(changed)
+    engine = open_engine(address, options)
+    info = {
+        "namespace": options.get("namespace") or uuid.uuid4().hex,
+        "job": random.getrandbits(31),
+        "node": engine.name,
+        "folder": tempfile.gettempdir(),
+        "socket": address,
+        "runtime_env": None,
+    }
+    try:
+        if options["scheduling"]:
+            raise unsupported(engine, f"init() with {' and '.join(options['scheduling'])}")
+        different = differences(installed(), engine.versions(), engine.name)
+    except BaseException:
+        engine.close()
+        raise
+    if different:
+        text = f"These packages have other versions on {engine.name}, so tasks may behave differently:"
+        data = {"text/plain": f"{text}\n{different!r}", "text/html": f"{text}{different._repr_html_()}"}
+        cells.writer()("display_data", json.dumps({"data": data, "metadata": {}}))
+    session = Session(EngineBackend(engine, info), output)
+    session.start(0.0)
+    return session
