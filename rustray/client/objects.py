@@ -477,11 +477,11 @@ class ObjectRef(Generic[T_co]):
         return self._table.futures.future_of(self)
 
     def as_future(self, loop: asyncio.AbstractEventLoop | None = None) -> asyncio.Future[T_co]:
-        """Return an asyncio future of the value for an event loop, by default the running one."""
+        """Return an asyncio future of the value for an event loop, by default the current one of this thread."""
         if loop is None:
             import asyncio
 
-            loop = asyncio.get_running_loop()
+            loop = asyncio.get_event_loop()
         return self._table.futures.asyncio_future_of(self, loop)
 
     def __await__(self) -> Generator[Any, None, T_co]:

@@ -9,20 +9,29 @@ from __future__ import annotations
 
 import sys
 import uuid
+from collections.abc import Sequence
+from typing import Any
 
 from dask._task_spec import Alias, DataNode, GraphNode, Task, TaskRef
+from dask.local import batch_execute_tasks
 from dask.typing import Key
 from dask.utils import key_split
 
+from rustray.errors import UnsupportedError
+
 Graph = dict[Key, GraphNode]
+Annotations = dict[Key, dict[str, Any]]
+"""What the user has passed to `dask.annotate`, for each task."""
+
 _SHARED_PROTOCOLS = frozenset({"abfs", "file", "gcs", "gs", "s3"})
 """File systems of fsspec that are outside the process."""
 
 
-def separate_writes(graph: Graph) -> tuple[Graph, set[Key]]:
+def separate_writes(graph: Graph, annotations: Annotations) -> tuple[Graph, set[Key]]:
     """Return a graph with the same results, and the keys of its tasks that must run in the program.
 
     Dask fuses each write with the tasks that compute the block. In the new graph, they are separate tasks again.
+    The new tasks are added to `annotations`.
     """
     if "dask.array.core" not in sys.modules:
         return graph, set()
@@ -33,26 +42,51 @@ def separate_writes(graph: Graph) -> tuple[Graph, set[Key]]:
         if own := {name for name, part in parts.items() if _needs_program(part, graph)}:
             separated |= parts
             writes |= own
+            if key in annotations:
+                annotations |= dict.fromkeys(parts, annotations[key])
         else:
             separated[key] = node
     return separated, writes
 
 
-def _uses_target(node: GraphNode) -> bool:
-    """Return whether a task, or a task that is fused into it, uses the target of `store`."""
+def check_call_of_executor(function: object, args: Sequence[Any]) -> None:
+    """Raise UnsupportedError if one of Dask's own schedulers submits a write that would go to a copy of its target."""
+    if function is not batch_execute_tasks:
+        return
+    for key, packed, _dumps, loads, *_functions in args[0]:
+        node, data = loads(packed)
+        if _uses_target(node):
+            graph = {name: DataNode(name, value) for name, value in data.items()}
+            if separate_writes(graph | {key: node}, {})[1]:
+                raise UnsupportedError(
+                    "dask.array.store cannot run in an Executor or Pool, because each worker would write into its own "
+                    "copy of the target. Use dask.config.set(scheduler=rustray.util.dask.get) instead."
+                )
+
+
+def _closes_target(node: GraphNode) -> bool:
+    """Return whether this is the last task of xarray's `to_netcdf(compute=False)`."""
+    close = getattr(sys.modules.get("xarray.backends.api"), "_finalize_store", None)
+    return isinstance(node, Task) and node.func is close
+
+
+def _uses_target(node: object) -> bool:
+    """Return whether a task, or a task that is fused into it or is its argument, uses the target of `store`."""
     if not isinstance(node, Task):
         return False
-    if node.has_subgraph():
-        inner: Graph = node.args[0]
-        return any(map(_uses_target, inner.values()))
     arrays = sys.modules["dask.array.core"]
-    return node.func is arrays.load_store_chunk or node.func is arrays.load_chunk
+    if node.func is arrays.load_store_chunk or node.func is arrays.load_chunk:
+        return True
+    inner = node.args[0].values() if node.has_subgraph() else ()
+    return any(map(_uses_target, (*inner, *node.args, *node.kwargs.values())))
 
 
 def _unfuse(key: Key, node: GraphNode) -> Graph:
     """Return tasks that compute `key`. No task that uses a target is fused with another task."""
-    if not (_uses_target(node) and node.has_subgraph()):
+    if not _uses_target(node):
         return {key: node}
+    if not node.has_subgraph():
+        return _separate_arguments(key, node)
     inner, result, parameters, *arguments = node.args
     # Other fused tasks have the same inner keys.
     names: dict[Key, Key] = {name: f"{key_split(name)}-{uuid.uuid4().hex}" for name in inner}
@@ -68,9 +102,24 @@ def _unfuse(key: Key, node: GraphNode) -> Graph:
     return parts
 
 
+def _separate_arguments(key: Key, node: Task) -> Graph:
+    parts: Graph = {}
+
+    def separate(argument: object) -> object:
+        if not _uses_target(argument):
+            return argument
+        name = f"{key_split(key)}-{uuid.uuid4().hex}"
+        parts.update(_unfuse(name, argument))
+        return TaskRef(name)
+
+    keywords = {name: separate(value) for name, value in node.kwargs.items()}
+    parts[key] = Task(key, node.func, *map(separate, node.args), **keywords)
+    return parts
+
+
 def _needs_program(node: GraphNode, graph: Graph) -> bool:
     if not _uses_target(node):
-        return False
+        return _closes_target(node)
     is_write = node.func is sys.modules["dask.array.core"].load_store_chunk
     target = node.args[1 if is_write else 0]
     while isinstance(target, TaskRef | Alias):

@@ -14,148 +14,154 @@ The import changes a default of Dask: `dataframe.shuffle.method` is "tasks". A v
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterator, Mapping
+import contextlib
+import warnings
+from collections.abc import Mapping
+from concurrent.futures import Future
 from typing import Any
 
 import dask.config
-from dask._task_spec import Alias, DataNode, convert_legacy_graph, fuse_linear_task_spec
-from dask.callbacks import local_callbacks, unpack_callbacks
+from dask._task_spec import Alias, GraphNode, convert_legacy_graph, fuse_linear_task_spec
 from dask.core import flatten
-from dask.local import nested_get
-from dask.order import order
+from dask.local import get_async, nested_get
+from dask.typing import Key
 from dask.utils import key_split
 
 from rustray.api import core
 from rustray.api.functions import RemoteFunction
 from rustray.client.objects import ObjectRef
-from rustray.client.records import ERROR
-from rustray.integrations.dask import separate_writes
-
-PROGRESS_S = 0.1  # seconds between two updates of Dask's progress bars
+from rustray.errors import UnsupportedError
+from rustray.integrations.dask import Annotations, separate_writes
+from rustray.model.options import TaskOptions
+from rustray.util.pool_workers import capacity
 
 # Dask's own default is "disk", which writes to a folder of one machine. Tasks on other machines would lose these rows
 # without an error.
 dask.config.update_defaults({"dataframe": {"shuffle": {"method": "tasks"}}})
 
+_RESOURCE_OPTIONS = {"CPU": "num_cpus", "GPU": "num_gpus", "MEMORY": "memory", "memory": "memory"}
 
-def get(dsk: Any, keys: Any, **_options: Any) -> Any:
+
+def get(dsk: Any, keys: Key | list[Key], num_workers: int | None = None, **options: Any) -> Any:
     """Compute some keys of a Dask graph. Dask calls this function, which has the interface of `dask.threaded.get`.
 
-    If a task fails or the caller is interrupted, the other tasks are cancelled.
+    At most `num_workers` tasks are submitted at a time; by default twice the CPUs of the cluster. The annotations
+    `resources`, `retries` and `ray_remote_args` apply. If a task fails or the caller is interrupted, the
+    other tasks are cancelled.
     """
     wanted = set(flatten(keys)) if isinstance(keys, list) else {keys}
     graph = convert_legacy_graph(dsk if isinstance(dsk, Mapping) else dsk.__dask_graph__())
-    graph, writes = separate_writes(graph)
-    graph = fuse_linear_task_spec(graph, wanted.union(writes, *(graph[key].dependencies for key in writes)))
-    with local_callbacks() as callbacks:
-        starts, state_starts, before_task, after_task, ends = unpack_callbacks(callbacks)
-        # The part of Dask's own state that its callbacks read.
-        state: dict[str, Any] = {"waiting": {}, "ready": [], "running": set(), "finished": set()}
-        failed = True
-        for call in starts:
-            call(graph)
-        try:
-            for call in state_starts:
-                call(graph, state)
-            run = _Run(graph, wanted, writes)
-            state["running"].update(
-                key for key, node in graph.items() if not isinstance(node, Alias | DataNode)
-            )
-            for key in state["running"]:
-                for call in before_task:
-                    call(key, graph, state)
-            try:
-                for key, result in run.finished_tasks():
-                    state["running"].discard(key)
-                    state["finished"].add(key)
-                    for call in after_task:
-                        call(key, result, graph, state, None)
-                results = run.values_of(list(wanted))
-            except BaseException:
-                run.cancel()
-                raise
-            failed = False
-        finally:
-            for call in ends:
-                call(graph, state, failed)
-    return nested_get(keys, results)
+    annotations: Annotations = {}
+    for name, values in getattr(dsk, "__dask_annotations__", dict)().items():
+        if name in ("priority", "workers"):
+            warnings.warn(f"RustRay ignores dask.annotate({name}=...). Use ray_remote_args=.", stacklevel=3)
+        for key in values.keys() & graph.keys():
+            annotations.setdefault(key, {})[name] = values[key]
+    graph, writes = separate_writes(graph, annotations)
+    separate = writes | annotations.keys()
+    graph = fuse_linear_task_spec(
+        graph, wanted.union(separate, *(graph[key].dependencies for key in separate))
+    )
+    run = _Run(writes, annotations)
+    window = num_workers or dask.config.get("num_workers", None) or 2 * capacity(TaskOptions())
+    try:
+        # Dask's own loop chooses the next task, frees results, and calls the progress bars.
+        callbacks = options.get("callbacks")
+        get_async(run.submit, window, graph, list(wanted), run.results, callbacks=callbacks, chunksize=1)
+        return nested_get(keys, run.values_of(list(wanted)))
+    except BaseException:
+        run.cancel()
+        raise
+
+
+class _Result:
+    """The result of a task: in the object store, in this process, or in both."""
+
+    def __init__(self, ref: ObjectRef | None, *value: object) -> None:
+        self.ref = ref
+        self.value = value  # empty if the value is not in this process
 
 
 class _Run:
     """One computation of a graph. The tasks in `in_program` run in this process, and all others on the cluster."""
 
-    def __init__(self, graph: dict[Any, Any], wanted: set[Any], in_program: set[Any]) -> None:
-        self._graph = graph
-        self._wanted = wanted
+    def __init__(self, in_program: set[Key], annotations: Annotations) -> None:
         self._in_program = in_program
-        self._uses = Counter(name for node in graph.values() for name in node.dependencies)
-        self._functions: dict[str, RemoteFunction] = {}
-        self._refs: dict[Any, ObjectRef] = {}
-        self._values: dict[Any, Any] = {}
-        """The values in this process. A value is stored when a task on the cluster needs it."""
-        self._running: dict[ObjectRef, Any] = {}
+        self._annotations = annotations
+        self._functions: dict[tuple[str, str], RemoteFunction] = {}
+        self._running: dict[Key, ObjectRef] = {}
+        self.results: dict[Key, object] = {}
+        """Dask's loop keeps the results here while they are needed. It adds the data of the graph as plain values."""
 
-    def finished_tasks(self) -> Iterator[tuple[Any, Any]]:
-        """Run the graph. Yield the key of each finished task, with its value or its reference."""
-        waiting = sorted(self._graph, key=order(self._graph).__getitem__)
-        while waiting or self._running:
-            keys, waiting = waiting, []
-            for key in keys:
-                if not self._can_start(key):
-                    waiting.append(key)
-                    continue
-                self._start(key)
-                if key in self._in_program:
-                    yield key, self._values[key]
-            running = list(self._running)
-            for ref in core.wait(running, num_returns=len(running), timeout=PROGRESS_S)[0] if running else ():
-                yield self._running.pop(ref), ref
-                if ref._entry.state == ERROR:
-                    core.get(ref)  # raises the error
-
-    def _can_start(self, key: Any) -> bool:
-        names = self._graph[key].dependencies
-        if not all(name in self._refs or name in self._values for name in names):
-            return False
-        return key not in self._in_program or not any(self._refs.get(name) in self._running for name in names)
-
-    def _start(self, key: Any) -> None:
-        node = self._graph[key]
+    def submit(self, _execute: object, batch: list[tuple[Any, ...]]) -> Future[object]:
+        """Start a task. Its future has what `dask.local.batch_execute_tasks` would return."""
+        [(key, (node, _data), *_functions)] = batch
         names = list(node.dependencies)
+        future: Future[object] = Future()
+
+        def finish(result: _Result) -> None:
+            future.set_result([(key, (result, None), False)])
+
+        def on_done(done: Future[None]) -> None:
+            del self._running[key]
+            try:
+                done.result()
+            except BaseException as error:  # Dask's loop raises it
+                future.set_exception(error)
+            else:
+                finish(_Result(ref))
+
         if isinstance(node, Alias):
-            for results in (self._refs, self._values):
-                if node.target in results:
-                    results[key] = results[node.target]
-        elif isinstance(node, DataNode) or key in self._in_program:
-            self._values[key] = node(self.values_of(names))
+            finish(self._result_of(node.target))
+        elif key in self._in_program:
+            finish(_Result(None, node(self.values_of(names))))
         else:
-            name = key_split(key)
-            if name not in self._functions:
-                self._functions[name] = core.remote(name=name)(_run)
-            ref = self._refs[key] = self._functions[name].remote(node, names, *map(self._ref_of, names))
-            self._running[ref] = key
-        for name in names:
-            self._uses[name] -= 1
-            if not self._uses[name] and name not in self._wanted:
-                self._refs.pop(name, None)  # the store may free the value once it was used
-                self._values.pop(name, None)
+            # The second result reports the end of the task, so that the first one can stay in the object store.
+            ref, ended = self._function_for(key).remote(node, names, *map(self._ref_of, names))
+            self._running[key] = ended
+            ended.future().add_done_callback(on_done)
+        return future
 
-    def _ref_of(self, key: Any) -> ObjectRef:
-        if key not in self._refs:
-            self._refs[key] = core.put(self._values[key])
-        return self._refs[key]
+    def _function_for(self, key: Key) -> RemoteFunction:
+        annotations = self._annotations.get(key, {})
+        options: dict[str, Any] = {"name": key_split(key)}
+        for resource, amount in (annotations.get("resources") or {}).items():
+            if resource in _RESOURCE_OPTIONS:
+                options[_RESOURCE_OPTIONS[resource]] = amount
+            else:
+                options.setdefault("resources", {})[resource] = amount
+        if annotations.get("retries"):
+            options |= {"max_retries": annotations["retries"], "retry_exceptions": True}
+        options |= annotations.get("ray_remote_args") or {}
+        kind = options["name"], repr(options)
+        if kind not in self._functions:
+            self._functions[kind] = core.remote(**options | {"num_returns": 2})(_run)
+        return self._functions[kind]
 
-    def values_of(self, keys: list[Any]) -> dict[Any, Any]:
+    def _result_of(self, key: Key) -> _Result:
+        result = self.results[key]
+        if not isinstance(result, _Result):
+            result = self.results[key] = _Result(None, result)
+        return result
+
+    def _ref_of(self, key: Key) -> ObjectRef:
+        result = self._result_of(key)
+        if result.ref is None:
+            result.ref = core.put(*result.value)
+        return result.ref
+
+    def values_of(self, keys: list[Key]) -> dict[Key, object]:
         """Return the values of finished tasks. Each is fetched once, so that all writes go to the same target."""
-        if missing := [key for key in keys if key not in self._values]:
-            self._values.update(zip(missing, core.get([self._refs[key] for key in missing]), strict=True))
-        return {key: self._values[key] for key in keys}
+        if missing := [key for key in keys if not self._result_of(key).value]:
+            for key, value in zip(missing, core.get(list(map(self._ref_of, missing))), strict=True):
+                self._result_of(key).value = (value,)
+        return {key: self._result_of(key).value[0] for key in keys}
 
     def cancel(self) -> None:
-        for ref in self._running:
-            core.cancel(ref)
+        for ref in list(self._running.values()):
+            with contextlib.suppress(UnsupportedError):  # a cluster of Dask cannot stop a running task
+                core.cancel(ref)
 
 
-def _run(node: Any, names: list[Any], *values: Any) -> Any:
-    return node(dict(zip(names, values, strict=True)))
+def _run(node: GraphNode, names: list[Key], *values: object) -> tuple[object, None]:
+    return node(dict(zip(names, values, strict=True))), None

@@ -3,28 +3,28 @@
 from __future__ import annotations
 
 import concurrent.futures
-import functools
+import contextvars
 import itertools
-import threading
 from collections.abc import Callable, Iterable, Iterator
-from types import FunctionType
 from typing import Any, TypeVar
 
-from rustray.api.core import cancel, cluster_resources, remote
-from rustray.client.session import auto_init
+from rustray.model.options import ActorOptions, TaskOptions
+from rustray.util.pool_workers import ActorWorkers, TaskWorkers, capacity
 
 T = TypeVar("T")
 
-REMOTE_FUNCTIONS = 128  # number of functions whose code is sent to a worker only once
-
 
 class Executor(concurrent.futures.Executor):
-    """Runs functions on the cluster. Pass it to any library that accepts an executor.
+    """Runs functions on the cluster, in the place of a `ProcessPoolExecutor`. docs/libraries.md lists the differences.
 
-    The parameters are the options of `rustray.remote`, such as ``num_cpus=2``. They apply to each call. The cluster
-    decides how many calls run at the same time.
-
-    `Future.cancel` also interrupts a call that is already running.
+    Parameters
+    ----------
+    max_workers: the most calls at a time. By default, it is enough for the cluster at its present size.
+    mp_context: has no effect. The standard library has this parameter.
+    initializer, initargs: function that each worker calls first, and its arguments.
+    max_tasks_per_child: number of calls after which a worker is replaced by a new one.
+    options: options of `rustray.remote`, such as ``num_cpus=2``. Each call is a task with these options. With
+        `initializer` or `max_tasks_per_child`, each worker is an actor with these options.
 
     Example
     -------
@@ -34,34 +34,39 @@ class Executor(concurrent.futures.Executor):
         sizes = list(executor.map(compress, paths))
     """
 
-    def __init__(self, **options: Any) -> None:
-        auto_init()
-        self._max_workers = max(1, int(cluster_resources().get("CPU", 1)))
-        """Dask reads this attribute, and submits this many calls at a time."""
-        self._remote = functools.lru_cache(REMOTE_FUNCTIONS)(remote(num_returns=1, **options))
-        self._futures: set[concurrent.futures.Future[Any]] = set()  # the futures that are not done
-        self._lock = threading.Lock()
-        self._is_shut_down = False
+    def __init__(
+        self,
+        max_workers: int | None = None,
+        mp_context: object = None,
+        initializer: Callable[..., object] | None = None,
+        initargs: Iterable[object] = (),
+        *,
+        max_tasks_per_child: int | None = None,
+        **options: object,
+    ) -> None:
+        if max_tasks_per_child is not None and max_tasks_per_child <= 0:
+            raise ValueError(
+                f"max_tasks_per_child={max_tasks_per_child!r} is not allowed. Use a number >= 1."
+            )
+        has_actors = initializer is not None or max_tasks_per_child is not None
+        # Half of the tasks wait in the cluster, so that no CPU waits for the program.
+        default = (
+            capacity(ActorOptions.build(options)) if has_actors else 2 * capacity(TaskOptions.build(options))
+        )
+        self._max_workers = default if max_workers is None else max_workers  # Dask reads this attribute
+        self._threads = concurrent.futures.ThreadPoolExecutor(self._max_workers, "rustray-executor")
+        self._workers = (
+            ActorWorkers(options, self._max_workers, initializer, tuple(initargs), max_tasks_per_child)
+            if has_actors
+            else TaskWorkers(options)
+        )
 
-    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> concurrent.futures.Future[T]:
-        """Run ``fn(*args, **kwargs)`` on the cluster and return its future."""
-        if not isinstance(fn, FunctionType):
-            # A method or a callable object may change between two calls. So it is sent with each call.
-            return self.submit(_call, fn, *args, **kwargs)
-        with self._lock:
-            if self._is_shut_down:
-                raise RuntimeError("This executor was shut down. Create a new one.")
-            ref = self._remote(fn).remote(*args, **kwargs)
-            future: concurrent.futures.Future[T] = ref.future()
-            self._futures.add(future)
-
-        def on_done(done: concurrent.futures.Future[T]) -> None:
-            self._futures.discard(done)
-            if done.cancelled():
-                cancel(ref)
-
-        future.add_done_callback(on_done)
-        return future
+    def submit(
+        self, fn: Callable[..., T], /, *args: object, **kwargs: object
+    ) -> concurrent.futures.Future[T]:
+        """Run ``fn(*args, **kwargs)`` on the cluster and return its future. Raises SerializationError."""
+        # The context has the settings of NumPy and `decimal`.
+        return self._threads.submit(contextvars.copy_context().run, self._workers.pack(fn, args, kwargs))
 
     def map(
         self,
@@ -85,23 +90,32 @@ class Executor(concurrent.futures.Executor):
         return itertools.chain.from_iterable(results)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Stop accepting calls. With `wait`, return when all calls have finished.
+        """Stop accepting calls. With `wait`, return when all calls have finished. Ctrl-C then interrupts them.
 
-        `cancel_futures` cancels all calls that have not finished.
+        `cancel_futures` cancels the calls that are not running. Without `wait`, actors end with this object.
         """
-        with self._lock:
-            self._is_shut_down = True
-        futures = list(self._futures)
-        if cancel_futures:
-            for future in futures:
-                future.cancel()
-        if wait:
-            concurrent.futures.wait(futures)
+        try:
+            self._threads.shutdown(wait, cancel_futures=cancel_futures)
+        finally:
+            if wait:
+                self.terminate_workers()
+
+    def terminate_workers(self, *, force: bool = False) -> None:
+        """Shut down, and let the running and the waiting calls fail. `force` kills the processes of tasks."""
+        self._threads.shutdown(
+            wait=False
+        )  # `cancel_futures` would run callbacks with a lock that `submit` needs
+        self._workers.interrupt(force)
+
+    def kill_workers(self) -> None:
+        self.terminate_workers(force=True)
+
+    def __exit__(self, kind: type[BaseException] | None, *_error: object) -> None:
+        if kind is KeyboardInterrupt:
+            self.terminate_workers()  # Ctrl-C also reaches the processes of a standard pool
+        else:
+            self.shutdown()
 
 
-def _call(function: Callable[..., T], *args: Any, **kwargs: Any) -> T:
-    return function(*args, **kwargs)
-
-
-def _call_many(function: Callable[..., T], calls: list[tuple[Any, ...]]) -> list[T]:
+def _call_many(function: Callable[..., T], calls: list[tuple[object, ...]]) -> list[T]:
     return [function(*args) for args in calls]

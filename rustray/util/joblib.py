@@ -11,43 +11,58 @@ Large arrays and tables are stored once for all tasks of a call. Nested calls ru
 
 from __future__ import annotations
 
-import concurrent.futures
+import sys
+import weakref
 from collections.abc import Callable
+from concurrent.futures import Future
 from typing import Any
 
 from joblib.parallel import (
     AutoBatchingMixin,
+    BatchedCalls,
     FallbackToBackend,
+    Parallel,
     ParallelBackendBase,
     SequentialBackend,
     register_parallel_backend,
 )
 
-from rustray.api.core import cancel, cluster_resources, put, remote
-from rustray.client.objects import ObjectRef
-from rustray.client.session import auto_init
+from rustray.api.core import cluster_resources, get, put
+from rustray.serialization.namespaces import OnArrival
+from rustray.util.executor import Executor
 
 SHARED_BYTES = 1 << 20  # larger arrays and tables are stored once, and not sent with each task
 
+IGNORED = "context idle_worker_timeout max_nbytes mmap_mode prefer require temp_folder verbose".split()
+"""Arguments that joblib passes to its own backends. They concern local processes and temporary files."""
+
+_SIZES: tuple[tuple[str, str, Callable[[Any], int]], ...] = (
+    ("numpy", "ndarray", lambda array: array.nbytes),
+    ("pandas", "DataFrame", lambda table: table.memory_usage().sum()),
+    ("pandas", "Series", lambda column: column.nbytes),
+    ("pyarrow", "Table", lambda table: table.nbytes),
+    ("scipy.sparse", "sparray", lambda matrix: matrix.nnz * matrix.dtype.itemsize),
+    ("scipy.sparse", "spmatrix", lambda matrix: matrix.nnz * matrix.dtype.itemsize),
+    ("torch", "Tensor", lambda tensor: tensor.numel() * tensor.element_size()),
+)
+
 
 class RustRayBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
-    """Runs the calls of one `joblib.Parallel` as tasks.
+    """Runs the batches of `joblib.Parallel` in an `Executor` with `n_jobs` workers.
 
-    The `options` are the same as for `rustray.remote`, for example ``parallel_config("rustray", num_gpus=1)``.
+    `parallel_config` and `Parallel` take the arguments of loky, such as `initializer`, and the options of
+    `rustray.remote`: ``parallel_config("rustray", num_gpus=1)``. The options can also be in `ray_remote_args`.
     """
 
     supports_retrieve_callback = True
+    supports_inner_max_num_threads = True
     default_n_jobs = -1
 
-    def __init__(
-        self, nesting_level: int | None = None, inner_max_num_threads: int | None = None, **options: Any
-    ) -> None:
-        super().__init__(nesting_level=nesting_level, inner_max_num_threads=inner_max_num_threads)
-        self._options = options
-        self._run = remote(**{"name": "joblib", **options})(_run)
-        self._refs: set[ObjectRef] = set()  # the results that have not arrived
-        self._shared: dict[int, tuple[Any, ObjectRef]] = {}
-        """Stored arguments by `id`. The argument itself is kept, so that its id stays unique."""
+    def __init__(self, nesting_level: int | None = None, **arguments: object) -> None:
+        super().__init__(nesting_level=nesting_level, **arguments)
+        self._users = 0  # generators of several `Parallel`s may use the backend at the same time
+        self._shared: dict[int, tuple[object, OnArrival]] = {}
+        """Stored arguments by `id`. A weak reference removes the entry with its argument."""
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
         """Return how many tasks can run at the same time. -1 stands for all CPUs of the cluster."""
@@ -55,93 +70,98 @@ class RustRayBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
             raise ValueError("n_jobs=0 is not allowed. Use n_jobs=-1 for all CPUs of the cluster.")
         if n_jobs is None or n_jobs > 0:
             return n_jobs or 1
-        auto_init()
         return max(1, int(cluster_resources().get("CPU", 1)) + 1 + n_jobs)
 
-    def configure(self, n_jobs: int = 1, parallel: Any = None, **_options: Any) -> int:
-        """Prepare a call of `parallel`."""
+    def configure(self, n_jobs: int = 1, parallel: Parallel = None, **arguments: object) -> int:
+        """Prepare the calls of `parallel`."""
         self.parallel = parallel
         n_jobs = self.effective_n_jobs(n_jobs)
         if n_jobs == 1:
             raise FallbackToBackend(SequentialBackend(nesting_level=self.nesting_level))
+        options = {
+            name: value for name, value in (self.backend_kwargs | arguments).items() if name not in IGNORED
+        }
+        options |= options.pop("ray_remote_args", None) or {}
+        if self.inner_max_num_threads is not None:
+            env = options.get("runtime_env") or {}
+            threads = dict.fromkeys(self.MAX_NUM_THREADS_VARS, str(self.inner_max_num_threads))
+            options["runtime_env"] = {**env, "env_vars": threads | env.get("env_vars", {})}
+        if options.get("initializer") is None:  # names of actors must be unique
+            options.setdefault("name", "joblib")
+        self._options = options | {"max_workers": n_jobs}
+        self._executor = Executor(**self._options)
+        self._users += 1
         return n_jobs
 
     def submit(
-        self, func: Any, callback: Callable[[Any], object] | None = None
-    ) -> concurrent.futures.Future[Any]:
-        """Run a batch of calls as one task. `func` is a `joblib.parallel.BatchedCalls`."""
-        shared: dict[ObjectRef, _Shared] = {}
+        self, func: BatchedCalls, callback: Callable[[object], object] | None = None
+    ) -> Future[object]:
+        """Run a batch of calls as one task."""
         func.items = [
             (
                 function,
-                tuple(self._share(value, shared) for value in args),
-                {name: self._share(value, shared) for name, value in kwargs.items()},
+                tuple(map(self._share, args)),
+                {name: self._share(value) for name, value in kwargs.items()},
             )
             for function, args, kwargs in func.items
         ]
-        ref = self._run.remote(func, *shared)
-        self._refs.add(ref)
-        future: concurrent.futures.Future[Any] = ref.future()
-        future.add_done_callback(lambda _future: self._refs.discard(ref))
+        try:
+            future = self._executor.submit(func)
+        except (
+            Exception
+        ) as error:  # joblib also submits in callbacks, where it would wait forever after an error
+            future = Future()
+            future.set_exception(error)
         if callback is not None:
             future.add_done_callback(callback)
         return future
 
-    def _share(self, value: Any, shared: dict[ObjectRef, _Shared]) -> Any:
-        """Store a large value, and return a placeholder for it. Add its reference to `shared`."""
+    def _share(self, value: object) -> object:
+        """Store a large value, and return a placeholder for it."""
         if _size(value) < SHARED_BYTES:
             return value
-        if id(value) not in self._shared:
-            self._shared[id(value)] = value, put(value)
-        ref = self._shared[id(value)][1]
-        return shared.setdefault(ref, _Shared(len(shared)))
+        key, shared = id(value), self._shared
+        if key not in shared:
+            shared[key] = weakref.ref(value, lambda _value: shared.pop(key, None)), OnArrival(get, put(value))
+        return shared[key][1]
 
-    def retrieve_result_callback(self, out: concurrent.futures.Future[Any]) -> Any:
+    def retrieve_result_callback(self, out: Future[object]) -> object:
         """Return the results of a batch. Called by the callback of its future."""
         return out.result()
 
     def stop_call(self) -> None:
         """Release the stored arguments at the end of a call."""
-        self._shared.clear()
+        self._shared = {}
+
+    def terminate(self) -> None:
+        """End the actors, if there are any."""
+        self._users -= 1
+        if not self._users:
+            self._executor.terminate_workers()
+            self.reset_batch_stats()
 
     def abort_everything(self, ensure_ready: bool = True) -> None:
         """Cancel all tasks, because one of them has failed or the caller was interrupted."""
-        for ref in tuple(self._refs):
-            cancel(ref)
+        self._executor.terminate_workers()
+        if ensure_ready or self._users > 1:
+            self._executor = Executor(**self._options)
 
     def get_nested_backend(self) -> tuple[RustRayBackend, None]:
         """Return the backend for calls inside the tasks. They are sequential unless they set `n_jobs`."""
-        nested = RustRayBackend((self.nesting_level or 0) + 1, **self._options)
+        arguments = {
+            name: value for name, value in self.backend_kwargs.items() if not name.startswith("init")
+        }
+        nested = RustRayBackend((self.nesting_level or 0) + 1, **arguments)
         nested.default_n_jobs = 1
         return nested, None
 
 
-class _Shared:
-    """Stands for the stored argument with this number."""
-
-    def __init__(self, number: int) -> None:
-        self.number = number
-
-
-def _run(batch: Any, *shared: Any) -> list[Any]:
-    def value_of(argument: Any) -> Any:
-        return shared[argument.number] if type(argument) is _Shared else argument
-
-    batch.items = [
-        (function, tuple(map(value_of, args)), {name: value_of(value) for name, value in kwargs.items()})
-        for function, args, kwargs in batch.items
-    ]
-    results: list[Any] = batch()
-    return results
-
-
 def _size(value: Any) -> int:
-    """Return the size of an array, a pandas object or a sparse matrix in bytes; 0 for other values."""
-    if hasattr(value, "memory_usage"):
-        usage = value.memory_usage()  # a size for each column, or one size for a Series
-        return int(getattr(usage, "sum", lambda: usage)())
-    size = getattr(value, "nbytes", None) or getattr(getattr(value, "data", None), "nbytes", 0)
-    return size if isinstance(size, int) else 0
+    """Return the size of an array, a table or a sparse matrix in bytes. Attributes of other values may load data."""
+    for module, name, size in _SIZES if type(value).__module__ != "builtins" else ():
+        if isinstance(value, getattr(sys.modules.get(module), name, ())):
+            return int(size(value))
+    return 0
 
 
 def register_ray() -> None:

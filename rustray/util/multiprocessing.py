@@ -8,20 +8,20 @@ with Pool() as pool:
 
 from __future__ import annotations
 
-import functools
+import multiprocessing.dummy
 import multiprocessing.pool
+import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from multiprocessing import TimeoutError
-from multiprocessing.dummy import DummyProcess
-from multiprocessing.pool import mapstar, starmapstar  # type: ignore[attr-defined]
-from threading import Lock
-from types import FunctionType
+from multiprocessing.pool import _helper_reraises_exception  # type: ignore[attr-defined]
+from queue import SimpleQueue
 from typing import Any
 
-from rustray.api.actors import ActorClass, ActorHandle
 from rustray.api.connect import init, is_initialized
-from rustray.api.core import cluster_resources, get, kill, remote, wait
+from rustray.api.core import get, wait
 from rustray.errors import ActorDiedError
+from rustray.model.options import ActorOptions
+from rustray.util.pool_workers import ActorWorkers, capacity
 
 __all__ = ["Pool", "TimeoutError"]
 
@@ -46,24 +46,42 @@ class Pool(multiprocessing.pool.ThreadPool):
         self,
         processes: int | None = None,
         initializer: Callable[..., object] | None = None,
-        initargs: Iterable[Any] = (),
+        initargs: Iterable[object] = (),
         maxtasksperchild: int | None = None,
-        context: Any = None,
+        context: object = None,
         ray_address: str | None = None,
-        ray_remote_args: Mapping[str, Any] | None = None,
+        ray_remote_args: Mapping[str, object] | None = None,
     ) -> None:
+        self._state = "INIT"  # `__del__` reads it
         if not is_initialized():
             init(ray_address)
+        options = ray_remote_args or {}
         if processes is None:
-            processes = max(1, int(cluster_resources().get("CPU", 1)))
-        options = {"scheduling_strategy": "SPREAD", **(ray_remote_args or {})}
-        # The standard library manages its "processes" with this function. Here they are threads that call an actor.
-        self.Process: Any = functools.partial(_ActorThread, remote(**options)(_Process))
-        multiprocessing.pool.Pool.__init__(
-            self, processes, initializer, tuple(initargs or ()), maxtasksperchild
-        )
-        started = [thread.start_actor() for thread in self._pool]  # type: ignore[attr-defined]
-        get(wait(started, num_returns=len(started), timeout=START_S)[0])  # raises errors of the initializer
+            processes = capacity(ActorOptions.build(options))
+        self._inqueue = calls = _Calls(processes)
+        multiprocessing.pool.Pool.__init__(self, processes, maxtasksperchild=maxtasksperchild)
+        try:
+            calls.workers = ActorWorkers(
+                options, processes, initializer, tuple(initargs or ()), maxtasksperchild
+            )
+            started = list(calls.workers.started.values())
+            get(
+                wait(started, num_returns=len(started), timeout=START_S)[0]
+            )  # raises errors of the initializer
+        except BaseException:
+            self.terminate()
+            raise
+
+    @staticmethod
+    def Process(  # type: ignore[override]
+        _context: object, target: Callable[..., object], args: tuple[object, ...]
+    ) -> threading.Thread:
+        """Return a thread that waits for the actors. It gets no `maxtasksperchild`, which applies to the actors."""
+        return multiprocessing.dummy.DummyProcess(target=target, args=args[:2])
+
+    def _setup_queues(self) -> None:
+        self._outqueue: SimpleQueue[object] = SimpleQueue()
+        self._quick_put, self._quick_get = self._inqueue.send, self._outqueue.get
 
     def terminate(self) -> None:
         """End the running calls. Results that are not ready raise ActorDiedError."""
@@ -73,12 +91,12 @@ class Pool(multiprocessing.pool.ThreadPool):
                 result._set(0, (False, ActorDiedError("The pool was terminated.")))  # type: ignore[attr-defined]
 
     def imap(self, func: Callable[..., Any], iterable: Iterable[Any], chunksize: int | None = 1) -> Any:
-        return _Results(super().imap(func, iterable, chunksize))
+        return _Results(super().imap(func, iter(iterable), chunksize))
 
     def imap_unordered(
         self, func: Callable[..., Any], iterable: Iterable[Any], chunksize: int | None = 1
     ) -> Any:
-        return _Results(super().imap_unordered(func, iterable, chunksize))
+        return _Results(super().imap_unordered(func, iter(iterable), chunksize))
 
 
 class _Results(Iterator[Any]):
@@ -97,82 +115,26 @@ class _Results(Iterator[Any]):
         return next(self._results)
 
 
-class _Process:
-    """The actor."""
+class _Calls(SimpleQueue[object]):
+    """Replaces the pipe to the processes. It is limited, too, so `imap` does not read all of its input at once."""
 
-    def __init__(self, initializer: Callable[..., object] | None, initargs: tuple[Any, ...]) -> None:
-        self._initializer = initializer
-        if initializer is not None:
-            initializer(*initargs)
+    def __init__(self, processes: int) -> None:
+        self.workers: ActorWorkers | None = None
+        self._room = threading.Semaphore(max(processes, 1))
 
-    def run(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        # `map` and `starmap` send (function, chunk).
-        self._share_globals(args[0][0] if function in (mapstar, starmapstar) else function)
-        return function(*args, **kwargs)
+    def send(self, task: tuple[int, int, Callable[..., object], tuple[object, ...], object] | None) -> None:
+        """Queue a call. The standard library reports an exception as the result of this call."""
+        if task is None or self.workers is None:  # all calls have finished, or the pool is terminated
+            if self.workers is not None:
+                self.workers.interrupt()
+            return self.put(None)
+        job, index, function, args, kwargs = task
+        if function is _helper_reraises_exception:  # the iterable has raised this error
+            function(*args)
+        self.put((job, index, self._run, (self.workers.pack(function, args, kwargs),), {}))
+        while not self._room.acquire(timeout=0.1) and threading.current_thread()._state == "RUN":  # type: ignore[attr-defined]
+            pass
 
-    def _share_globals(self, function: Any) -> None:
-        """Let a function see the global variables that the initializer has set.
-
-        Functions of a program or notebook are pickled with their global variables, so each function has its own copy.
-        """
-        first = self._initializer
-        if isinstance(first, FunctionType) and isinstance(function, FunctionType):
-            if first.__module__ == function.__module__ and first.__globals__ is not function.__globals__:
-                function.__globals__.update(first.__globals__)
-
-
-class _ActorThread(DummyProcess):
-    """Takes calls from the queue of a pool, and runs them in its actor.
-
-    `args` are the arguments that the standard library passes to its processes.
-    """
-
-    pid = 0
-
-    def __init__(
-        self, actor_class: ActorClass, _context: Any, target: Callable[..., object], args: tuple[Any, ...]
-    ) -> None:
-        super().__init__()
-        self._actor_class = actor_class
-        self._calls, self._results, self._initializer, self._initargs, self._max_calls, _wrap = args
-        self._actor: ActorHandle | None = None
-        self._terminated = False
-        self._lock = Lock()  # terminate() must see each actor that run() creates
-
-    def start_actor(self) -> Any:
-        """Start the actor now. Return a ref that is ready when the initializer has returned."""
-        with self._lock:
-            return self._present_actor().__ray_ready__.remote()
-
-    def _present_actor(self) -> ActorHandle:
-        if self._actor is None:
-            self._actor = self._actor_class.remote(self._initializer, self._initargs)
-        return self._actor
-
-    def run(self) -> None:
-        """Run calls until the pool is closed or terminated."""
-        calls = 0
-        for job, index, function, args, kwargs in iter(self._calls.get, None):
-            try:
-                with self._lock:
-                    if self._terminated:
-                        return
-                    if self._actor is None:
-                        calls = 0
-                    actor = self._present_actor()
-                calls += 1
-                result = True, get(actor.run.remote(function, args, kwargs))
-            except Exception as error:
-                result = False, error
-                if isinstance(error, ActorDiedError):
-                    self._actor = None
-            if calls == self._max_calls:
-                self._actor = None
-            self._results.put((job, index, result))
-
-    def terminate(self) -> None:
-        """End the actor and its running call."""
-        with self._lock:
-            self._terminated = True
-            if self._actor is not None:
-                kill(self._actor)
+    def _run(self, call: Callable[[], object]) -> object:
+        self._room.release()
+        return call()

@@ -10,11 +10,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import dask
 import joblib
 import numpy as np
 import pytest
 
 import rustray
+import rustray.util.dask
 import rustray.util.joblib  # registers the backend
 from rustray.exceptions import (
     ActorAlreadyExistsError,
@@ -25,6 +27,7 @@ from rustray.exceptions import (
     WorkerCrashedError,
 )
 from rustray.util.executor import Executor
+from rustray.util.multiprocessing import Pool
 from tests.support import eventually, tick, ticks
 
 LARGE = 1_000_000
@@ -78,7 +81,10 @@ def test_joblib_and_executors() -> None:
     with Executor() as executor:
         assert list(executor.map(pow, range(5), range(5))) == [1, 1, 4, 27, 256]
         processes.append(executor.submit(os.getpid).result())
+    with Pool(1, os.getpid, maxtasksperchild=1) as pool:
+        processes += [pool.apply(os.getpid) for _ in range(2)]
     assert os.getpid() not in processes
+    assert dask.delayed(abs)(dask.delayed(min)(-2, 1)).compute(scheduler=rustray.util.dask.get) == 2
 
 
 # -- tasks and objects -------------------------------------------------------------------------------------

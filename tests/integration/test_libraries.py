@@ -4,9 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import contextlib
+import functools
 import importlib
 import io
+import itertools
+import multiprocessing
 import os
+import threading
 import time
 from collections.abc import Iterator
 
@@ -14,9 +19,10 @@ import numpy as np
 import pytest
 
 import rustray
+from rustray.errors import SerializationError, TaskCancelledError
 from rustray.util.executor import Executor
 from rustray.util.multiprocessing import Pool, TimeoutError
-from tests.support import Gate
+from tests.support import Gate, eventually, is_running, run_program, tick
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -30,10 +36,32 @@ def square(x):
     return x * x
 
 
+def set_variable(value):
+    os.environ["PREPARED"] = value
+
+
 def fail_at_three(x):
     if x == 3:
         raise ValueError("no three")
     return x
+
+
+PROGRAM = """
+offset, factor, calls = 0, 1, 0
+def start(value):
+    global offset
+    offset = value
+def shift(x):
+    return offset + factor * x
+def count():
+    global calls
+    calls += 1
+    return calls
+class Model:
+    def predict(self, x):
+        return offset + x
+    __call__ = predict
+"""
 
 
 class TestExecutor:
@@ -61,30 +89,100 @@ class TestExecutor:
             scale.factor = 2
             assert executor.submit(scale.apply, 5).result() == 10
 
-    def test_cancel_interrupts_a_running_call(self, tmp_path):
-        gate = Gate(tmp_path / "gate")
-        with Executor() as executor:
-            futures = [executor.submit(gate.wait) for _ in range(4)]
-            while not gate.waiters:
-                time.sleep(0.01)
-            assert all(future.cancel() for future in futures)
-            done = concurrent.futures.wait(futures, timeout=60).done
-            assert len(done) == 4 and all(future.cancelled() for future in futures)
+    def test_waiting_calls_keep_the_values_of_their_submission(self, tmp_path):
+        gate, array, config = Gate(tmp_path / "gate"), np.zeros(3), {"rate": 0}
 
-    def test_shutdown_cancels_calls_and_refuses_new_ones(self, tmp_path):
+        def total(values):
+            return values.sum() + config["rate"]
+
+        with Executor(1) as executor:
+            executor.submit(gate.wait)
+            futures = []
+            for number in range(3):
+                array[0], config["rate"] = number, 10 * number
+                futures.append(executor.submit(total, array))
+            with np.errstate(divide="raise"):
+                mode = executor.submit(np.geterr)
+            gate.open()
+            assert [future.result() for future in futures] == [0, 11, 22]
+            assert mode.result()["divide"] == "raise"
+            assert executor.submit(np.geterr).result()["divide"] == "warn"
+
+    def test_large_arrays_refs_and_any_keyword_arrive(self):
+        def use(array, ref, **keywords):
+            array += rustray.get(ref)
+            return array.sum(), keywords
+
+        with Executor() as executor:
+            future = executor.submit(
+                functools.partial(use), np.zeros(50_000), rustray.put(1), function=1, fn=2
+            )
+            assert future.result() == (50_000, {"function": 1, "fn": 2})
+            with pytest.raises(SerializationError):
+                executor.submit(id, threading.Lock())
+
+    def test_only_waiting_calls_are_cancelled(self, tmp_path):
         gate = Gate(tmp_path / "gate")
-        executor = Executor()
-        future = executor.submit(gate.wait)
-        executor.shutdown(cancel_futures=True)
-        assert future.cancelled()
+        executor = Executor(max_workers=1)
+        first, second, third = (executor.submit(gate.wait) for _ in range(3))
+        gate.wait_for_waiters()
+        assert first.running() and not first.cancel() and second.cancel()
+        executor.shutdown(wait=False, cancel_futures=True)
+        assert third.cancelled()
         with pytest.raises(RuntimeError):
             executor.submit(square, 1)
+        gate.open()
+        assert first.result() is None and gate.waiters == 1
+
+    @pytest.mark.parametrize("how", ["terminate_workers", "Ctrl-C", "cancel_all"])
+    def test_running_calls_are_interrupted_on_request(self, tmp_path, how):
+        gate = Gate(tmp_path / "gate")
+        with contextlib.suppress(KeyboardInterrupt), Executor(1) as executor:
+            running, waiting = executor.submit(gate.wait), executor.submit(gate.wait)
+            gate.wait_for_waiters()
+            if how == "Ctrl-C":
+                raise KeyboardInterrupt
+            executor.terminate_workers() if how == "terminate_workers" else rustray.cancel_all()
+        assert isinstance(running.exception(), TaskCancelledError)
+        assert isinstance(waiting.exception(), TaskCancelledError)
+
+    def test_a_failed_initializer_breaks_the_executor(self):
+        with Executor(1, initializer=fail_at_three, initargs=(3,)) as executor:
+            with pytest.raises(concurrent.futures.BrokenExecutor, match="no three"):
+                executor.submit(int).result()
+
+    @pytest.mark.slow
+    def test_an_actor_that_cannot_start_takes_no_call(self):
+        with Executor(3, max_tasks_per_child=2, num_cpus=2) as executor:
+            processes = list(executor.map(lambda _: os.getpid(), range(4)))
+            processes += [executor.submit(os.getpid).result() for _ in range(3)]
+        assert max(map(processes.count, processes)) == 2
+        eventually(lambda: not any(map(is_running, processes)))
+
+    @pytest.mark.slow
+    def test_a_program_waits_for_its_executor_but_not_for_its_pool(self, tmp_path):
+        code = """
+            import itertools, pathlib, time
+            from rustray.util.executor import Executor
+            from rustray.util.multiprocessing import Pool
+            pool = Pool(1)
+            results = pool.imap(time.sleep, itertools.repeat(1000))
+            executor = Executor(1)
+            for name in "abc":
+                executor.submit(pathlib.Path(name).touch)
+        """
+        assert run_program(code, folder=tmp_path) == ""
+        assert all((tmp_path / name).exists() for name in "abc")
 
     def test_asyncio_accepts_the_executor(self):
         async def main():
             return await asyncio.get_running_loop().run_in_executor(Executor(), square, 7)
 
         assert asyncio.run(main()) == 49
+
+    def test_a_future_can_be_created_before_its_loop_runs(self):
+        with asyncio.Runner() as runner:
+            assert runner.get_loop().run_until_complete(rustray.put(1).as_future()) == 1
 
     @pytest.mark.slow
     def test_emcee_gives_the_same_chain_as_without_the_cluster(self):
@@ -155,13 +253,43 @@ class TestPool:
             with Pool(1) as pool:
                 pool.apply_async(gate.wait)
 
-    def test_functions_see_what_the_initializer_has_set(self):
-        # Functions of a program are pickled with their global variables, so this one is defined like there.
-        names = {"__name__": "__main__"}
-        code = "def start(value):\n    global model\n    model = value\ndef predict(x):\n    return model * x"
-        exec(code, names)
-        with Pool(2, initializer=names["start"], initargs=(3,)) as pool:
-            assert pool.map(names["predict"], [1, 2]) == [3, 6]
+    def test_calls_share_the_global_variables_of_their_process(self):
+        names = {"__name__": "__main__"}  # functions of a program are pickled with their global variables
+        exec(PROGRAM, names)
+        shift, model = names["shift"], names["Model"]()
+        with Pool(1, functools.partial(names["start"], 100)) as pool:
+            for function in (shift, functools.partial(shift), model, model.predict):
+                assert pool.map(function, [1, 2]) == [101, 102]
+            assert [pool.apply(names["count"]) for _ in range(3)] == [1, 2, 3]
+            names["factor"], names["offset"] = 2, 7
+            assert pool.apply(shift, (1,)) == 102, "only the variables of the process stay"
+
+    def test_imap_reads_its_input_as_far_as_needed(self, tmp_path):
+        gate, numbers = Gate(tmp_path / "gate"), itertools.count()
+        with Pool(1) as pool:
+            with pytest.raises(TypeError):
+                pool.imap(abs, 3)
+            pool.imap(lambda _: gate.wait(), numbers)
+            gate.wait_for_waiters()
+        assert next(numbers) < 10
+
+    def test_close_ends_the_actors(self):
+        pool = Pool(1)
+        result = pool.apply_async(os.getpid)
+        pool.close()
+        eventually(lambda: not is_running(result.get()))
+        pool.join()
+
+    @pytest.mark.slow
+    def test_proxies_of_a_manager(self):
+        with multiprocessing.get_context("spawn").Manager() as manager:
+            results = manager.dict(inner=manager.list())
+            with Pool(1) as pool, Executor() as executor:
+                pool.apply(results.update, ({1: 2},))
+                executor.submit(lambda: results["inner"].append(3)).result()
+                assert results[1] == 2 and list(results["inner"]) == [3]
+        with Executor() as executor, pytest.raises(SerializationError, match="Manager must be running"):
+            executor.submit(len, results).result()
 
     def test_processes_are_replaced_after_some_calls(self):
         with Pool(1, maxtasksperchild=2) as pool:
@@ -240,13 +368,50 @@ class TestJoblib:
         search.fit(*load_iris(return_X_y=True))
         assert search.best_params_ == {"max_depth": 3} and search.best_score_ > 0.9
 
+    def test_n_jobs_limits_the_calls(self, tmp_path):
+        from joblib import Parallel, delayed
+
+        gate = Gate(tmp_path / "gate")
+        parallel = Parallel(2, return_as="generator", pre_dispatch="all", batch_size=1, num_cpus=0.5)
+        results = parallel(delayed(gate.wait)() for _ in range(4))
+        gate.wait_for_waiters(2)
+        assert parallel._backend._executor._threads._work_queue.qsize() == 2
+        assert Parallel(2, num_cpus=0.5)([delayed(abs)(-1)]) == [1], "another call leaves the generator alone"
+        gate.open()
+        assert list(results) == [None] * 4
+
+    def test_attributes_of_arguments_are_not_read(self):
+        from joblib import Parallel, delayed
+
+        class Lazy:
+            data = nbytes = memory_usage = property(lambda _self: 1 / 0)
+
+        assert Parallel(2)(delayed(bool)(value) for value in (Lazy(), Lazy, np.ndarray)) == [True] * 3
+
+    @pytest.mark.slow
+    def test_arguments_of_loky(self):
+        from joblib import Parallel, delayed, parallel_config
+
+        with parallel_config("rustray", inner_max_num_threads=3, idle_worker_timeout=5, max_nbytes="1M"):
+            with Parallel(2, initializer=set_variable, initargs=("yes",)) as parallel:
+                with pytest.raises(ValueError, match="no three"):
+                    parallel([delayed(fail_at_three)(3)])
+                assert parallel(delayed(os.getenv)(name) for name in ("PREPARED", "OMP_NUM_THREADS")) == [
+                    "yes",
+                    "3",
+                ]
+                [process] = parallel([delayed(os.getpid)()])
+            eventually(lambda: not is_running(process))
+        with pytest.raises(rustray.errors.OptionError, match="num_cpus"):
+            Parallel(2, num_cpu=1)([delayed(abs)(1)])
+
     def test_names_of_ray(self):
         from joblib import Parallel, delayed, parallel_config
 
         from rustray.util.joblib import register_ray
 
         register_ray()
-        with parallel_config("ray", n_jobs=2):
+        with parallel_config("ray", n_jobs=2, ray_remote_args={"num_cpus": 1}):
             assert Parallel()(delayed(abs)(x) for x in [-1, -2]) == [1, 2]
 
 
@@ -316,6 +481,69 @@ class TestDask:
 
         with Executor() as executor, dask.config.set(scheduler="threads", pool=executor):
             assert dask.delayed(os.getpid)().compute() != os.getpid()
+
+    @pytest.mark.slow
+    def test_store_refuses_to_write_into_copies(self):
+        import dask.array
+
+        source = dask.array.ones(4, chunks=2) + 1
+        with Executor() as executor, Pool(1) as pool:
+            for config in ({"scheduler": executor}, {"pool": executor}, {"pool": pool}):
+                for target in (np.zeros(4), dask.delayed(np.zeros(4))):
+                    with dask.config.set({"scheduler": "threads", **config}):
+                        with pytest.raises(rustray.errors.UnsupportedError, match="own copy"):
+                            dask.array.store(source, target, lock=False)
+
+    @pytest.mark.slow
+    def test_only_some_chunks_exist_at_a_time(self):
+        import dask
+        from dask.callbacks import Callback
+
+        chunks = [dask.delayed(square)(x) for x in range(60)]
+        pairs = [dask.delayed(max)(*chunks[first : first + 2]) for first in range(0, 60, 2)]
+        held = []
+
+        def count(_key, _graph, state):
+            held.append(sum(key.startswith("square") for key in (*state["cache"], *state["running"])))
+
+        with Callback(pretask=count):
+            assert dask.compute(*pairs) == tuple(x * x for x in range(1, 60, 2))
+        assert max(held) <= 12
+
+    def test_annotations(self, tmp_path):
+        import dask
+
+        def cpus():
+            return rustray.get_runtime_context().get_assigned_resources()["CPU"]
+
+        with dask.annotate(resources={"CPU": 2}):
+            large = dask.delayed(cpus)()
+        with dask.annotate(retries=1):
+            retried = dask.delayed(lambda: 1 / (tick(tmp_path / "runs") - 1))()
+        assert dask.compute(dask.delayed(lambda first: (first, cpus()))(large), retried) == ((2, 1), 1)
+        with dask.annotate(priority=1), pytest.warns(UserWarning, match="ignores"):
+            dask.delayed(abs)(1).compute()
+
+    @pytest.mark.slow
+    def test_tasks_can_compute_graphs(self):
+        import dask
+
+        from rustray.util.dask import get
+
+        task = rustray.remote(num_cpus=2)(lambda: dask.delayed(square)(3).compute(scheduler=get))
+        assert rustray.get(task.remote()) == 9
+
+    @pytest.mark.slow
+    def test_xarray_writes_netcdf(self, tmp_path):
+        pytest.importorskip("netCDF4")
+        xarray = pytest.importorskip("xarray")
+        values = np.arange(24.0).reshape(4, 6)
+        xarray.Dataset({"v": (("time", "place"), values)}).chunk(time=2).to_netcdf(tmp_path / "a.nc")
+        with xarray.open_dataset(tmp_path / "a.nc", chunks={"time": 1}) as first:
+            (first * 2).to_netcdf(tmp_path / "b.nc", compute=False).compute()
+            xarray.save_mfdataset([first + 1, first + 2], [tmp_path / "c.nc", tmp_path / "d.nc"])
+        assert np.array_equal(xarray.load_dataset(tmp_path / "b.nc").v, values * 2)
+        assert np.array_equal(xarray.load_dataset(tmp_path / "d.nc").v, values + 2)
 
     @pytest.mark.slow
     def test_xarray(self):

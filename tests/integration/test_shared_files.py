@@ -68,6 +68,10 @@ def test_dask_stores_all_blocks(tmp_path: Path) -> None:
         target = np.zeros((6, 4))
         dask.array.store([source, source[:1]], [dask.delayed(target), np.zeros((1, 4))])
         assert (target == expected).all()
+        for part in (source, source[:1]):  # Dask nests a single write in the task that collects the results
+            target = np.zeros(part.shape)
+            dask.delayed(id)(part.store(target, compute=False)).compute()
+            assert (target == expected[: len(target)]).all()
         with pytest.raises(ZeroDivisionError):
             source.map_blocks(lambda _block: 1 // 0, meta=expected).store(target)
         writes = source.to_zarr(tmp_path / "many", compute=False)
@@ -75,7 +79,7 @@ def test_dask_stores_all_blocks(tmp_path: Path) -> None:
         assert (zarr.open(tmp_path / "many")[:] == expected).all()
 
     def get_without_writes_in_the_program(graph, keys):
-        assert separate_writes(dict(graph.__dask_graph__()))[1] == set()
+        assert separate_writes(dict(graph.__dask_graph__()), {})[1] == set()
         return get(graph, keys)
 
     writes.compute(scheduler=get_without_writes_in_the_program)
