@@ -21,11 +21,10 @@ from rustray.clusters.connection import reach
 from rustray.clusters.registry import ADDRESS_VARIABLE, default_cluster, is_name, preferred_name
 from rustray.errors import RustRayError, SessionError
 from rustray.wire.messages import queries
-from rustray.wire.messages.specs import Row
 
 T = TypeVar("T")
 
-QUERIES: dict[str, queries.Query[list[Row]]] = {
+QUERIES: dict[str, queries.Query[object]] = {
     "nodes": queries.ListNodes(),
     "tasks": queries.CountTasks(),
     "actors": queries.ListActors(),

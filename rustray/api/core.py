@@ -26,6 +26,7 @@ from rustray.errors import OptionError, RustRayError, SessionError
 from rustray.model import ids, option_checks
 from rustray.model.option_checks import type_text
 from rustray.model.options import ActorOptions, NumReturns, TaskOptions
+from rustray.model.rows import GoneNodeRow, NodeRow
 from rustray.wire.messages.client_node import CancelObject
 from rustray.wire.messages.queries import CopyToNodes, FindActor, GetResources, ListGoneNodes, ListNodes
 from rustray.wire.security import split_address
@@ -500,13 +501,12 @@ def nodes() -> list[dict[str, Any]]:
     - "DeathReasonMessage": why it has left the cluster, or "".
     - "Available" (not in Ray): the free part of its resources.
     """
-    return [
-        _node(row) for query in (ListNodes(), ListGoneNodes()) for row in auto_init().requests.query(query)
-    ]
+    query = auto_init().requests.query
+    return [*map(_node, query(ListNodes())), *map(_node, query(ListGoneNodes()))]
 
 
-def _node(row: dict[str, Any]) -> dict[str, Any]:
-    alive = row.get("alive", True)
+def _node(row: NodeRow | GoneNodeRow) -> dict[str, object]:
+    alive = row["alive"]
     host, port = split_address(row["address"]) if row.get("address") else ("127.0.0.1", 0)
     return {
         "NodeID": row["name"],

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from hashlib import blake2b
 from typing import Any
 
@@ -23,7 +23,7 @@ _MEMORY_MAP = b"rustray.integrations.numpy_memmap"
 
 
 def store_all(
-    session: Session, values: dict[str, Any], copies: Sequence[tuple[bool, int]]
+    session: Session, values: Mapping[str, object], copies: Sequence[tuple[bool, int]]
 ) -> tuple[list[queries.NewVersion], list[ObjectRef]]:
     """Store values with their replicas. `copies` has `durable` and `replicas` of each.
 
@@ -54,7 +54,7 @@ def store_all(
 
 
 def _store(
-    session: Session, name: str, value: Any, durable: bool, replicas: int
+    session: Session, name: str, value: object, durable: bool, replicas: int
 ) -> tuple[queries.NewVersion, ObjectRef]:
     """Store a value on this node. Return the fields of its version (`head.versions.Version`), and a ref."""
     if type(value) is ObjectRef:
@@ -111,11 +111,11 @@ def commit(
     session: Session,
     namespace: str,
     snapshot: int = 0,
-    reads: Any = (),
-    prefixes: Any = (),
-    puts: Any = (),
-    deletes: Any = (),
-    aliases: Any = (),
+    reads: Sequence[tuple[str, queries.Selector, int]] = (),
+    prefixes: Sequence[str] = (),
+    puts: Sequence[tuple[str, int, queries.NewVersion]] = (),
+    deletes: Sequence[tuple[str, int]] = (),
+    aliases: Sequence[tuple[str, str, int]] = (),
 ) -> queries.Committed:
     """Commit changes. Wait until changes of durable values are on disk. Return the commit's result."""
     changes = (list(reads), list(prefixes), list(puts), list(deletes), list(aliases))

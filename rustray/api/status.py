@@ -13,6 +13,7 @@ from typing import Any
 from rustray.client.session import current
 from rustray.metrics.task_events import RUNNING, Event, chrome_trace
 from rustray.model.resources import is_shown
+from rustray.model.rows import EstimateRow, NodeRow
 from rustray.text import byte_size, duration
 from rustray.text.table import html_table
 from rustray.wire.messages import queries
@@ -144,11 +145,11 @@ def query_status(query: queries.Querier) -> ClusterStatus:
 
 
 def cluster_status(
-    nodes: Iterable[dict[str, Any]],
-    workers: Sequence[dict[str, Any]],
+    nodes: Iterable[NodeRow],
+    workers: Sequence[object],
     store: dict[str, int],
     samples: Sequence[dict[str, Any]],
-    functions: Iterable[dict[str, Any]] = (),
+    functions: Iterable[EstimateRow] = (),
 ) -> ClusterStatus:
     """Return the status from the answers to "nodes", "workers", "store", "metrics" and "functions".
 
@@ -170,7 +171,7 @@ def cluster_status(
     )
 
 
-def _node(row: dict[str, Any]) -> NodeStatus:
+def _node(row: NodeRow) -> NodeStatus:
     total, free = row["resources"], row["available"]
     amounts = {name: (amount - free.get(name, 0.0), amount) for name, amount in sorted(total.items())}
     return NodeStatus(row["name"], row.get("hostname", ""), row.get("alive", True), amounts)
@@ -233,6 +234,6 @@ def task_events(query: queries.Querier) -> list[Event]:
         cursor = answer["next"]
 
 
-def write(trace: list[dict[str, Any]], filename: str | os.PathLike[str]) -> None:
+def write(trace: Sequence[object], filename: str | os.PathLike[str]) -> None:
     with open(filename, "w", encoding="utf-8") as file:
         json.dump({"traceEvents": trace, "displayTimeUnit": "ms"}, file, separators=(",", ":"))

@@ -29,6 +29,7 @@ from rustray.model import ids
 from rustray.model.ids import is_internal_code
 from rustray.model.option_checks import suggestion
 from rustray.model.resources import NODE_ID, is_shown
+from rustray.model.rows import GoneNodeRow, TaskCountRow
 from rustray.text import byte_size, counted, demand_text, infeasible_text, short_duration
 from rustray.text.command_line import Parser
 from rustray.text.table import Column, Table
@@ -134,7 +135,7 @@ def _status(query: queries.Querier, node: Process) -> Row:
         ],
         "gone_nodes": recently_gone(query(queries.ListGoneNodes()), time.time()),
         "waiting": [
-            {field: row[field] for field in ("job", "class", "wanted", "held", "infeasible")}
+            {field: row.get(field) for field in ("job", "class", "wanted", "held", "infeasible")}
             for row in query(queries.ListWaiting())
         ],
         "tasks_per_s": sample.get("tasks_per_s", 0.0),
@@ -152,7 +153,7 @@ def launches(title: str) -> Sequence[str]:
         return ()  # the cluster has no name, or its heads are on another machine
 
 
-def recently_gone(rows: list[Row], now: float) -> list[Row]:
+def recently_gone(rows: list[GoneNodeRow], now: float) -> list[GoneNodeRow]:
     """Return the removed nodes that are still shown. Stopped nodes are shown for a shorter time than dead ones."""
     return [
         row
@@ -174,7 +175,7 @@ def _heads(addresses: Sequence[str], leader: str) -> list[Row]:
     ]
 
 
-def _print(status: Row, tasks: list[Row]) -> None:
+def _print(status: Row, tasks: list[TaskCountRow]) -> None:
     if status["name"]:
         print(f"Cluster: {status['name']}")
     resources = dict.fromkeys(
@@ -225,7 +226,7 @@ def _state(node: Row) -> str:
     return "draining" if node["draining"] else "alive"
 
 
-def waiting_lines(slots: list[Row], tasks: list[Row]) -> list[str]:
+def waiting_lines(slots: list[Row], tasks: list[TaskCountRow]) -> list[str]:
     """Return a line for each waiting function, from the answers to the queries "waiting" and "tasks"."""
     counts = {row["function"]: row["count"] for row in tasks if row["state"] == "waiting"}
     all_started = {row["function"] for row in tasks} - counts.keys()

@@ -14,8 +14,9 @@ from types import ModuleType
 from typing import TYPE_CHECKING, NotRequired, TypedDict
 
 from rustray.clusters.autoscaler import LaunchedNode
-from rustray.clusters.launchers import ClusterAccess, Launcher, LaunchTarget, Row, joined_node
+from rustray.clusters.launchers import ClusterAccess, Launcher, LaunchTarget, joined_node
 from rustray.errors import ClusterStartError
+from rustray.model.rows import NodeRow
 from rustray.text.command_line import Parser
 from rustray.wire.security import CA_FILE, CERTIFICATE_FILE, KEY_FILE
 
@@ -142,7 +143,7 @@ class Kubernetes(Launcher):
             for _ in range(count):
                 create(api.create_namespaced_pod, self.pod(f"{self._name}-{secrets.token_hex(3)}"))
 
-    def nodes(self, joined: Mapping[str, Row]) -> list[LaunchedNode]:
+    def nodes(self, joined: Mapping[str, NodeRow]) -> list[LaunchedNode]:
         size = {"CPU": _cpus(self._options.cpus)}
         if self._options.gpus:
             size["GPU"] = float(self._options.gpus)

@@ -29,9 +29,10 @@ from rustray.clusters import processes, registry
 from rustray.clusters.autoscaler import Autoscaler, LaunchedNode, SlotDemand
 from rustray.clusters.connection import Contact, reach
 from rustray.clusters.kubernetes import Kubernetes
-from rustray.clusters.launchers import ClusterAccess, Launcher, LaunchTarget, Row, Slurm, Ssh
+from rustray.clusters.launchers import ClusterAccess, Launcher, LaunchTarget, Slurm, Ssh
 from rustray.clusters.registry import Process
 from rustray.errors import ClusterStartError, OptionError, RustRayError
+from rustray.model.rows import NodeRow
 from rustray.system.files import write_private
 from rustray.system.processes import set_process_title
 from rustray.text import counted
@@ -182,7 +183,7 @@ def _check_reachable(name: str, head: Process) -> None:
         )
 
 
-def _joined(contact: Contact, kind: str) -> dict[str, Row]:
+def _joined(contact: Contact, kind: str) -> dict[str, NodeRow]:
     """Return the rows of the query "nodes" for the nodes that this kind of launcher has started, by their id."""
     rows = ((row["labels"].get(registry.LABEL, ""), row) for row in contact.query(ListNodes()))
     return {label.removeprefix(f"{kind}-"): row for label, row in rows if label.startswith(f"{kind}-")}
@@ -381,7 +382,7 @@ class _ScaledPlace:
             self.autoscaler = Autoscaler(0, 0)
         self.autoscaler.minimum, self.autoscaler.maximum = settings.minimum, settings.maximum
 
-    def step(self, joined: Callable[[], Mapping[str, Row]], waiting: Sequence[SlotDemand]) -> None:
+    def step(self, joined: Callable[[], Mapping[str, NodeRow]], waiting: Sequence[SlotDemand]) -> None:
         now = time.monotonic()
         if now >= self.autoscaler.retry_at:
             self.problem = ""

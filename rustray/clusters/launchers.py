@@ -25,6 +25,7 @@ from rustray.clusters.autoscaler import LaunchedNode
 from rustray.clusters.registry import LABEL
 from rustray.errors import ClusterStartError, OptionError
 from rustray.model.option_checks import unknown_name
+from rustray.model.rows import NodeRow
 from rustray.wire.security import TOKEN_VARIABLE
 
 T = TypeVar("T")
@@ -35,8 +36,6 @@ COMMAND_TIMEOUT_S = 20.0
 SSH_TIMEOUT_S = 60.0  # includes the start of the node
 DRAIN_SIGNAL_S = 90
 """A Slurm job drains its node this many seconds before its time limit."""
-
-Row = Mapping[str, Any]
 
 
 @dataclass(frozen=True)
@@ -133,7 +132,7 @@ class Launcher:
         """
         raise NotImplementedError
 
-    def nodes(self, joined: Mapping[str, Row]) -> list[LaunchedNode]:
+    def nodes(self, joined: Mapping[str, NodeRow]) -> list[LaunchedNode]:
         """Return the present nodes. `joined` are the cluster's rows about them, by id. Raises ClusterStartError."""
         raise NotImplementedError
 
@@ -150,7 +149,7 @@ class Launcher:
         return ""
 
 
-def joined_node(node_id: str, row: Row) -> LaunchedNode:
+def joined_node(node_id: str, row: NodeRow) -> LaunchedNode:
     return LaunchedNode(node_id, row["resources"], row["leases"], pid=row["pid"], draining=row["draining"])
 
 
@@ -264,7 +263,7 @@ class Slurm(Launcher):
         for _ in range(count):
             run(["sbatch"], data=self.script().encode())
 
-    def nodes(self, joined: Mapping[str, Row]) -> list[LaunchedNode]:
+    def nodes(self, joined: Mapping[str, NodeRow]) -> list[LaunchedNode]:
         states = "--states=PENDING,CONFIGURING,RUNNING"
         command = ["squeue", "--noheader", f"--user={os.getuid()}", f"--name={self._name}", states]
         nodes = []
@@ -343,7 +342,7 @@ class Ssh(Launcher):
 
         _in_parallel(start_one, free[:count])
 
-    def nodes(self, joined: Mapping[str, Row]) -> list[LaunchedNode]:
+    def nodes(self, joined: Mapping[str, NodeRow]) -> list[LaunchedNode]:
         return [joined_node(node_id, joined[node_id]) for node_id in self._hosts if node_id in joined]
 
     def stop(self, nodes: Sequence[LaunchedNode], drain: bool) -> None:

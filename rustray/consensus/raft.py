@@ -24,6 +24,7 @@ from rustray.consensus.links import READ
 from rustray.consensus.pysyncobj import Raft, SyncObjConf
 from rustray.consensus.snapshot import HeadFolder, Snapshots
 from rustray.consensus.transport import RaftTransport
+from rustray.model.rows import HeadRow
 
 if TYPE_CHECKING:
     from rustray.consensus.replica import Replica
@@ -157,15 +158,15 @@ class RaftThread:
         self._inbox.append(item)
         self._wake()
 
-    def heads(self) -> list[dict[str, Any]]:
+    def heads(self) -> list[HeadRow]:
         """Return a row for each head. Only the leader knows the progress of the others."""
         raft, last = self._raft, self._journal.last_index
         term, committed = raft.raftCurrentTerm, raft.raftCommitIndex
         is_leader = self._leading is not None
 
-        def row(address: str, state: str, applied: int, lag: int, rtt: float | None) -> dict[str, Any]:
-            numbers = {"term": term, "committed": min(applied, committed), "lag": max(0, lag), "rtt_s": rtt}
-            return {"address": address, "state": state, **numbers}
+        def row(address: str, state: str, applied: int, lag: int, rtt: float | None) -> HeadRow:
+            applied, lag = min(applied, committed), max(0, lag)
+            return HeadRow(address=address, state=state, term=term, committed=applied, lag=lag, rtt_s=rtt)
 
         own = "leader" if is_leader else "follower"
         rows = [row(self._membership.address, own, committed, committed - raft.raftLastApplied, None)]

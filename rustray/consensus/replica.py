@@ -34,6 +34,7 @@ from rustray.consensus.raft import (
 )
 from rustray.consensus.snapshot import HeadFolder
 from rustray.errors import OptionError
+from rustray.model.rows import HeadRow
 from rustray.wire.security import join_address, split_address
 
 COMMIT_TIMEOUT_S = 10.0  # after this time, a command is answered with "unknown_outcome"
@@ -157,7 +158,7 @@ class Replica:
         """Why this head cannot vote, as text for the user. "" if it can."""
         return self._folder.membership.waiting
 
-    def heads(self) -> list[dict[str, Any]]:
+    def heads(self) -> list[HeadRow]:
         """Return a row for each head. docs/metrics.md describes the rows. Only the leader knows all values."""
         return [{**row, "address": grpc_address(row["address"])} for row in self._thread.heads()]
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from heapq import nlargest
 from typing import Any
@@ -29,8 +29,9 @@ from rustray.dashboard.columns import (
     stacked_bar,
     values,
 )
-from rustray.dashboard.readers import Answers
+from rustray.dashboard.readers import Answers, Sample
 from rustray.head.commands import NODE_LEFT
+from rustray.model.rows import HeadRow, LinkRow, NodeRow, ObjectRow, StoreRow
 from rustray.text import byte_size, duration
 from rustray.text.colours import BLUE, DASHED, FAILED, GREEN, GREY, ORANGE, PURPLE, SKY, TRACK
 
@@ -100,11 +101,11 @@ def cluster_table(answers: Answers, now: float) -> PanelTable:
     }
 
 
-def _connection(row: Mapping[str, Any]) -> str:
+def _connection(row: LinkRow) -> str:
     return f"{short_node(row['from'], 18)} → {short_node(row['to'], 18)}"
 
 
-def _log_bar(y: int, row: Mapping[str, Any], leader: Mapping[str, Any] | None) -> list[tuple[object, ...]]:
+def _log_bar(y: int, row: HeadRow, leader: HeadRow | None) -> list[tuple[object, ...]]:
     """Show how much of the leader's log a head has."""
     label, color = row["state"], HEAD_COLOURS[row["state"]]
     total = leader["committed"] if leader else 0
@@ -112,7 +113,7 @@ def _log_bar(y: int, row: Mapping[str, Any], leader: Mapping[str, Any] | None) -
     return stacked_bar(y, 1.0, [(share, color, label), (1.0 - share, TRACK, label)])
 
 
-def _head_details(row: Mapping[str, Any]) -> str:
+def _head_details(row: HeadRow) -> str:
     details = [row["state"]]
     if row["term"] is not None:
         details.append(f"term {row['term']}")
@@ -196,7 +197,7 @@ def nodes_table(answers: Answers, now: float) -> PanelTable:
     }
 
 
-def _tile(row: Mapping[str, Any], samples: Sequence[Mapping[str, Any]]) -> Tile:
+def _tile(row: NodeRow, samples: Sequence[Sample]) -> Tile:
     if not samples:
         return Tile(row["name"], HEALTHY, "starting")
     latest = samples[-1]
@@ -279,7 +280,7 @@ def _node_legend(names: list[str], colors: list[str], nodes: int) -> list[tuple[
     return [("nodes" if nodes == len(names) else f"the {len(names)} busiest nodes", GREY)]
 
 
-def _resource_values(sample: Mapping[str, Any] | None) -> Columns:
+def _resource_values(sample: Sample | None) -> Columns:
     if sample is None:
         names = ("cpu", "CPU"), ("memory", "Memory"), ("tasks", "Tasks"), ("workers", "Workers")
         return values(*((key, label, UNKNOWN, "", None) for key, label in names))
@@ -314,7 +315,7 @@ IN_MEMORY, SPILLED, FREE = ("in memory", BLUE), ("spilled to disk", ORANGE), ("f
 def store_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "metrics" and "objects"."""
     nodes = answers["objects"]
-    copies: dict[str, list[tuple[str, Mapping[str, Any]]]] = {}
+    copies: dict[str, list[tuple[str, ObjectRow]]] = {}
     for row in nodes:
         for item in row["objects"]:
             copies.setdefault(item["id"], []).append((row["node"], item))
@@ -380,7 +381,7 @@ def store_table(answers: Answers, now: float) -> PanelTable:
     }
 
 
-def _with_copies(copies: Sequence[tuple[str, Mapping[str, Any]]]) -> dict[str, Any]:
+def _with_copies(copies: Sequence[tuple[str, ObjectRow]]) -> dict[str, Any]:
     """Describe an object from its copies, which are pairs of a node and the node's description."""
     items = [item for _node, item in copies]
     nodes = [node for node, _item in copies]
@@ -395,14 +396,14 @@ def _with_copies(copies: Sequence[tuple[str, Mapping[str, Any]]]) -> dict[str, A
     }
 
 
-def _store_bar(y: int, row: Mapping[str, Any]) -> list[tuple[object, ...]]:
+def _store_bar(y: int, row: StoreRow) -> list[tuple[object, ...]]:
     total = max(1, row["capacity"], row["used"] + row["spilled"])
     sizes = (row["used"], row["spilled"], total - row["used"] - row["spilled"])
     parts = zip(sizes, (IN_MEMORY, SPILLED, FREE), strict=True)
     return stacked_bar(y, total, ((size, color, state, byte_size(size)) for size, (state, color) in parts))
 
 
-def _store_details(row: Mapping[str, Any]) -> str:
+def _store_details(row: StoreRow) -> str:
     spilled = f" · {byte_size(row['spilled'])} spilled" if row["spilled"] else ""
     used, capacity = byte_size(row["used"]), byte_size(row["capacity"])
     unit = f" {capacity.split()[-1]}"  # not repeated, because there is little room

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from operator import itemgetter
 from typing import Any
 
 from rustray.metrics.series import Series
+from rustray.model.rows import LinkRow
 from rustray.wire.messages import queries
-from rustray.wire.messages.specs import Row
+
+Row = Mapping[str, Any]
+"""The metrics read the rows of all queries, by the keys in `_ROWS`."""
 
 RECENT_S = 5.0
 """A node whose latest sample is older than this is left out."""
@@ -24,7 +27,7 @@ _ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "\n": "\\n"})
 def render(query: queries.Querier) -> str:
     """Query the cluster and return its metrics. See `docs/metrics.md`. Errors of `query` propagate."""
     samples = query(queries.ClusterSamples())
-    answers = {
+    answers: dict[str, Sequence[Row]] = {
         "function_metrics": query(queries.ListFunctionMetrics()),
         "levels": query(queries.ListLevels()),
         "heads": query(queries.ListHeads()),
@@ -43,14 +46,14 @@ def render(query: queries.Querier) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _links(rows: list[Row]) -> list[Row]:
+def _links(rows: list[LinkRow]) -> list[LinkRow]:
     """If there are too many connections, return one row for each source, with the destination ALL.
 
     The row has the slowest round trip and the total traffic of the source.
     """
     if len(rows) <= LINKS:
         return rows
-    sources: dict[str, list[Row]] = {}
+    sources: dict[str, list[LinkRow]] = {}
     for row in rows:
         sources.setdefault(row["from"], []).append(row)
     return [

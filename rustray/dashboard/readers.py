@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from rustray.metrics.task_events import RUNNING
+from rustray.metrics.task_events import RUNNING, EventPage
 from rustray.model.ids import is_internal_code
 from rustray.text.colours import Colours
 
@@ -156,7 +156,7 @@ class TaskTimeline(AnswerReader):
     def arguments(self, now: float) -> tuple[int]:
         return (self.cursor,)
 
-    def add(self, answer: Mapping[str, Any], now: float) -> None:
+    def add(self, answer: EventPage, now: float) -> None:
         self.cursor = answer["next"]
         for start, seconds, node, pid, function, outcome, _task in answer["events"]:
             if not is_internal_code(function):

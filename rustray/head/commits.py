@@ -25,13 +25,14 @@ from rustray.head.records import Result
 from rustray.head.state import ClusterState
 from rustray.model import ids
 from rustray.model.ids import ClientNumber, JobNumber, NodeNumber
+from rustray.model.rows import HeadRow
 from rustray.scheduler.events import Event
 from rustray.scheduler.status import Status
 from rustray.wire.messages import Message
 from rustray.wire.messages.client_node import ActorArguments, Answer, Ask, CreateActor, ToClient
 from rustray.wire.messages.directions import Acknowledged, HeadToNode, NodeToClient, Reported
 from rustray.wire.messages.node_head import StartJob
-from rustray.wire.messages.specs import NodeSpec, Row
+from rustray.wire.messages.specs import NodeSpec
 
 log = logging.getLogger(__name__)
 
@@ -373,7 +374,7 @@ class Log(Protocol):
     def submit(self, op: str, payload: Mapping[str, object], then: Then) -> None:
         """Commit a command. `then(result)` is called once, when the command is committed or has failed."""
 
-    def heads(self) -> list[Row]:
+    def heads(self) -> list[HeadRow]:
         """Return a row for each head: see docs/metrics.md."""
 
 
@@ -388,8 +389,8 @@ class LocalLog:
         self._applied += 1
         then(self.state.apply(op, payload))
 
-    def heads(self) -> list[Row]:
-        row = {
+    def heads(self) -> list[HeadRow]:
+        row: HeadRow = {
             "address": "",
             "state": "leader",
             "term": 1,

@@ -12,12 +12,13 @@ from rustray.head.commits import NodeLink, Part, Shared, refusal
 from rustray.head.records import Result
 from rustray.model.ids import JobNumber
 from rustray.model.options import job_options
+from rustray.model.rows import EstimateRow
 from rustray.scheduler import events
 from rustray.wire.codec import from_plain
 from rustray.wire.messages import FieldError
 from rustray.wire.messages.client_node import MeasuredRunTimes
 from rustray.wire.messages.node_head import EndJob, JobInfo, JobStarted, StartJob, WorkerMemory
-from rustray.wire.messages.specs import ClassSpec, JobOptions, Row
+from rustray.wire.messages.specs import ClassSpec, JobOptions
 
 log = logging.getLogger(__name__)
 
@@ -240,7 +241,7 @@ class RunTimes(Part):
         assert estimate is not None
         self._step(events.EstimateChanged(key, estimate.run_s, estimate.memory))
 
-    def functions(self) -> list[Row]:
+    def functions(self) -> list[EstimateRow]:
         """Return the functions of running jobs for `rustray.status`. The function that ran last comes first."""
         specs = {
             spec["function"]: spec

@@ -15,10 +15,11 @@ from rustray.head.commits import Part, Responder, refusal
 from rustray.head.records import Result
 from rustray.model.ids import NO_JOB
 from rustray.model.resources import UNIT, Resources, parse_selector
+from rustray.model.rows import GroupRow
 from rustray.scheduler import events
 from rustray.wire.messages import Dispatcher
 from rustray.wire.messages.queries import CreateGroup, FindGroup, FoundGroup, ListGroups, RemoveGroup
-from rustray.wire.messages.specs import GroupSpec, Row
+from rustray.wire.messages.specs import GroupSpec
 
 log = logging.getLogger(__name__)
 
@@ -106,7 +107,7 @@ class PlacementGroups(Part):
     def _list(self, query: ListGroups, answer: Responder) -> None:
         answer([self._row(each) for each in self._state.groups.values() if query.group in (None, each.id)])
 
-    def _row(self, group: records.PlacementGroup) -> Row:
+    def _row(self, group: records.PlacementGroup) -> GroupRow:
         is_waiting = group.state in (records.PENDING, records.RESCHEDULING)
         return {
             "id": group.id,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 
 from rustray.errors import ActorNotFoundError, OptionError, SessionError
@@ -16,6 +15,7 @@ from rustray.head.records import Result
 from rustray.metrics.task_events import EventPage
 from rustray.model import ids
 from rustray.model.ids import ClientNumber, is_internal_name
+from rustray.model.rows import GoneNodeRow, HeadRow, LeaderRow, LinkRow, NodeRow, StoreRow, TaskCountRow
 from rustray.scheduler.fairness import ALLOTMENTS
 from rustray.scheduler.records import visible
 from rustray.wire.messages import Dispatcher, queries
@@ -76,7 +76,7 @@ class Queries(Part):
         on(queries.ListGoneNodes, lambda _, answer: answer(self.gone_nodes()))
         on(
             queries.GetLeader,
-            lambda _, answer: answer({"leader": self._state.leader, "epoch": self._state.epoch}),
+            lambda _, answer: answer(LeaderRow(leader=self._state.leader, epoch=self._state.epoch)),
         )
         on(queries.ListHeads, lambda _, answer: answer(self.heads()))
         on(queries.ListLinks, lambda _, answer: answer(self.network()))
@@ -116,42 +116,38 @@ class Queries(Part):
 
     # -- nodes, jobs and actors ------------------------------------------------------------------------
 
-    def nodes(self, gateways: bool = False) -> list[Row]:
+    def nodes(self, gateways: bool = False) -> list[NodeRow]:
         """Return a row for each node, including nodes that have not joined a new leader yet.
-
-        "silent_s" is the time since the node's latest sample.
 
         `gateways`: include gateways. They have no resources, and end with their drivers.
         """
         joined, rows = self._status.nodes(), []
         for node in self._state.nodes.values():
-            info: Mapping[str, object] = self._nodes.info.get(node.name, {})
-            if node.removed is None and (gateways or not info.get("gateway", not node.total)):
+            info = self._nodes.info.get(node.name)
+            if node.removed is None and (gateways or not (info["gateway"] if info else not node.total)):
                 usage = joined.get(node.name) or {
                     "total": visible(node.total),
                     "available": {},
                     "leases": 0,
                     "draining": False,
                 }
-                rows.append(
-                    {
-                        "name": node.name,
-                        "hostname": "",
-                        "alive": True,
-                        "address": node.address,
-                        **info,
-                        "number": node.number,
-                        "resources": usage["total"],
-                        "available": usage["available"],
-                        "leases": usage["leases"],
-                        "draining": usage["draining"],
-                        "labels": dict(node.labels),
-                        "silent_s": self._metrics.silence(node.name),
-                    }
-                )
+                row: NodeRow = {
+                    "name": node.name,
+                    "hostname": info["hostname"] if info else "",
+                    "alive": True,
+                    "address": info["address"] if info else node.address,
+                    "number": node.number,
+                    "resources": usage["total"],
+                    "available": usage["available"],
+                    "leases": usage["leases"],
+                    "draining": usage["draining"],
+                    "labels": dict(node.labels),
+                    "silent_s": self._metrics.silence(node.name),
+                }
+                rows.append({**info, **row} if info else row)
         return rows
 
-    def gone_nodes(self) -> list[Row]:
+    def gone_nodes(self) -> list[GoneNodeRow]:
         """Return a row for each node that was removed recently, except gateways, in the order of removal.
 
         "removed" is in seconds since the epoch.
@@ -165,7 +161,7 @@ class Queries(Part):
                 "address": node.address,
                 "hostname": info["hostname"] if (info := self._nodes.info.get(node.name)) else "",
                 "labels": dict(node.labels),
-                "removed": node.removed,
+                "removed": node.removed or 0.0,
                 "cause": node.cause,
             }
             for node in sorted(removed, key=lambda node: node.removed or 0.0)
@@ -217,7 +213,7 @@ class Queries(Part):
         running = [task for tasks in self._metrics.running.values() for task in tasks]
         return {**self._metrics.events.since(cursor, limit), "running": running}
 
-    def tasks(self) -> list[Row]:
+    def tasks(self) -> list[TaskCountRow]:
         names = {node.number: node.name for node in self._state.nodes.values()}
         return self._metrics.functions.tasks(names)
 
@@ -227,10 +223,10 @@ class Queries(Part):
             {**row, "quantum_s": ALLOTMENTS[row["level"]] if row is not rows[-1] else None} for row in rows
         ]
 
-    def heads(self) -> list[Row]:
+    def heads(self) -> list[HeadRow]:
         return [{**row, "epoch": self._state.epoch} for row in self._log.heads()]
 
-    def network(self) -> list[Row]:
+    def network(self) -> list[LinkRow]:
         head = self._state.leader or EMBEDDED_HEAD
         names = {node.number: node.name for node in self._state.nodes.values()}
         rows: list[tuple[str, str, float, float | None]]
@@ -267,7 +263,7 @@ class _Pending:
     deadline: float
     task: str = ""
     nodes: set[str] = field(default_factory=set)
-    rows: list[Row] = field(default_factory=list)
+    rows: list[StoreRow] = field(default_factory=list)
 
 
 class RemoteQueries(Part):
@@ -330,13 +326,13 @@ class RemoteQueries(Part):
         names = self._state.versions.names_of_objects()
         for one in row["objects"]:
             one["name"] = names.get(bytes.fromhex(one["id"]), "")
-        pending.rows.append({"node": node, **row})
+        pending.rows.append({**row, "node": node})
         if not pending.nodes:
             self._finish(token)
 
     def _finish(self, token: int) -> None:
         pending = self._pending.pop(token)
-        pending.answer(sorted(pending.rows, key=lambda row: str(row["node"])))
+        pending.answer(sorted(pending.rows, key=lambda row: row["node"]))
 
     # -- waiting tasks ---------------------------------------------------------------------------------
 

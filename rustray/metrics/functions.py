@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from rustray.metrics.histogram import BYTES, SECONDS, Histogram, Sparse
 from rustray.model.ids import NodeNumber
+from rustray.model.rows import TaskCountRow
 from rustray.model.structs import Amount, Count, Text
 
 FUNCTIONS = 300
@@ -177,7 +178,7 @@ class Functions:
             functions.append((OTHER, self._other))
         return [metrics.row(name, running[name], waiting[name], histograms) for name, metrics in functions]
 
-    def tasks(self, names: dict[NodeNumber, str]) -> list[dict[str, object]]:
+    def tasks(self, names: dict[NodeNumber, str]) -> list[TaskCountRow]:
         """Return the number of tasks by function, state and node. `names` are the nodes by number."""
         counts: Counter[tuple[str, str, str]] = Counter()
         for name, row in self._now():

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from rustray.errors import RustRayError, SessionError
 from rustray.errors.error_packing import pack_system_error
 from rustray.model.ids import NO_CLIENT, NO_JOB, ClientNumber, is_node, node_of
+from rustray.model.rows import StoreRow
 from rustray.node.clients import Client, Clients, Peer, WorkerProcess
 from rustray.node.named_objects import NamedObjects
 from rustray.node.object_store import StoreService
@@ -253,15 +254,12 @@ class Queries:
 
     def on_gather(self, message: Gather) -> None:
         stats = self._store.ledger.stats()
-        row = {
+        row: StoreRow = {
             "used": stats["used"],
             "capacity": stats["capacity"],
             "spilled": stats["spilled_bytes"],
             "count": stats["objects"],
-            "objects": [
-                {**one, "holders": sorted(filter(None, map(self._holder_text, one["holders"])))}
-                for one in self._store.ledger.largest(message.largest)
-            ],
+            "objects": self._store.ledger.largest(message.largest, self._holder_text),
         }
         self._head(Gathered(message.token, row))
 

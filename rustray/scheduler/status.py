@@ -9,6 +9,7 @@ from math import inf
 
 from rustray.model.ids import ClientNumber, LeaseNumber
 from rustray.model.resources import UNIT, Resources
+from rustray.model.rows import DemandOwner, WaitingRow
 from rustray.scheduler.fairness import LOWEST, SLICES
 from rustray.scheduler.ledger import Ledger
 from rustray.scheduler.placement_groups import Groups
@@ -115,7 +116,7 @@ class Status:
             for demand, count in held.most_common()
         ]
 
-    def waiting(self) -> list[Row]:
+    def waiting(self) -> list[WaitingRow]:
         """Return the demands that need more leases. The oldest demand comes first."""
         waiting = [
             demand
@@ -265,7 +266,7 @@ class Status:
         return ahead + sorted((other for other in ranked if ranked[other] < own), key=ranked.__getitem__)
 
 
-def _owner(demand: Demand) -> Row:
+def _owner(demand: Demand) -> DemandOwner:
     return {"job": demand.cls.job.number, "class": demand.cls.name, "client": demand.client}
 
 

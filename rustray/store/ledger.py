@@ -22,6 +22,7 @@ from heapq import nlargest
 from operator import itemgetter
 
 from rustray.model.ids import ClientNumber, NodeNumber, node_of, owner_node_of
+from rustray.model.rows import ObjectRow
 from rustray.store.federation import Federation
 from rustray.store.lifecycle import Lifecycle
 from rustray.store.object_table import ObjectTable
@@ -43,7 +44,7 @@ from rustray.store.records import (
 )
 from rustray.wire.messages.client_node import PrefetchOn
 from rustray.wire.messages.node_node import Borrow
-from rustray.wire.messages.specs import Payload, Row
+from rustray.wire.messages.specs import Payload
 
 
 class Ledger:
@@ -339,12 +340,13 @@ class Ledger:
             "spilled_bytes": self._table.disk.used,
         }
 
-    def largest(self, count: int) -> list[Row]:
+    def largest(self, count: int, describe: Callable[[ClientNumber], str] = str) -> list[ObjectRow]:
         """Return the largest values of this node. A value that is still being copied to this node is left out.
 
         Values of the same size are sorted by id, so that all nodes with a copy of a value list it.
 
-        "references" counts the clients, nodes and values that refer to the object.
+        "references" counts the clients, nodes and values that refer to the object. `describe` names a holder, or
+        returns "" to leave it out.
         """
         blocks = [
             (entry.size, entry.oid, entry, entry.block)
@@ -360,7 +362,7 @@ class Ledger:
                 "owner_node": node_of(entry.owner),
                 "references": len(entry.holds) + entry.containers,
                 "origin": entry.origin,
-                "holders": list(entry.holds),
+                "holders": sorted(filter(None, map(describe, entry.holds))),
             }
             for size, _oid, entry, block in nlargest(count, blocks, key=itemgetter(0, 1))
         ]

@@ -22,6 +22,7 @@ from rustray.model import option_checks
 from rustray.model.ids import PlacementGroupID
 from rustray.model.options import TaskOptions
 from rustray.model.resources import Resources
+from rustray.model.rows import GroupRow
 from rustray.model.strategies import PlacementGroupSchedulingStrategy, check_label_selector
 from rustray.wire.messages.queries import CreateGroup, FindGroup, ListGroups, RemoveGroup
 from rustray.wire.messages.specs import GroupSpec
@@ -168,21 +169,20 @@ def get_current_placement_group() -> PlacementGroup | None:
     return PlacementGroup(group[0]) if group is not None else None
 
 
-def _row(group: PlacementGroup) -> dict[str, Any]:
+def _row(group: PlacementGroup) -> GroupRow:
     rows = current().requests.query(ListGroups(group.id.binary()))
     if not rows:
         raise PlacementGroupNotFoundError(
             f"{group!r} does not exist in this cluster, or it was removed long ago. Create a new one."
         )
-    row: dict[str, Any] = rows[0]
-    return row
+    return rows[0]
 
 
-def _details(row: dict[str, Any]) -> dict[str, Any]:
+def _details(row: GroupRow) -> dict[str, object]:
     copied = ("name", "namespace", "strategy", "state", "detached", "reason")
     return {
         "placement_group_id": row["id"].hex(),
-        **{field: row[field] for field in copied},
+        **{field: value for field, value in row.items() if field in copied},
         "bundles": dict(enumerate(row["bundles"])),
         "bundles_to_node_id": dict(enumerate(row["nodes"])),
         "stats": {"scheduling_state": "FINISHED" if row["state"] == "CREATED" else row["state"]},

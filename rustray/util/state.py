@@ -21,6 +21,7 @@ from rustray.errors import OptionError
 from rustray.metrics.task_events import CANCELLED, FAILED, OK, RUNNING
 from rustray.model.ids import is_internal_code, node_of
 from rustray.model.option_checks import unknown_name
+from rustray.model.rows import ObjectRow, StoreRow
 from rustray.text import amounts, byte_size, duration
 from rustray.text.table import Column, Row, Table
 from rustray.wire.messages import queries
@@ -134,7 +135,7 @@ def list_objects(
     created it), "references" (clients, nodes and values that refer to it), "origin" (the code that created it), "name"
     (of a named value), "held_by" (processes and nodes).
     """
-    rows = [
+    rows: list[dict[str, Any]] = [
         {**one, "node": row["node"]}
         for row in _ask(timeout, queries.ListObjects(limit))
         for one in row["objects"]
@@ -152,9 +153,9 @@ def summarize_objects(*, timeout: float = TIMEOUT_S) -> Table:
     return sum_objects(_ask(timeout, queries.ListObjects(MAX_SUMMED)))
 
 
-def sum_objects(nodes: Iterable[Mapping[str, Any]]) -> Table:
+def sum_objects(nodes: Iterable[StoreRow]) -> Table:
     """Return the table of `summarize_objects` from the answer to the query "objects"."""
-    copies: dict[str, list[Mapping[str, Any]]] = {}
+    copies: dict[str, list[ObjectRow]] = {}
     for one in (one for node in nodes for one in node["objects"]):
         copies.setdefault(one["id"], []).append(one)
     rows: dict[tuple[str, str], dict[str, Any]] = {}
@@ -263,17 +264,17 @@ def _ask(timeout: float, query: queries.Query[T]) -> T:
 class _Field(NamedTuple):
     """A field of a table: how to get its value from a row of the cluster's answer, and how to show it."""
 
-    source: str | Callable[[Mapping[str, Any]], Any]
+    source: str | Callable[[Mapping[str, Any]], object]
     heading: str
     show: Callable[[Any], str] = str
     detail: bool = False  # show the field only if the user asks for details
 
-    def value(self, row: Mapping[str, Any]) -> Any:
+    def value(self, row: Mapping[str, object]) -> object:
         return row[self.source] if isinstance(self.source, str) else self.source(row)
 
 
 def _table(
-    rows: Iterable[Mapping[str, Any]],
+    rows: Iterable[Mapping[str, object]],
     fields: Mapping[str, _Field],
     filters: Filters,
     limit: int,
@@ -434,7 +435,7 @@ OUTCOMES = {OK: "FINISHED", FAILED: "FAILED", CANCELLED: "CANCELLED"}
 
 def unfinished_rows(
     session: Session, limit: int, nodes: Mapping[int, str], now: float, own: bool
-) -> list[dict[str, Any]]:
+) -> list[dict[str, object]]:
     """Return rows of the first `limit` unfinished tasks of this process. With `own`, include tasks of RustRay itself.
 
     `nodes` contains the names of the nodes by number, and `now` is in seconds since the epoch.
@@ -462,7 +463,9 @@ def unfinished_rows(
     return rows
 
 
-def ended_rows(events: Iterable[tuple[Any, ...]], own: bool) -> list[dict[str, Any]]:
+def ended_rows(
+    events: Iterable[tuple[float, float | None, str, int, str, str, str]], own: bool
+) -> list[dict[str, object]]:
     """Return rows of running and ended tasks from their events, newest first. `own`: see `unfinished_rows`."""
     return [
         {

@@ -6,11 +6,12 @@ from rustray.metrics.functions import Owned, Ran
 from rustray.metrics.task_events import Event, RunningTask
 from rustray.model.durable import Record, Write
 from rustray.model.ids import ClientNumber, JobNumber, LeaseNumber, NodeNumber
+from rustray.model.rows import StoreRow
 from rustray.model.structs import Amount, Count, Id, Int, Number, Struct, Text
 from rustray.wire.messages import union_of
 from rustray.wire.messages.client_node import NeedLeases
 from rustray.wire.messages.directions import Acknowledged, HeadToNode, NodeToHead, NodeToNode, Reported
-from rustray.wire.messages.specs import ActorSpec, ClassSpec, Environment, JobSpec, NodeSpec, Row
+from rustray.wire.messages.specs import ActorSpec, ClassSpec, Environment, JobSpec, NodeSpec
 
 # -- the connection ----------------------------------------------------------------------------------------
 
@@ -479,7 +480,7 @@ class Gathered(Reported):
     """The answer to `Gather`."""
 
     token: Count
-    row: Row
+    row: StoreRow
 
 
 if TYPE_CHECKING:

@@ -20,6 +20,18 @@ from rustray.metrics.series import Series
 from rustray.metrics.task_events import ANSWERED, EventPage
 from rustray.model.durable import VersionInfo
 from rustray.model.ids import ClientNumber, JobNumber, NodeNumber
+from rustray.model.rows import (
+    EstimateRow,
+    GoneNodeRow,
+    GroupRow,
+    HeadRow,
+    LeaderRow,
+    LinkRow,
+    NodeRow,
+    StoreRow,
+    TaskCountRow,
+    WaitingRow,
+)
 from rustray.model.structs import Count, Id, Int, Number, Text
 from rustray.wire.messages import Message, union_of
 from rustray.wire.messages.specs import Amounts, Description, GroupSpec, HandleSpec, Payload, Row
@@ -376,7 +388,7 @@ class FindGroup(HeadQuery[FoundGroup]):
     namespace: Text
 
 
-class ListGroups(HeadQuery[list[Row]]):
+class ListGroups(HeadQuery[list[GroupRow]]):
     """The state of one placement group, or of all. Groups that were removed recently are included."""
 
     call = "placement_group_table()"
@@ -416,14 +428,14 @@ class ListJobs(HeadQuery[list[Row]]):
     """All jobs. The driver's environment is left out, because it may contain secrets."""
 
 
-class ListNodes(HeadQuery[list[Row]]):
+class ListNodes(HeadQuery[list[NodeRow]]):
     """All running nodes, including nodes that have not joined a new leader yet."""
 
     call = "nodes()"
     gateways: bool = False
 
 
-class ListGoneNodes(HeadQuery[list[Row]]):
+class ListGoneNodes(HeadQuery[list[GoneNodeRow]]):
     """The nodes that were removed recently, except gateways, in the order of removal."""
 
 
@@ -438,19 +450,19 @@ class GetResources(HeadQuery[ClusterResources]):
     call = "cluster_resources()"
 
 
-class GetLeader(HeadQuery[Row]):
+class GetLeader(HeadQuery[LeaderRow]):
     """The address and the epoch of the leading head."""
 
 
-class ListHeads(HeadQuery[list[Row]]):
+class ListHeads(HeadQuery[list[HeadRow]]):
     """The state of all heads."""
 
 
-class ListLinks(HeadQuery[list[Row]]):
+class ListLinks(HeadQuery[list[LinkRow]]):
     """The connections between heads and nodes."""
 
 
-class ListObjects(HeadQuery[list[Row]]):
+class ListObjects(HeadQuery[list[StoreRow]]):
     """The object store of each node that responds in time, with its largest objects."""
 
     largest: Count = 20
@@ -460,7 +472,7 @@ class ListCodeNames(HeadQuery[list[str]]):
     """The names of the functions and actor classes of active jobs."""
 
 
-class ListEstimates(HeadQuery[list[Row]]):
+class ListEstimates(HeadQuery[list[EstimateRow]]):
     """The expected run time and memory of functions. The function that ran last comes first."""
 
 
@@ -470,7 +482,7 @@ class ExpectedRunTimes(HeadQuery[dict[bytes, float]]):
     classes: list[bytes]
 
 
-class ListWaiting(HeadQuery[list[Row]]):
+class ListWaiting(HeadQuery[list[WaitingRow]]):
     """The scheduling classes that wait for leases."""
 
 
@@ -478,7 +490,7 @@ class ListLevels(HeadQuery[list[Row]]):
     """The priority levels of the scheduler."""
 
 
-class CountTasks(HeadQuery[list[Row]]):
+class CountTasks(HeadQuery[list[TaskCountRow]]):
     """The number of tasks by function, state and node."""
 
 
