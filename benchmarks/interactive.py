@@ -6,6 +6,7 @@
 For each system, a driver keeps two workers busy with tasks that compute for `--long` seconds. The same driver submits
 short tasks one after another: first some empty tasks with pauses of 0.2 s, then a series of tasks of 10 ms with pauses
 of 30 ms. The waiting time is the time from submission to result, without the time that the task itself takes.
+The last row shows whole `%%remote` cells in an IPython shell. Each cell has a new source.
 """
 
 from __future__ import annotations
@@ -56,6 +57,30 @@ def measure(name: str, long: float, count: int, timeout: float, task: float, pau
         api.stop()
 
 
+def measure_cells(long: float, count: int) -> list[float]:
+    """Return the times of `count` quick cells beside a background cell that uses all workers."""
+    from IPython.core.interactiveshell import InteractiveShell
+
+    shell, times = InteractiveShell.instance(), []
+    shell.run_cell(f"%load_ext rustray\n%rustray init --num-cpus {WORKERS}\nimport time").raise_error()
+    body = f"end = time.process_time() + {long}\nwhile time.process_time() < end: pass"
+    shell.run_cell(f"%%remote -b --map 'x in range(1000)'\n{body}").raise_error()
+    time.sleep(2.0)
+    for number in range(count):
+        start = time.perf_counter()
+        shell.run_cell(f"%%remote\n{number} + 1").raise_error()
+        times.append(time.perf_counter() - start)
+        time.sleep(0.2)
+    shell.run_cell("%rustray shutdown").raise_error()
+    return times
+
+
+def print_row(title: str, waits: list[float]) -> None:
+    waits = sorted(waits)
+    values = statistics.median(waits), waits[int(0.95 * len(waits))], waits[-1]
+    print(f"{title:18}{''.join(f'{value:10.4f}' for value in values)}{len(waits):8}", flush=True)
+
+
 def measure_in_new_process(*arguments: object) -> list[float]:
     command = [sys.executable, __file__, "--measure", json.dumps(arguments)]
     done = subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=900)
@@ -75,16 +100,17 @@ def main() -> None:
     parser.add_argument("--measure", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.measure:
-        print(json.dumps(measure(*json.loads(options.measure))))
+        name, *arguments = json.loads(options.measure)
+        print(json.dumps(measure_cells(*arguments) if name == "cells" else measure(name, *arguments)))
         return
     print(f"Waiting times beside tasks of {options.long:g} s on all {WORKERS} workers, in seconds\n")
     print(f"{'':18}{'median':>10}{'95 %':>10}{'longest':>10}{'tasks':>8}")
     for kind, count, task, pause in (("", options.tasks, 0.0, 0.2), (", series", options.series, 0.01, 0.03)):
         for name in options.only.split(",") if count else ():
-            waits = sorted(measure_in_new_process(name, options.long, count, options.timeout, task, pause))
-            values = statistics.median(waits), waits[int(0.95 * len(waits))], waits[-1]
-            row = "".join(f"{value:10.4f}" for value in values)
-            print(f"{name + kind:18}{row}{len(waits):8}", flush=True)
+            waits = measure_in_new_process(name, options.long, count, options.timeout, task, pause)
+            print_row(name + kind, waits)
+    if "rustray" in options.only.split(","):
+        print_row("rustray, cells", measure_in_new_process("cells", options.long, options.tasks))
 
 
 if __name__ == "__main__":

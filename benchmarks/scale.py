@@ -30,7 +30,7 @@ from rustray.model.ids import ClientNumber, JobNumber, LeaseNumber
 from rustray.model.resources import Resources
 from rustray.scheduler import events
 from rustray.scheduler.core import Scheduler
-from rustray.scheduler.events import Action, Grant, Requeue, Resume, Revoke, Suspend
+from rustray.scheduler.events import Action, Grant, Resume, Revoke, Suspend
 
 SLOTS = 16
 CLASSES_A_NODE = 10
@@ -140,8 +140,6 @@ class Cluster:
             self.at(self.now + LATENCY_S, "suspend", action.lease)
         elif isinstance(action, Resume):
             self.at(self.now + LATENCY_S, "resume", action.lease)
-        elif isinstance(action, Requeue):
-            self.at(self.now + LATENCY_S, "kill", action.lease)
 
     def _on_tick(self, _which: int) -> None:
         self.step(events.Tick())
@@ -211,15 +209,6 @@ class Cluster:
             worker.left = -1.0
             self.at(worker.ends, "task_over", lease)
             self.step(events.LeaseResumed(LeaseNumber(lease)))
-
-    def _on_kill(self, lease: int) -> None:
-        worker = self.workers.get(lease)
-        if worker is not None:
-            if worker.busy:
-                worker.driver.running -= 1
-                worker.driver.queued += 1
-            self._return(lease, worker)
-            self._ask(worker.driver)
 
 
 def storm(nodes: int, tasks: int) -> dict[str, float]:

@@ -79,7 +79,7 @@ class Cluster:
         num_gpus: float = 0,
         resources: dict[str, float] | None = None,
         labels: dict[str, str] | None = None,
-        object_store_memory: int | None = None,
+        object_store_memory: int | str | None = None,
         tls_folder: str = "",
         hosts: Sequence[Host] = (),
     ) -> None:
@@ -91,7 +91,7 @@ class Cluster:
             )
         self.heads: list[Head] = []
         self.nodes: list[Node] = []
-        self._object_store_memory = object_store_memory
+        self._object_store_memory = processes.checked_store_size(object_store_memory)
         self._tls_folder = tls_folder
         self._head_settings: dict[str, processes.HeadSettings] = {}
         self._exit = ExitStack()

@@ -91,7 +91,7 @@ def init(
     num_cpus: float | None = None,
     num_gpus: float | None = None,
     resources: dict[str, float] | None = None,
-    object_store_memory: int | None = None,
+    object_store_memory: int | str | None = None,
     object_spilling_directory: str | None = None,
     namespace: str | None = None,
     runtime_env: Mapping[str, object] | None = None,
@@ -124,7 +124,7 @@ def init(
         - "ray://HOST:PORT" or "dask://HOST:PORT": a cluster of Ray or Dask. "ray" and "dask" start a new cluster on
           this machine. If RAY_ADDRESS is set, "ray" connects to that cluster. See docs/engines.md.
     num_cpus, num_gpus, resources: resources of a new cluster; by default all resources of this machine.
-    object_store_memory: shared memory for objects of a new cluster, in bytes; by default 30 % of the memory.
+    object_store_memory: shared memory for objects of a new cluster, in bytes or as "2GB"; by default 30 % of all.
     object_spilling_directory: folder for a new cluster's objects that do not fit into memory; by default a temporary
         folder.
     labels: labels of the node of a new cluster, such as {"zone": "a"}. Tasks can require them.

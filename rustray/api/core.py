@@ -68,7 +68,7 @@ def remote(*args: object, **options: object) -> object:
     --------------------------------------
     num_cpus, num_gpus: CPUs and GPUs to reserve, such as 2 or 0.5. By default 1 CPU for a task, and none for an actor.
     resources: custom resources to reserve, such as {"license": 1}.
-    memory: memory to reserve, in bytes.
+    memory: memory to reserve, in bytes or as a size such as "8GB". Without it, RustRay measures the memory.
     runtime_env: environment variables, files and packages: see `rustray.runtime_env.RuntimeEnv`.
     scheduling_strategy: "DEFAULT", "SPREAD" or a strategy from `rustray.util.scheduling_strategies`.
     label_selector: labels that the node must have, such as {"zone": "a"} or {"zone": "!a"}.
@@ -80,7 +80,7 @@ def remote(*args: object, **options: object) -> object:
     num_returns: number of refs that a call returns. A generator function returns a generator of refs.
     max_retries: how often a task is retried if its worker dies; 3 by default, -1 for no limit.
     retry_exceptions: also retry the task if it raises an exception: True, or a list of exception types.
-    preemptible: whether more urgent tasks may suspend this task; True by default.
+    preemptible: whether this task may be suspended, and may share its CPUs with quick tasks; True by default.
     replicas: the number of nodes that keep a large result. So the task need not run again if a node is lost.
 
     Options of actor classes

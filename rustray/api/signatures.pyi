@@ -61,8 +61,8 @@ class _PlacementKeywords(_CommonKeywords, total=False):
     num_cpus: float | None
     num_gpus: float | None
     resources: Mapping[str, float] | None
-    memory: float | None
-    object_store_memory: float | None
+    memory: float | str | None
+    object_store_memory: float | str | None
     accelerator_type: str | None
     runtime_env: Mapping[str, object] | None
     scheduling_strategy: Strategy | str

@@ -60,9 +60,8 @@ def add_commands(parser: Parser) -> None:
     )
     start.add_argument(
         "--object-store-memory",
-        type=int,
-        metavar="BYTES",
-        help="shared memory for objects (default: 30 %% of the machine's memory)",
+        metavar="SIZE",
+        help="shared memory for objects, such as 2GB (default: 30 %% of the machine's memory)",
     )
     start.add_argument(
         "--object-spilling-directory",
@@ -318,7 +317,7 @@ def _node_settings(options: argparse.Namespace) -> registry.NodeTemplate:
     """Return the settings of this node. Nodes that `rustray scale` adds get the same settings."""
     return {
         "resources": processes.count_resources(options.num_cpus, options.num_gpus, options.resources),
-        "object_store_memory": options.object_store_memory,
+        "object_store_memory": processes.checked_store_size(options.object_store_memory),
         "object_spilling_directory": options.object_spilling_directory,
         "labels": options.labels,
         "host": options.host or "",

@@ -24,6 +24,7 @@ from rustray.client.task_queue import SchedulingClass, first_of
 from rustray.client.tasks import Tasks
 from rustray.errors import InfeasibleError, error_packing
 from rustray.model.ids import ClientNumber, LeaseNumber, NodeNumber, node_of
+from rustray.text import byte_size
 from rustray.wire.frames import Connection
 from rustray.wire.messages import FieldError, Invalid
 from rustray.wire.messages.client_node import (
@@ -32,6 +33,7 @@ from rustray.wire.messages.client_node import (
     KillWorker,
     Measured,
     MeasuredRunTimes,
+    MemoryLimited,
     ReturnLease,
 )
 from rustray.wire.messages.specs import ClassSpec
@@ -251,8 +253,10 @@ class LeaseManager:
             lease.state = REVOKED
             if lease.in_flight:
                 lease.connection.send([ReturnTasks()])
-            else:
-                self._return(lease)
+            # The scheduler knows how many leases are idle, but not which ones. It must not wait for a long task.
+            idle = (each for each in (lease, *lease.target.leases) if not each.in_flight)
+            if (unused := next(idle, None)) is not None:
+                self._return(unused)
 
     def on_suspended(self, number: int, suspended: bool) -> None:
         """The node has stopped the worker process to run more urgent tasks, or it has resumed the process."""
@@ -287,6 +291,19 @@ class LeaseManager:
             target.lower_demand()
             for task in tasks:
                 self.tasks.fail(task, error)
+
+    def on_memory_limited(self, message: MemoryLimited) -> None:
+        """Show once, like output of the next task, why fewer tasks run than the cluster has slots."""
+        with self.lock:
+            target = self.cache.get(message.key)
+            if target is None or target.has_memory_notice or not target.queued or not target.leases:
+                return
+            target.has_memory_notice, count = True, len(target.leases)
+            line = (
+                f"rustray: {target.name}() needs about {byte_size(message.memory)}, so {count} "
+                f"{'runs' if count == 1 else 'run'} at a time instead of {min(message.slots, count + target.queued)}.\n"
+            )
+            self._on_output(target.queue[0], "stderr", line, 0, "")
 
     def on_lease_lost(self, number: int, kind: str, text: str) -> None:
         """The worker has died. `kind` and `text` are the reason: see `losses`."""
@@ -363,6 +380,7 @@ class LeaseManager:
     def _return(self, lease: Lease) -> None:
         if lease.state is not CLOSED:
             self._remove(lease)
+            report_run_times([lease.target], self.send, time.monotonic())
             self.send(ReturnLease(lease.id))
 
     def _on_closed(self, lease: Lease) -> None:

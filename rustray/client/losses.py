@@ -29,11 +29,11 @@ BY_ITSELF = ("exit", "signal")
 SETUP = "setup"
 """The worker's runtime environment could not be set up."""
 OUT_OF_MEMORY = "oom"
-"""The node killed the worker because the machine had too little memory."""
+"""The node killed the worker because memory was full, and more room would probably not help."""
 CANCELLED = "cancelled"
 """The node killed the worker for `cancel(force=True)`."""
 REQUEUE = "requeue"
-"""The node killed the worker to make room for more urgent tasks."""
+"""The node killed the worker because memory was full. Its task runs again with more room, which is not a retry."""
 NODE = "node"
 """The whole node was lost. It is unknown which tasks the worker had started."""
 
@@ -62,7 +62,9 @@ def of_lease(
             if task.cancelled or task.retries == 0:
                 failed.append((task, crash(task, kind, text)))
                 continue
-            if task.retries > 0:
+            if kind == OUT_OF_MEMORY:
+                task.retries = 0  # the last attempt runs alone on the largest node
+            elif task.retries > 0:
                 task.retries -= 1
         again.append(task)
     return again, failed

@@ -86,6 +86,7 @@ class NodeBackend:
         on(client_node.AskDriver, self._on_question)
         on(client_node.NewLease, self._on_lease)
         on(client_node.Revoke, lambda message: leases.on_revoke(message.lease))
+        on(client_node.MemoryLimited, leases.on_memory_limited)
         on(client_node.ClassInfeasible, lambda message: leases.on_infeasible(message.key, message.reason))
         on(
             client_node.LeaseLost,

@@ -72,6 +72,7 @@ class SchedulingClass:
         self.idle = 0  # leases without a task
         self.has_remote_leases = False  # whether another node has granted a lease
         self.false_starts = 0  # workers in a row that have died before they started a task
+        self.has_memory_notice = False  # whether the user has seen that memory limits its tasks
         self.unused_since = time.monotonic()
 
     # -- the queue -------------------------------------------------------------------------------------

@@ -32,7 +32,7 @@ def start(
     num_cpus: float | None = None,
     num_gpus: float | None = None,
     resources: dict[str, float] | None = None,
-    object_store_memory: int | None = None,
+    object_store_memory: int | str | None = None,
     labels: dict[str, str] | None = None,
     heads: int = 1,
     nodes: int = 1,
@@ -44,7 +44,7 @@ def start(
     name: lower-case letters, digits, "-" and "_".
     num_cpus, num_gpus: resources of each node; all CPUs and GPUs of the machine if not given.
     resources: custom resources of each node.
-    object_store_memory: bytes of shared memory of each node; 30 % of the machine's memory if not given.
+    object_store_memory: shared memory of each node, in bytes or as "2GB"; by default 30 % of the machine's memory.
     labels: labels of each node for label selectors, for example {"zone": "a"}.
     heads: 1 or 3. A cluster with 3 heads survives the loss of one head.
     nodes: the number of nodes, 0 or more.

@@ -332,13 +332,13 @@ def node_settings(
     num_cpus: float | None,
     num_gpus: float | None,
     resources: dict[str, float] | None,
-    object_store_memory: int | None,
+    object_store_memory: int | str | None,
     labels: dict[str, str] | None,
 ) -> registry.NodeTemplate:
     """Return the settings of each node. Raises OptionError."""
     return {
         "resources": processes.count_resources(num_cpus, num_gpus, resources),
-        "object_store_memory": object_store_memory,
+        "object_store_memory": processes.checked_store_size(object_store_memory),
         "labels": processes.checked_labels(labels),
     }
 

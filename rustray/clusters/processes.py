@@ -27,7 +27,7 @@ from typing import ClassVar
 from rustray import errors
 from rustray.clusters import registry
 from rustray.errors import ClusterStartError, OptionError
-from rustray.model.option_checks import amount, mapping_or_none, plain
+from rustray.model.option_checks import amount, byte_count, mapping_or_none, plain
 from rustray.model.resources import check_labels
 from rustray.system.files import is_in_memory
 from rustray.system.limits import count_gpus, gpu_type, memory, usable_cpus
@@ -137,9 +137,13 @@ def count_resources(
     for name, value in (resources or {}).items():
         if plain(name) in ("CPU", "GPU"):
             raise OptionError(f"resources={resources!r} is not allowed. Use num_cpus= and num_gpus=.")
-        counted[plain(name)] = amount(f"resources[{name!r}]", value)
+        counted[plain(name)] = (byte_count if name == "memory" else amount)(f"resources[{name!r}]", value)
     counted.setdefault("memory", float(memory()[1] * 7 // 10))
     return counted
+
+
+def checked_store_size(size: int | str | None) -> int | None:
+    return None if size is None else byte_count("object_store_memory", size)
 
 
 def checked_labels(given: dict[str, str] | None) -> dict[str, str]:

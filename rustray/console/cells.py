@@ -179,7 +179,7 @@ def attach(session: Session) -> None:
     def show(kind: str, text: str, name: str, pid: int, task: Task | None) -> None:
         cell = table.latest() if task is None else table.cell_of(task.number, task.thread)
         if cell is not None:
-            cell.take(kind, text, OutputSource(name, pid))
+            cell.take(kind, text, OutputSource(name, pid) if name else None)
 
     def end(result: ExecutionResult | None) -> None:
         CellOutput.show_due(float("inf"))

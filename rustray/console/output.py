@@ -39,7 +39,7 @@ class Output:
         self._has_logs = has_logs
 
     def take(self, task: Task | None, kind: str, text: str, pid: int, name: str | None = None) -> None:
-        """Receive output. `name` is the function's name if the task is not known."""
+        """Receive output. `name` is the function's name if the task is not known, and "" for lines of RustRay."""
         if task is not None and self._has_logs:
             self.logs.add(task.number, kind, text, pid)
         if task is not None and (bar := bars.read_bar(kind, text)) is not None:
@@ -61,8 +61,10 @@ class Output:
         sink = self.internal_sink if is_internal else self.sink
         if sink is None:
             return
+        if name is None:
+            name = "worker" if task is None else task.target.name
         try:
-            sink(kind, text, name or (task.target.name if task is not None else "worker"), pid, task)
+            sink(kind, text, name, pid, task)
         except Exception as error:
             # The terminal may be closed, or the user's own stream may fail. The session must continue.
             if is_internal:

@@ -79,7 +79,7 @@ class WorkerExitedError(WorkerCrashedError):
 
 
 class OutOfMemoryError(RustRayError):
-    """The node killed the task's worker, because the machine was running out of memory."""
+    """The task was killed because memory was full. It does not fit alone, or it has `max_retries=0`."""
 
 
 class ActorError(RustRayError):

@@ -105,7 +105,7 @@ class Head:
         on(node_head.LeaseBlocked, lambda event, _node: step(event))
         on(node_head.LeaseUnblocked, lambda event, _node: step(event))
         on(node_head.LeaseResumed, lambda event, _node: step(event))
-        on(node_head.WorkerSuspended, leases.on_suspended)
+        on(node_head.LeaseSuspended, lambda event, _node: step(event))
         on(client_node.CreateActor, actors.on_create_actor)
         on(client_node.ActorArguments, actors.on_actor_arguments)
         on(node_head.ActorReady, actors.on_actor_ready)
@@ -183,8 +183,10 @@ class Head:
                     self._leases.on_grant(action)
                 case events.Revoke():
                     self.nodes.to_node_of(action.client, action)
-                case events.Suspend() | events.Resume() | events.Requeue():
+                case events.Suspend() | events.Resume():
                     self.nodes.to_node(action.node, action)
+                case events.MemoryLimited():
+                    self.nodes.to_client(action.client, action)
                 case events.Evict():
                     self.starts.on_evict(action)
                 case events.Infeasible():

@@ -175,8 +175,8 @@ MAX_FUNCTIONS = 2_000
 FUNCTIONS_SHOWN = 10
 MIN_WEIGHT = 0.1
 """The minimum weight of a new task in the mean. So the mean follows changes."""
-MEMORY_DECAY = 0.1
-"""The memory estimate rises immediately. After each lower report, it falls by this share of the difference."""
+PERIOD_S, PERIOD_TASKS = 10.0, 4
+"""The expected memory is the peak of the last two periods. A period lasts at least this time, and this many runs."""
 MAX_SECONDS, MAX_BYTES = 1e9, 1 << 60
 
 
@@ -188,16 +188,25 @@ class Estimate:
     """
 
     run_s: float | None = None
-    memory: int = 0
     count: int = 0
+    peaks: tuple[int, int] = (0, 0)
+    period_since: float = 0.0
+    has_stopped_growing: bool = False
+
+    @property
+    def memory(self) -> int:
+        return max(self.peaks) if self.has_stopped_growing or self.count else 0
 
     def add_tasks(self, count: int, run_s: float) -> None:
         weight = max(count / (self.count + count), 1 - (1 - MIN_WEIGHT) ** count)
         self.run_s = (1 - weight) * (self.run_s or 0.0) + weight * run_s
         self.count += count
 
-    def add_memory(self, size: int) -> None:
-        self.memory = max(size, int(self.memory + MEMORY_DECAY * (size - self.memory)))
+    def add_memory(self, size: int, growing: bool, now: float) -> None:
+        if self.run_s is not None and now - self.period_since > max(PERIOD_S, PERIOD_TASKS * self.run_s):
+            self.peaks, self.period_since = (self.peaks[1], 0), now
+        self.peaks = self.peaks[0], max(self.peaks[1], size, 1)
+        self.has_stopped_growing |= not growing
 
 
 class RunTimes(Part):
@@ -220,11 +229,15 @@ class RunTimes(Part):
                 function.add_tasks(count, seconds / count)
                 self._update_scheduler(key)
 
-    def on_worker_memory(self, message: WorkerMemory, _node: str) -> None:
-        for key, size in message.sizes.items():
-            if 0 < size <= MAX_BYTES and (function := self._function_of(key)):
-                function.add_memory(size)
-                self._update_scheduler(key)
+    def on_worker_memory(self, message: WorkerMemory, node: str) -> None:
+        keys: dict[bytes, None] = {}
+        for key, size, growing in message.sizes.values():
+            if size <= MAX_BYTES and (function := self._function_of(key)):
+                function.add_memory(size, growing, self._now())
+                keys[key] = None
+        for key in keys:
+            self._update_scheduler(key)
+        self._step(events.NodeMemory(node, message.room, message.sizes))
 
     def _function_of(self, key: bytes) -> Estimate | None:
         spec = self._classes.spec_of(key)

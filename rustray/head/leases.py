@@ -18,7 +18,7 @@ from rustray.scheduler import events
 from rustray.scheduler.events import Constraint, Infeasible
 from rustray.text import shortage_text
 from rustray.wire.messages.client_node import AddClass, ClassesUnused, ClassInfeasible, NeedLeases
-from rustray.wire.messages.node_head import KnownClass, NodeReport, WorkerSuspended
+from rustray.wire.messages.node_head import KnownClass, NodeReport
 from rustray.wire.messages.specs import ClassSpec
 
 
@@ -115,10 +115,6 @@ class Leases(Part):
             links = ((self._nodes.by_number.get(number), size) for number, size in near.items())
             places = {link.name: size for link, size in links if link is not None}
         self._step(events.DemandChanged(message.key, client, message.count, places))
-
-    def on_suspended(self, message: WorkerSuspended, _node: str) -> None:
-        self._step(events.LeaseMemory(message.lease, message.memory))
-        self._step(events.LeaseSuspended(message.lease))
 
     # -- reports from nodes that join --------------------------------------------------------------------
 

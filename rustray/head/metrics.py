@@ -15,7 +15,6 @@ from rustray.head.commits import Part, Shared
 from rustray.metrics.functions import Functions, PackedMetrics
 from rustray.metrics.series import CustomMetrics, Series
 from rustray.metrics.task_events import Event, RunningTask, TaskEvents
-from rustray.scheduler import events
 from rustray.wire.codec import decoder_of, encode
 from rustray.wire.messages import Message
 from rustray.wire.messages.node_head import GpuRow, LinkUsage, TaskReport, UsageSample
@@ -176,7 +175,6 @@ class NodeMetrics(Part):
 
     def on_sample(self, message: UsageSample, node: str) -> None:
         sample: Row = {**message.values, "machine": message.machine, "gpus": message.gpus}
-        self._step(events.NodeMemory(node, int(sample["memory_total"] - sample["memory"])))
         gateway = self._nodes.is_gateway(node)
         self._received[node] = self._wall()
         self.samples.add(node, sample, self._status.totals, gateway=gateway)

@@ -128,7 +128,9 @@ class NodeMembership(Part):
             if previous is not None:
                 self._leases.restore_leases(name, leases)
             else:
-                self._step(events.NodeAdded(name, total, labels, leases))
+                self._step(
+                    events.NodeAdded(name, total, labels, leases, resources.get("memory", float("inf")))
+                )
             self._on_report(link, state)
             if self._expected.pop(name, None) is not None and not self._expected:
                 self._settle()

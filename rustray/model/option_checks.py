@@ -8,6 +8,7 @@ contains the given value and the allowed values.
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeGuard
 
@@ -146,10 +147,17 @@ def resources(name: str, value: object) -> dict[str, float]:
 
 
 def byte_count(name: str, value: object) -> int:
-    """Check a number of bytes. As in Ray, a float such as 1.5e9 is rounded down."""
+    """Check a number of bytes. As in Ray, a float such as 1.5e9 is rounded down.
+
+    A text may have a unit, in any case: "8GB" and "8G" are 8 * 10**9 bytes, and "8GiB" and "8Gi" are 8 * 2**30 bytes.
+    """
     value = plain(value)
+    if isinstance(value, str) and (
+        size := re.fullmatch(r"(\d+\.?\d*|\.\d+) ?(?:([kmgt])(i)?)?b?", value.lower())
+    ):
+        value = round(float(size[1]) * (1024 if size[3] else 1000) ** " kmgt".index(size[2] or " "))
     if not is_number(value) or not 0 <= value <= MAX_AMOUNT:
-        raise refused(name, value, "a number of bytes >= 0, such as 500 * 2**20")
+        raise refused(name, value, "a number of bytes >= 0, or a size such as '200MB' or '8GiB'")
     return int(value)
 
 

@@ -111,7 +111,7 @@ class _PlacementOptions(_Options):
     ----------
     num_cpus, num_gpus: reserved while the task runs, or until the actor ends. Fractions are allowed.
     resources: custom resources as {name: amount}.
-    memory: reserved bytes.
+    memory: reserved bytes. Users may write a size such as "8GB".
     accelerator_type: run only on nodes that have the resource "accelerator_type:NAME".
     name: the name of the task, or the name of the actor for `get_actor`.
     runtime_env: the environment of the workers, see `rustray.runtime_env`.
@@ -190,7 +190,7 @@ class TaskOptions(_PlacementOptions):
     retry_exceptions: whether a task is also retried if it raises an exception: True, False or a list of classes.
     max_calls: the worker process ends after this number of calls of the function, for example to free the memory that a
         library has leaked. 0 means no limit.
-    preemptible: whether the task may be suspended for a more urgent one.
+    preemptible: whether the task may be suspended, and whether quick tasks may share its CPUs.
     _generator_backpressure_num_objects: a generator waits while it has this many untaken values. -1 means no limit.
     replicas: the number of nodes that keep a large result.
     """

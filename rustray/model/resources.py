@@ -99,7 +99,7 @@ def _units(name: str, amount: float) -> int:
         raise ValueError(f"{name}={amount} is not a finite number")
     if amount < 0:
         raise ValueError(f"{name}={amount} is negative")
-    units = round(amount * UNIT)
+    units = int(amount * UNIT + 1e-6)  # round down, so that six times 1/6 fits into 1
     if amount and not units:
         raise ValueError(f"{name}={amount} is smaller than {1 / UNIT}")
     return units

@@ -22,6 +22,7 @@ from rustray.node.clients import Client, Clients, WorkerProcess
 from rustray.node.durable_values import DurableValues
 from rustray.node.jobs import Jobs, TaskClasses
 from rustray.node.leases import GpuSlots, Leases, RemoteLeases
+from rustray.node.memory import MemoryGuard
 from rustray.node.metrics import MetricsCollector
 from rustray.node.named_objects import NamedObjects
 from rustray.node.neighbours import Neighbours
@@ -111,6 +112,9 @@ class NodeAgent:
         self.leases = Leases(
             clients, classes, jobs, pool, relays, GpuSlots(gpus), head, store.ledger.has_declared
         )
+        self.memory = MemoryGuard(
+            loop, clients, classes, pool, self.leases, lambda: store.ledger.stats()["used"], head
+        )
         self.actors = Actors(clients, jobs, self.leases, pool, store, head)
 
         refusals = Dispatcher[[ClientNumber, RustRayError]]()
@@ -188,7 +192,6 @@ class NodeAgent:
         on(client_node.Revoke, self._on_revoke)
         on(node_head.Suspend, lambda message: leases.on_suspend(message.lease))
         on(node_head.Resume, lambda message: leases.on_resume(message.lease))
-        on(node_head.Requeue, lambda message: leases.on_requeue(message.lease))
         on(node_head.Evict, lambda message: leases.on_evict(message.lease))
         on(node_head.StartActor, self.actors.on_start)
         on(node_head.StopActor, self.actors.on_stop)
@@ -304,6 +307,7 @@ class NodeAgent:
         worker = self.pool.on_exited(number)
         if worker is None:
             return
+        self.memory.on_exited(worker, exit_code)
         kind, text = worker.exit_reason(exit_code)
         crashed = worker.termination is None and exit_code != 0
         self.pool.logs.on_exited(worker.log, worker.setting.job, crashed)
@@ -404,6 +408,7 @@ class NodeAgent:
         for client in list(self.clients.connected.values()):
             if client.peer is not None:
                 client.peer.close()
+        self.memory.close()
         self.relays.close()
         self.durable.close()
         self.store.close()

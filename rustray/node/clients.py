@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from math import inf
 from typing import NamedTuple
 
 from rustray.errors import SessionError, exit_advice, exit_text
@@ -30,12 +31,14 @@ class Setting(NamedTuple):
     env_key: content hash of the runtime environment, b"" for the environment of the job.
     threads: number of threads for BLAS and OpenMP. They read it when NumPy is imported.
     gpus: the devices that the worker sees. CUDA reads them when it starts.
+    gpu_share: the requested GPUs, such as 0.5. Libraries keep the memory of a GPU until their process ends.
     """
 
     job: JobNumber
     env_key: bytes
     threads: int
     gpus: tuple[int, ...]
+    gpu_share: float = 0.0
 
 
 @dataclass(eq=False, slots=True)
@@ -60,6 +63,16 @@ class WorkerProcess:
     termination: tuple[str, str] | None = None
     exited: bool = False  # its process has ended
     idle_since: float = 0.0
+    retired_at: float = -inf  # when it was last asked to end because it is idle
+    is_retiring: bool = False  # it has not refused that
+    # The following fields are for `node.memory`. Sizes are in bytes.
+    key: bytes = b""  # the class of its latest lease
+    task_since: float = 0.0  # about when its task has started
+    size: int = 0
+    family_size: int = 0  # with its children, if it has any
+    baseline: int = 0  # the part of `size` that other classes have left behind
+    grew_at: float = 0.0
+    grew_to: int = 0
 
     def exit_reason(self, exit_code: int) -> tuple[str, str]:
         """Return (kind, text) for the end of the process. The text completes the sentence "the worker ..."."""

@@ -131,6 +131,8 @@ class Server(Daemon[ServerSettings]):
         self.node.tick()
         if self._monitor is not None:
             self._monitor.tick(self.loop.time())
+        else:
+            self.node.memory.tick()
         if self._alone_since is not None:
             self._check_idle(self._alone_since)
 

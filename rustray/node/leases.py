@@ -32,7 +32,6 @@ OWNER_ENDED = "was stopped because the owner of its task has ended"
 LOCK_S = 5.0
 """Seconds for which a worker with a locked file is not suspended. Most programs wait about this long for a lock."""
 RETRY_S = 0.01
-REQUEUED = "was stopped because more urgent tasks need its memory"
 
 
 class Lease(NamedTuple):
@@ -94,8 +93,9 @@ class Leases:
     def open(
         self, number: LeaseNumber, client: ClientNumber, key: bytes, job: JobNumber, spec: ClassSpec
     ) -> WorkerProcess:
-        gpus = self._gpus.take(number, spec["resources"].get("GPU", 0.0))
-        setting = Setting(job, spec["env_key"], max(1, int(spec["resources"].get("CPU", 1))), gpus)
+        share = spec["resources"].get("GPU", 0.0)
+        gpus = self._gpus.take(number, share)
+        setting = Setting(job, spec["env_key"], max(1, int(spec["resources"].get("CPU", 1))), gpus, share)
         worker = self._pool.take_idle(setting, lambda worker: bool(client) or self._may_host(worker))
         if worker is None:
             info = self._jobs.by_number[job]
@@ -103,7 +103,7 @@ class Leases:
                 info = replace(info, environment={**info.environment, "runtime_env": spec["runtime_env"]})
             worker = self._pool.start(setting, info)
         worker.leases[number] = client
-        worker.used = True
+        self._pool.assign(worker, key)
         self.here[number] = Lease(worker, client, key)
         return worker
 
@@ -200,13 +200,13 @@ class Leases:
         if lease is not None and lease.worker.termination is None:
             now = time.monotonic()
             until = min(until, now + LOCK_S)
-            memory = self._pool.suspend(lease.worker)
+            self._pool.suspend(lease.worker)
             if now < until and has_file_lock(lease.worker.pid):
                 self._pool.resume(lease.worker)
                 retry = asyncio.get_running_loop().call_later(RETRY_S, self.on_suspend, number, until)
                 self._retries[number] = retry
                 return
-            self._head(node_head.WorkerSuspended(number, memory))
+            self._head(node_head.LeaseSuspended(number))
             self._clients.send(lease.client, client_node.LeasePaused(number, True))
 
     def on_resume(self, number: LeaseNumber) -> None:
@@ -217,11 +217,6 @@ class Leases:
             self._pool.resume(lease.worker)
             self._head(node_head.LeaseResumed(number))
             self._clients.send(lease.client, client_node.LeasePaused(number, False))
-
-    def on_requeue(self, number: LeaseNumber) -> None:
-        lease = self.here.get(number)
-        if lease is not None:
-            self._pool.kill(lease.worker, "requeue", REQUEUED)
 
     def on_evict(self, number: LeaseNumber) -> None:
         lease = self.here.get(number)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 from rustray.metrics.functions import Owned, Ran
 from rustray.metrics.series import CustomMetrics
 from rustray.metrics.task_events import BUDGET, CANCELLED, FAILED, Event, RunningTask, notable
@@ -43,6 +45,8 @@ class MetricsCollector:
             if not is_internal_code(row.name):
                 self.ran += sum(count for _bucket, count in row.runs)
                 self.errors += row.errors
+            if row.runs and worker is not None:
+                worker.task_since = time.monotonic()
         self._ran += message.rows
         del self._ran[:-HELD]
         self._events += [event._replace(pid=pid) for event in message.events]

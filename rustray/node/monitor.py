@@ -1,9 +1,8 @@
-"""Measures the usage of the machine, its GPUs and its workers, and kills a worker if the machine runs out of memory."""
+"""Measures the usage of the machine, its GPUs and its workers."""
 
 from __future__ import annotations
 
 import logging
-import os
 import subprocess
 import threading
 import time
@@ -12,14 +11,13 @@ from typing import TYPE_CHECKING
 
 import psutil
 
-from rustray.system.limits import memory, usable_cpus
-from rustray.system.processes import private_memory, this_place
+from rustray.system.limits import usable_cpus
+from rustray.system.processes import this_place
 from rustray.wire.messages.client_node import NewSeries
-from rustray.wire.messages.node_head import GpuRow, LinkUsage, UsageSample, WorkerMemory
+from rustray.wire.messages.node_head import GpuRow, LinkUsage, UsageSample
 
 if TYPE_CHECKING:
     from rustray.node.agent import NodeAgent
-    from rustray.node.clients import WorkerProcess
 
 log = logging.getLogger(__name__)
 
@@ -28,12 +26,6 @@ IDLE_SAMPLE_S = 4.0
 """Seconds between two samples while no worker has a lease. A sample costs about a millisecond."""
 MACHINE_SAMPLES = 2
 """Samples between two measurements of disks, networks and CPU limits, which take longer than the rest."""
-MEMORY_CHECK_S = 0.25
-DEFAULT_THRESHOLD = 0.95
-NOTABLE_MEMORY = 0.1
-"""The head receives the memory of a class again if it has changed by this fraction."""
-WORTH_KILLING = 256 << 20
-"""A worker is killed only if it uses at least this many bytes, or 2 % of the memory of a small machine."""
 
 
 class Rates:
@@ -54,15 +46,11 @@ class Rates:
 
 
 class Monitor:
-    """Sends samples of one node to the head (see docs/metrics.md), and protects the memory of the machine.
-
-    If more than the fraction $RUSTRAY_MEMORY_THRESHOLD of the memory is in use, the largest worker is killed. Its task
-    is retried, or fails with OutOfMemoryError. Otherwise the system would kill another process, perhaps the notebook.
-    """
+    """Sends samples of one node to the head (see docs/metrics.md)."""
 
     def __init__(self, node: NodeAgent) -> None:
         self._node = node
-        self._next_sample = self._next_check = 0.0
+        self._next_sample = 0.0
         self._samples = 0
         self._cpus = 0.0
         self._rates = Rates()
@@ -70,17 +58,13 @@ class Monitor:
         self._links = Rates()
         self._id = this_place().machine
         self._gpus = GpuUsage()
-        self._reported_memory: dict[bytes, int] = {}
-        self._threshold = float(os.environ.get("RUSTRAY_MEMORY_THRESHOLD", DEFAULT_THRESHOLD))
         psutil.cpu_percent()  # the first call only starts the measurement
         self._gpus.start()
 
     def tick(self, now: float) -> None:
         """Do the measurements that are due. Called ten times a second, or once a second while the node is idle."""
         has_leases = any(worker.leases for worker in self._node.pool.workers.values())
-        if has_leases and now >= self._next_check:  # otherwise there is no worker to kill
-            self._next_check = now + MEMORY_CHECK_S
-            self._check_memory()
+        self._node.memory.tick()
         if now >= self._next_sample or (has_leases and now >= self._next_sample - IDLE_SAMPLE_S + SAMPLE_S):
             self._next_sample = now + IDLE_SAMPLE_S
             self._sample()
@@ -91,7 +75,6 @@ class Monitor:
     def _sample(self) -> None:
         now = time.monotonic()
         node = self._node
-        used, total = memory()
         store = node.store.ledger.stats()
         workers = node.pool.workers.values()
         metrics = node.task_metrics
@@ -111,8 +94,8 @@ class Monitor:
             "time": time.time(),
             "cpu": psutil.cpu_percent(),
             "cpus": self._cpus,
-            "memory": used,
-            "memory_total": total,
+            "memory": node.memory.used,
+            "memory_total": node.memory.limit,
             **self._machine.latest,
             **self._rates.take(now, counters),
             "workers": len(workers),
@@ -130,7 +113,6 @@ class Monitor:
             node.head(message)
         if not node.outage.lasts and (rows := metrics.custom.take()):
             node.head(NewSeries(rows))
-        self._report_worker_memory()
 
     def _link_rows(self, now: float) -> list[LinkUsage]:
         node = self._node
@@ -139,53 +121,6 @@ class Monitor:
             now, {str(number): sent + node.store.sent_to(number) for number, _rtt, sent in links}
         )
         return [LinkUsage(number, rtt, rates[f"{number}_per_s"]) for number, rtt, _sent in links]
-
-    def _report_worker_memory(self) -> None:
-        """Send the largest memory of the workers of each class, if it has changed notably."""
-        node = self._node
-        largest: dict[bytes, int] = {}
-        for worker in node.pool.workers.values():
-            if worker.leases and worker.actor is None and worker.pid:
-                size = private_memory(worker.pid)
-                for lease in worker.leases:
-                    key = node.leases.here[lease].key
-                    largest[key] = max(size, largest.get(key, 0))
-        reported = self._reported_memory
-        changed = {
-            key: size
-            for key, size in largest.items()
-            if abs(size - reported.get(key, 0)) > NOTABLE_MEMORY * reported.get(key, 0)
-        }
-        if changed:
-            node.head(WorkerMemory(changed))
-            classes = node.classes.by_key
-            self._reported_memory = {key: size for key, size in reported.items() if key in classes} | changed
-
-    def _check_memory(self) -> None:
-        in_use, total = memory()
-        used = in_use / total
-        if used < self._threshold:
-            return
-        largest: tuple[int, WorkerProcess] | None = None
-        for worker in self._node.pool.workers.values():
-            if worker.termination is not None and worker.termination[0] == "oom":
-                return  # the memory of this worker is not free yet
-            if not worker.pid or worker.termination is not None or not worker.leases:
-                continue
-            size = private_memory(worker.pid)
-            if largest is None or size > largest[0]:
-                largest = (size, worker)
-        if largest is None or largest[0] < min(WORTH_KILLING, total // 50):
-            return  # other programs use the memory, so killing a task would not help
-        size, worker = largest
-        text = (
-            f"was killed because the machine's memory is full: {used:.0%} of {total / 2**30:.1f} GiB are in use, and "
-            f"the limit is {self._threshold:.0%}. The worker used {size / 2**20:.0f} MiB, more than any other worker. "
-            "Use less memory per task, run fewer tasks at the same time (num_cpus=, memory=), or raise "
-            "RUSTRAY_MEMORY_THRESHOLD"
-        )
-        log.warning("worker %s %s", worker.pid, text)
-        self._node.pool.kill(worker, "oom", text)
 
 
 def machine_counters() -> dict[str, float]:

@@ -5,6 +5,8 @@ metrics.
   this report does not arrive within `INTERRUPT_S`. A long call into compiled code cannot be interrupted.
 - A worker that has reported its exit is killed after `EXIT_S`, even if it exits without a request.
 - A worker that has never had a task or an actor has nothing to write, so it is killed immediately.
+- Libraries keep the memory of a GPU until their process ends. So a new worker waits until the idle workers of its GPUs
+  have retired.
 """
 
 from __future__ import annotations
@@ -93,6 +95,7 @@ class WorkerPool:
         self._deadlines: dict[ClientNumber, float] = {}  # when each worker is killed, on the monotonic clock
         self._exiting: set[int] = set()  # workers that have reported their exit
         self._one_ended = asyncio.Event()
+        self._unforked: dict[WorkerProcess, tuple[Fork, socket.socket]] = {}
 
     def start(self, setting: Setting, job: JobInfo) -> WorkerProcess:
         """Start a worker. It can receive tasks immediately: its sockets keep them until the process reads them."""
@@ -112,11 +115,29 @@ class WorkerPool:
         env[JOB_VARIABLE] = self._name_of(setting.job)
         self.workers[client] = worker
         self._connect(worker, ours, job, gpus)
-        self._spawner.fork(
-            Fork(client, job.driver, {**job.environment, "env": env}, worker.log), theirs.fileno()
-        )
-        theirs.close()
+        self._unforked[worker] = Fork(client, job.driver, {**job.environment, "env": env}, worker.log), theirs
+        for other in self._idle_workers() if gpus else ():
+            if _share_a_gpu(worker, other):
+                self.retire(other)
+        self._fork()
         return worker
+
+    def _fork(self) -> None:
+        """Start the processes whose GPUs are free."""
+        now = time.monotonic()
+        for worker in list(self._unforked):
+            others = self.workers.values() if worker.setting.gpus else ()
+            if not any(_share_a_gpu(worker, other) and self.is_leaving(other, now) for other in others):
+                fork, sock = self._unforked.pop(worker)
+                self._spawner.fork(fork, sock.fileno())
+                sock.close()
+
+    def assign(self, worker: WorkerProcess, key: bytes) -> None:
+        """The worker has a new lease of this class."""
+        worker.task_since = worker.grew_at = time.monotonic()
+        if worker.key != key and worker.used and worker.pid:
+            worker.size = worker.baseline = private_memory(worker.pid)
+        worker.key, worker.used = key, True
 
     # -- idle workers ----------------------------------------------------------------------------------
 
@@ -143,32 +164,40 @@ class WorkerPool:
         idle = self._idle_workers()
         for worker in idle[: max(0, len(idle) - self._keep)]:
             if now - worker.idle_since > RETIRE_AFTER_S:
-                self._retire(worker)
+                self.retire(worker)
 
     def make_room(self) -> None:
         """Retire one worker, because the system allows no additional processes and another worker must start."""
         idle = [worker for worker in self._idle_workers() if worker.pid]
         if idle:
-            self._retire(idle[0])
+            self.retire(idle[0])
 
-    def _retire(self, worker: WorkerProcess) -> None:
+    def spare_workers(self, now: float) -> list[WorkerProcess]:
+        """Return the idle workers that have not just refused to retire."""
+        return [worker for worker in self._idle_workers() if now - worker.retired_at > EXIT_S]
+
+    def is_leaving(self, worker: WorkerProcess, now: float) -> bool:
+        """Return whether the process of the worker will probably end soon."""
+        return worker.termination is not None or (worker.is_retiring and now - worker.retired_at < EXIT_S)
+
+    def retire(self, worker: WorkerProcess) -> None:
+        """Ask an idle worker to end. It refuses if it owns objects or tasks."""
+        worker.retired_at, worker.is_retiring = time.monotonic(), True
         self._idle[worker.setting].remove(worker)
         self._clients.send(worker.client, RetireWorker())
 
     def on_still_busy(self, client: ClientNumber) -> None:
         worker = self._clients.connected[client].worker
         if worker is not None and not worker.leases and worker.termination is None:
+            worker.is_retiring = False
             self.put_idle(worker)
 
     # -- signals ---------------------------------------------------------------------------------------
 
-    def suspend(self, worker: WorkerProcess) -> int:
-        """Stop the processes of a worker. Return the memory that they keep, in bytes."""
+    def suspend(self, worker: WorkerProcess) -> None:
         worker.suspended = True
-        if not worker.pid or worker.exited:
-            return 0
-        signal_group(worker.pid, signal.SIGSTOP)
-        return private_memory(worker.pid)
+        if worker.pid and not worker.exited:
+            signal_group(worker.pid, signal.SIGSTOP)
 
     def resume(self, worker: WorkerProcess) -> None:
         worker.suspended = False
@@ -236,6 +265,7 @@ class WorkerPool:
     def tick(self, now: float) -> None:
         """Retire idle workers, and kill the workers that did not exit in time."""
         self._retire_idle(now)
+        self._fork()
         for client in [client for client, deadline in self._deadlines.items() if now >= deadline]:
             self._clients.receive_all(client)  # this process may have been too busy to read `Terminating`
             if self._deadlines.get(client, now) > now:
@@ -288,7 +318,12 @@ class WorkerPool:
                 idle.remove(worker)
             if worker.pid:
                 signal_group(worker.pid)  # the processes that its tasks have started
+            self._fork()
         return worker
+
+
+def _share_a_gpu(worker: WorkerProcess, other: WorkerProcess) -> bool:
+    return bool(other.pid) and not set(worker.setting.gpus).isdisjoint(other.setting.gpus)
 
 
 def _end_of(path: str) -> str:

@@ -135,7 +135,7 @@ def output_here(name: str, named: bool) -> Show:
     if shell is None:
         return lambda kind, text, pid: output.terminal.take(kind, text, name if named else "", pid, None)
     cell = cells.CellOutput(shell, shell.get_parent(), f"%rustray logs {shlex.quote(name)}")
-    return lambda kind, text, pid: cell.take(kind, text, OutputSource(name, pid) if named else None)
+    return lambda kind, text, pid: cell.take(kind, text, OutputSource(name, pid) if named and pid else None)
 
 
 class CallOutputs:

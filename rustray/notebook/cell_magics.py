@@ -47,6 +47,7 @@ def add_task_options(parser: Parser) -> None:
     """Add the options that tasks and actors have in common."""
     parser.add_argument("--num-cpus", type=float, metavar="N", help="CPUs that are reserved for each task")
     parser.add_argument("--num-gpus", type=float, metavar="N", help="GPUs that are reserved for each task")
+    parser.add_argument("--memory", metavar="SIZE", help="memory that is reserved for each task, such as 8GB")
     parser.add_argument(
         "--resources", type=amounts, metavar="NAME=AMOUNT,...", help="custom resources, for example disk=1"
     )

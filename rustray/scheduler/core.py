@@ -17,6 +17,7 @@ from rustray.scheduler import events
 from rustray.scheduler.dispatch import grant_free
 from rustray.scheduler.events import Action, Infeasible, Revoke
 from rustray.scheduler.ledger import Ledger
+from rustray.scheduler.memory import MemoryPlanner
 from rustray.scheduler.placement_groups import Groups
 from rustray.scheduler.preemption import Preemption
 from rustray.scheduler.reclaim import Reclaimer
@@ -48,7 +49,8 @@ class Scheduler:
         self.ledger = Ledger(first_lease)
         self._groups = Groups(self.ledger)
         self._preemption = Preemption(self.ledger)
-        self._reclaimer = Reclaimer(self.ledger, self._preemption)
+        self._memory = MemoryPlanner(self.ledger)
+        self._reclaimer = Reclaimer(self.ledger, self._preemption, self._memory)
         self.status = Status(self.ledger, self._groups)
 
     def step(self, event: events.Event, now: float) -> list[Action]:
@@ -65,6 +67,7 @@ class Scheduler:
             self._place(kind)
             self._reclaim(kind, changed_demand)
             self._preemption.suspend_workers()
+            self._grant_free()  # an extra slot may have replaced a reservation
         return actions
 
     def _rank_queues(self, kind: type[events.Event]) -> None:
@@ -116,7 +119,9 @@ class Scheduler:
         previous = self.ledger.nodes.by_name.get(event.node)
         if previous is not None:
             self._remove_node(previous)
-        self._groups.node_added(self.ledger.add_node(event.node, event.total, event.labels))
+        node = self.ledger.add_node(event.node, event.total, event.labels)
+        node.memory_room = event.memory_room
+        self._groups.node_added(node)
         for lease in event.leases:
             self._on_lease_adopted(lease)
 
@@ -143,8 +148,7 @@ class Scheduler:
     def _on_node_memory(self, event: events.NodeMemory) -> None:
         node = self.ledger.nodes.by_name.get(event.node)
         if node is not None:
-            self.ledger.set_free_memory(node, event.free_bytes)
-            self._preemption.limit_memory(node)
+            self._memory.on_report(node, event.room, event.sizes)
 
     # -- jobs, classes and demands
 
@@ -179,6 +183,8 @@ class Scheduler:
             return None
         demand = self.ledger.demand(cls, event.client)
         self.ledger.set_demand(demand, max(0, event.count), event.near)
+        if not demand.wanted:
+            self._memory.on_demand_ended(demand)
         self._report_infeasible(demand)
         return demand
 
@@ -229,12 +235,6 @@ class Scheduler:
                 self.ledger.resumed(lease)
             lease.running_since = self.ledger.now
 
-    def _on_lease_memory(self, event: events.LeaseMemory) -> None:
-        lease = self.ledger.leases.get(event.lease)
-        if lease is not None:
-            self.ledger.set_memory(lease, event.bytes)
-            self._preemption.limit_memory(lease.node.host or lease.node)
-
     def _on_orders_lost(self, event: events.OrdersLost) -> None:
         lease = self.ledger.leases.get(event.lease)
         if lease is not None and lease.stop_order is not None:
@@ -275,7 +275,6 @@ _HANDLERS: dict[type[Any], Callable[[Scheduler, Any], Demand | None]] = {
     events.LeaseUnblocked: _on_lease(Ledger.unblock),
     events.LeaseSuspended: _on_lease(Ledger.suspend),
     events.LeaseResumed: Scheduler._on_lease_resumed,
-    events.LeaseMemory: Scheduler._on_lease_memory,
     events.OrdersLost: Scheduler._on_orders_lost,
     events.PlacementGroupAdded: lambda scheduler, event: scheduler._groups.add(event),
     events.PlacementGroupRemoved: Scheduler._on_group_removed,

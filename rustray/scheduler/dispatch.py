@@ -47,11 +47,14 @@ def _fulfil_reservations(ledger: Ledger) -> None:
         node = next(iter(ledger.fulfillable))
         del ledger.fulfillable[node]
         left = dict(node.free)
-        for reservation in list(node.reservations):
+        for reservation in node.reservations_in_order():
             takes = reservation.takes
             if left.get(CPU, 0) <= 0 and CPU in takes or reservation not in node.reservations:
                 continue
             if takes.fits(left) and not exceeds_limit(reservation):
+                if reservation.lease is None and not node.has_memory(reservation.demand.cls.shape):
+                    ledger.cancel(reservation)
+                    continue
                 ledger.fulfil(reservation, node)
             for name, units in takes.items():
                 left[name] -= units
@@ -101,7 +104,7 @@ def can_resume(lease: Lease) -> bool:
     """Return whether a suspended lease without a reservation has room to continue."""
     cls = lease.demand.cls
     takes = NOTHING if lease.blocked else cls.shape.lent
-    if lease.reservation is not None or lease.stop_order is not None:
+    if lease.reservation is not None:
         return False
     return takes.fits(lease.node.available) and not cls.job.exceeds_limit(cls.shape.cpus if takes else 0)
 

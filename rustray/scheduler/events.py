@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from rustray.model.ids import ClientNumber, JobNumber, LeaseNumber
 from rustray.model.resources import Match, Resources
 from rustray.wire.codec import from_plain
+from rustray.wire.messages.client_node import MemoryLimited as MemoryLimited
 from rustray.wire.messages.client_node import Revoke as Revoke
 from rustray.wire.messages.node_head import ClientGone as ClientGone
 from rustray.wire.messages.node_head import Evict as Evict
@@ -18,10 +19,11 @@ from rustray.wire.messages.node_head import Grant as Grant
 from rustray.wire.messages.node_head import LeaseBlocked as LeaseBlocked
 from rustray.wire.messages.node_head import LeaseResumed as LeaseResumed
 from rustray.wire.messages.node_head import LeaseReturned as LeaseReturned
+from rustray.wire.messages.node_head import LeaseSuspended as LeaseSuspended
 from rustray.wire.messages.node_head import LeaseUnblocked as LeaseUnblocked
-from rustray.wire.messages.node_head import Requeue as Requeue
 from rustray.wire.messages.node_head import Resume as Resume
 from rustray.wire.messages.node_head import Suspend as Suspend
+from rustray.wire.messages.node_head import WorkerSize as WorkerSize
 from rustray.wire.messages.specs import ConstraintSpec
 
 ANY_BUNDLE = -1
@@ -93,12 +95,14 @@ class NodeAdded:
     ----------
     total: the resources of the node.
     leases: leases that the node has already. They are counted before new leases are granted.
+    memory_room: see `NodeMemory`.
     """
 
     node: str
     total: Resources
     labels: Mapping[str, str] = field(default_factory=dict)
     leases: tuple[LeaseAdopted, ...] = ()
+    memory_room: float = float("inf")
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,13 +114,11 @@ class NodeDraining:
 
 @dataclass(frozen=True, slots=True)
 class NodeMemory:
-    """The free memory of the node's machine. The memory of suspended workers can grow by this amount.
-
-    Without this event, there is no limit. If `free_bytes` is negative, some suspended tasks are requeued.
-    """
+    """The bytes that all tasks of a node may use together, and their present sizes."""
 
     node: str
-    free_bytes: int
+    room: int
+    sizes: Mapping[LeaseNumber, WorkerSize] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,8 +159,8 @@ class ClassAdded:
     predicted: expected run time of a task in seconds. A class without a prediction is treated as quick at first.
     predicted_memory: expected memory of a worker in bytes, or 0.
     priority: each step is worth one level. Priority 1 at level 1 is as urgent as priority 0 at level 0.
-    preemptible: whether workers can be suspended. Workers with an actor or a GPU are never suspended.
-    retriable: whether tasks can be requeued if suspended workers need too much memory.
+    preemptible: whether workers can be suspended, or share their CPUs with an extra slot. Ignored for actors and GPUs.
+    retriable: whether tasks can run again if their node runs out of memory.
     constraint: on which nodes leases can be placed.
     """
 
@@ -206,24 +208,11 @@ class DemandChanged:
     near: Mapping[str, int] | None = None
 
 
-@dataclass(frozen=True)
-class _OfLease:
-    lease: LeaseNumber
-
-
-class LeaseSuspended(_OfLease):
-    """The worker of a lease was stopped. Other workers can use its CPU, but not its GPUs and memory."""
-
-
-@dataclass(frozen=True)
-class LeaseMemory(_OfLease):
-    """The memory that the worker of a lease uses now, in bytes."""
-
-    bytes: int
-
-
-class OrdersLost(_OfLease):
+@dataclass(frozen=True, slots=True)
+class OrdersLost:
     """The connection to the node or client of a lease was interrupted. Unanswered requests are sent again."""
+
+    lease: LeaseNumber
 
 
 @dataclass(frozen=True, slots=True)
@@ -286,7 +275,6 @@ Event = (
     | LeaseUnblocked
     | LeaseSuspended
     | LeaseResumed
-    | LeaseMemory
     | OrdersLost
     | ClientGone
     | JobEnded
@@ -331,4 +319,4 @@ class GroupPlaced:
     nodes: list[str]
 
 
-Action = Grant | Revoke | Suspend | Resume | Requeue | Infeasible | Evict | GroupPlaced
+Action = Grant | Revoke | Suspend | Resume | MemoryLimited | Infeasible | Evict | GroupPlaced

@@ -260,7 +260,7 @@ class JobShares:
     Attributes
     ----------
     smallest_cost: lower bound for the share that one lease adds to a job.
-    most_service: largest service of a job with revocable leases, at the last update.
+    most_service: largest service of a job with revocable leases or reservations, at the last update.
     largest_jobs: jobs at the last update, the largest share first.
     """
 
@@ -294,7 +294,9 @@ class JobShares:
         self._grown.clear()
         cost = min((shape.cost for shape in shapes if shape.cost), default=0.0)
         self.smallest_cost = cost / max((job.weight for job in self.largest_jobs), default=1.0)
-        self.most_service = max((job.service for job in self.largest_jobs if job.revocable), default=0.0)
+        self.most_service = max(
+            (job.service for job in self.largest_jobs if job.revocable or job.reservations), default=0.0
+        )
 
     def largest_share(self) -> float:
         """Return a share that no job exceeds."""

@@ -19,7 +19,7 @@ from itertools import count
 from rustray.model.ids import ClientNumber, LeaseNumber
 from rustray.model.resources import CPU, GPU, UNIT, Resources
 from rustray.scheduler import fairness
-from rustray.scheduler.events import Action, ClassAdded, Grant, JobAdded, Requeue, Resume, Revoke, Suspend
+from rustray.scheduler.events import Action, ClassAdded, Grant, JobAdded, Resume, Revoke, Suspend
 from rustray.scheduler.fairness import JobShares, Levels
 from rustray.scheduler.placement import Nodes
 from rustray.scheduler.queues import TURN_DELAY, DemandQueues, RevocableLeases
@@ -105,9 +105,11 @@ class Ledger:
         for nodes in (self.released, self.fulfillable, self.overcommitted):
             nodes.pop(node, None)
 
-    def set_free_memory(self, node: Node, free_bytes: int) -> None:
-        """Let suspended workers use the free memory of the node in addition to the memory that they have."""
-        node.suspended_limit = free_bytes + node.suspended_bytes
+    def memory_changed(self, node: Node) -> None:
+        """More leases may fit into the memory of this machine."""
+        host = node.machine
+        for place in (host, *(bundle for bundle in self.nodes.bundles if bundle.host is host)):
+            self.released[place] = None
 
     def _cluster_changed(self) -> None:
         for shape in self.queues.waiting:
@@ -171,7 +173,7 @@ class Ledger:
     def add_class(self, event: ClassAdded, is_bundle: bool = False) -> SchedulingClass:
         request = event.request if event.request or event.pinned else SPARE_REQUEST
         permanent = event.pinned or not event.preemptible or GPU in request
-        shape = self.nodes.add_class(request, event.constraint, permanent)
+        shape = self.nodes.add_class(request, event.constraint, permanent, 0)
         job = self.job(event.job)
         priority = event.priority + job.priority
         cls = SchedulingClass(
@@ -189,6 +191,25 @@ class Ledger:
         cls.top_level = 0 if run_s is None else next(level for level, used in allotments if run_s < used)
         if cls.level < cls.top_level:
             self.set_level(cls, cls.top_level)
+        if (need := cls.memory_need()) != (old := cls.shape).memory:
+            self._change_shape(cls, self.nodes.add_class(old.request, old.constraint, old.permanent, need))
+            self.nodes.remove_class(old)
+
+    def _change_shape(self, cls: SchedulingClass, shape: Shape) -> None:
+        """Move a class to a shape that differs only in its memory. Its demands must make new reservations."""
+        demands = list(cls.demands.values())
+        for demand in demands:
+            for reservation in list(demand.reservations):
+                self.cancel(reservation)
+            self.queues.remove(demand)
+            if demand.idle:
+                self.revocable.set_idle(demand, 0)
+        cls.shape = shape
+        for demand in demands:
+            self.refresh(demand)
+            for lease in (*demand.leases.values(), *demand.revoked.values(), *demand.suspended.values()):
+                lease.count_memory()
+                self.memory_changed(lease.node)
 
     def set_level(self, cls: SchedulingClass, level: int, used: float = 0.0) -> None:
         """Move a class to another level, as if it had already used `used` lease-seconds there."""
@@ -403,6 +424,7 @@ class Ledger:
         self.leases[number] = demand.leases[number] = node.leases[number] = lease
         demand.need -= 1
         node.take(lease.takes)
+        lease.count_memory()
         if cls.shape.permanent:
             self.nodes.add_permanent(node, cls.shape.lent, 1)
         if not lease.blocked:
@@ -426,7 +448,10 @@ class Ledger:
             self._remove_suspended(lease)
         else:
             self._remove_running(lease)
-        lease.node.uncount_suspended(lease)
+        node.suspending.pop(number, None)
+        if lease in node.machine.large:
+            self.memory_changed(node)
+        lease.count_memory(ended=True)
         if cls.shape.permanent:
             self.nodes.add_permanent(node, cls.shape.lent, -1)
         node.give_back(lease.takes)
@@ -471,6 +496,18 @@ class Ledger:
             demand.cls.job.unranked[demand] = None
         else:
             self.refresh(demand)
+
+    def keep(self, lease: Lease) -> None:
+        """No reservation needs this revoked lease. Its job is charged for it again, until the client returns it."""
+        demand, node, number = lease.demand, lease.node, lease.number
+        self._remove_running(lease)
+        lease.state = HELD
+        demand.leases[number] = node.leases[number] = lease
+        self.shares.charge(demand.cls.job, node, lease.takes, 1)
+        demand.awake += not lease.counted
+        lease.counted = True
+        self.revocable.add(lease)
+        self.refresh(demand)
 
     def block(self, lease: Lease) -> None:
         if lease.blocked:
@@ -521,16 +558,11 @@ class Ledger:
 
     # -- suspension
 
-    def order_stop(self, lease: Lease, order: Suspend | Requeue) -> None:
-        """Order the node to suspend or to kill the worker."""
-        lease.stop_order = order
-        self.actions.append(order)
-        if isinstance(order, Suspend):
-            lease.node.count_suspended(lease, lease.bytes)
-        elif lease.state is SUSPENDED:
-            lease.node.count_suspended(lease, 0)
-        else:
-            lease.node.uncount_suspended(lease)
+    def order_stop(self, lease: Lease) -> None:
+        """Order the node to suspend the worker."""
+        lease.stop_order = Suspend(lease.number, lease.node.name)
+        lease.node.suspending[lease.number] = lease
+        self.actions.append(lease.stop_order)
 
     def suspend(self, lease: Lease) -> None:
         if lease.state is SUSPENDED:
@@ -542,16 +574,13 @@ class Ledger:
         self._remove_running(lease)
         lease.state, lease.stop_order, lease.suspended_at = SUSPENDED, None, self.now
         lease.takes = shape.kept
-        demand.suspended[number] = node.suspended[number] = lease
+        demand.suspended[number] = node.suspended[number] = node.suspending[number] = lease
         self.suspended[lease] = None
         job.suspended += 1
         self.queues.starved.put(lease, (self.now + TURN_DELAY, next(self._turns)))
-        lease.node.count_suspended(lease, lease.bytes)
-        if lease.blocked:
-            self._note_release(node)
-        else:
+        self._note_release(node)
+        if not lease.blocked:
             node.give_back(shape.lent)
-            self._note_release(node)
             demand.awake -= lease.counted
             self._stopped_using(job, shape.cpus)
         self._check_free(node)
@@ -566,7 +595,7 @@ class Ledger:
             self.cancel(lease.reservation)
         demand, node, number = lease.demand, lease.node, lease.number
         self._remove_suspended(lease)
-        lease.node.uncount_suspended(lease)
+        del node.suspending[number]
         lease.state, lease.running_since = HELD, self.now
         demand.leases[number] = node.leases[number] = lease
         self.shares.charge(demand.cls.job, node, demand.cls.shape.kept, 1)
@@ -575,12 +604,6 @@ class Ledger:
             self.refresh(demand)
         else:
             self._continue(lease)
-
-    def set_memory(self, lease: Lease, memory: int) -> None:
-        lease.memory = memory
-        is_killed = lease.state is SUSPENDED and lease.stop_order is not None
-        if lease.number in lease.node.suspending and not is_killed:
-            lease.node.count_suspended(lease, lease.bytes)
 
     # -- sums
 

@@ -25,7 +25,7 @@ class Nodes:
 
     Attributes
     ----------
-    shapes: by (request, constraint, permanent).
+    shapes: by (request, constraint, permanent, memory).
     total: resources of all nodes that are not draining.
     permanent_cpus: units of CPU of permanent leases on all nodes.
     groups: the bundles of each placement group. A group that was named in a request but not created yet has none.
@@ -35,7 +35,7 @@ class Nodes:
 
     def __init__(self) -> None:
         self.by_name: dict[str, Node] = {}
-        self.shapes: dict[tuple[Resources, Constraint, bool], Shape] = {}
+        self.shapes: dict[tuple[Resources, Constraint, bool, int | None], Shape] = {}
         self.total = Resources()
         self.permanent_cpus = 0
         self.everywhere = Domain()
@@ -81,13 +81,15 @@ class Nodes:
             else:
                 shape.hosts += sign * could_run(shape, node)
 
-    def add_class(self, request: Resources, constraint: Constraint, permanent: bool) -> Shape:
-        shape = self.shapes.get((request, constraint, permanent))
+    def add_class(
+        self, request: Resources, constraint: Constraint, permanent: bool, memory: int | None
+    ) -> Shape:
+        shape = self.shapes.get((request, constraint, permanent, memory))
         if shape is None:
             lent = Resources({name: units for name, units in request.items() if name in LENT})
             domain = self.domain(constraint)
-            shape = Shape(request, lent, request - lent, constraint, domain, permanent)
-            self.shapes[request, constraint, permanent] = shape
+            shape = Shape(request, lent, request - lent, constraint, domain, permanent, memory)
+            self.shapes[request, constraint, permanent, memory] = shape
             shape.cpus = 0 if constraint.group else request.get(CPU, 0)
             _set_cost(shape, self.total)
             self.count_hosts(shape)
@@ -97,7 +99,7 @@ class Nodes:
     def remove_class(self, shape: Shape) -> None:
         shape.classes -= 1
         if not shape.classes:
-            del self.shapes[shape.request, shape.constraint, shape.permanent]
+            del self.shapes[shape.request, shape.constraint, shape.permanent, shape.memory]
 
     def add_permanent(self, node: Node, lent: Resources, sign: int) -> None:
         """Count the lent resources of a permanent lease that was added (sign 1) or removed (sign -1)."""
@@ -256,7 +258,7 @@ def fits_now(shape: Shape, node: Node) -> bool:
     """Return whether a lease of the shape can start on the node now."""
     if node.gone or not shape.request.fits(node.available) or node.draining:
         return False
-    if node.host is not None and node.host.draining:
+    if (node.host is not None and node.host.draining) or not node.has_memory(shape):
         return False
     if shape.permanent and node.suspending and not leaves_room(shape.lent, node):
         return False

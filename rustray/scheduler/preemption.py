@@ -1,14 +1,15 @@
-"""Suspends workers whose tasks do not end in time, so that more urgent tasks can run.
+"""Suspends workers whose tasks do not end in time, for other jobs and for higher priorities.
 
 A lease is revoked first. Its worker is suspended only if a reservation needs its CPU, and only after `GRACE_S`. In that
 time, the client returns leases without a running task, and short tasks end.
 
+- A suspended task keeps its locks and its memory, and its time limits run out. So it is not suspended for a new task of
+  the same job and priority. That task gets an extra slot (`extra_slots`), or its reservation becomes *patient*.
+- A suspended task takes turns with the other tasks of its job, because they may wait for its locks.
 - For guarantees, starved demands and more urgent tasks, workers are suspended after `GRACE_S`.
 - For tasks of the same tier, a worker runs for its time slice first (`fairness.SLICES`).
 - Workers are not suspended for less urgent tasks. Actors, tasks with GPUs and tasks with `preemptible=False` are never
   suspended.
-- Suspended workers keep their memory, so their number and their memory on a node are limited. Beyond the limit, tasks
-  that can be retried are requeued for more urgent tasks. Other tasks continue to run.
 """
 
 from __future__ import annotations
@@ -17,22 +18,22 @@ from math import inf
 
 from rustray.model.resources import CPU, UNIT, Resources
 from rustray.scheduler import fairness
-from rustray.scheduler.events import Requeue, Suspend
+from rustray.scheduler.extra_slots import grant_extra
 from rustray.scheduler.ledger import Ledger
 from rustray.scheduler.ranked import RankedQueue
-from rustray.scheduler.records import LENT, Lease, Node, Reservation
+from rustray.scheduler.records import LENT, NOTHING, Lease, Node, Reservation
 
 GRACE_S = 0.01
 """Seconds between revoking a lease and suspending its worker."""
 MAX_SUSPENDED = 6
 """A node can have this number of suspended workers, plus one for each of its CPUs. For tasks of the same tier the limit
 is half as high, and for the most urgent tasks twice as high. So there is always room for more urgent tasks."""
-REQUEUE_EVERY_S = 5.0
-"""Minimum time in seconds between two requeued tasks on a node. A requeued task loses its work."""
+RECHECK_S = (0.1, 0.1, 0.1, 1.0)
+"""Seconds between two checks of a patient reservation, by level. A quick class may get an extra slot later."""
 
 
 class Preemption:
-    """Suspends and requeues workers."""
+    """Suspends workers for reservations."""
 
     def __init__(self, ledger: Ledger) -> None:
         self._ledger = ledger
@@ -40,7 +41,6 @@ class Preemption:
         """Nodes, ranked by the time when a worker may be suspended for one of their reservations."""
         self._next_check = inf
         """No check is due before this time."""
-        self._requeued_at: dict[Node, float] = {}
 
     def next_time(self) -> float:
         """Return when `suspend_workers` must be called next."""
@@ -57,7 +57,6 @@ class Preemption:
 
     def forget(self, node: Node) -> None:
         self._checks.discard(node)
-        self._requeued_at.pop(node, None)
 
     def suspend_workers(self) -> None:
         """Suspend all workers that have used up their time."""
@@ -84,24 +83,30 @@ class Preemption:
                 leases.append(lease)
         leases.sort(key=lambda lease: (-lease.demand.cls.tier, lease.running_since, lease.number))
         next_check = inf
-        for reservation in list(node.reservations):
-            if not leases:
-                break
+        for reservation in node.reservations_in_order():
             missing = reservation.takes.missing(left)
+            cls, resumes = reservation.demand.cls, reservation.lease is not None
+            allowed = [lease for lease in leases if lease.yields_to(cls, resumes)]
+            others = sum((lease.takes for lease in allowed), NOTHING)
+            reservation.patient = len(allowed) < len(leases) and not missing.fits(others)
+            if reservation.patient:
+                due = min(lease.revoked_at for lease in leases) + GRACE_S
+                if due > self._ledger.now:
+                    next_check = min(next_check, due)
+                elif grant_extra(self._ledger, reservation.demand, node):
+                    return self._ledger.now  # the free resources have changed
+                else:
+                    next_check = min(next_check, self._ledger.now + RECHECK_S[cls.level])
+                continue
             if missing and all(name in LENT for name in missing):
-                chosen, due = self._choose(leases, reservation, missing)
+                chosen, due = self._choose(allowed, reservation, missing)
                 next_check = min(next_check, due)
                 for lease in chosen:
                     leases.remove(lease)
-                    if self._has_room(lease, reservation):
-                        self._ledger.order_stop(lease, Suspend(lease.number, node.name))
-                    elif self._can_requeue_for(lease, reservation):
-                        self._requeued_at[node] = self._ledger.now
-                        self._ledger.order_stop(lease, Requeue(lease.number, node.name))
-                    else:
-                        continue
-                    for name, units in lease.demand.cls.shape.lent.items():
-                        left[name] += units
+                    if _has_room(reservation):
+                        self._ledger.order_stop(lease)
+                        for name, units in lease.demand.cls.shape.lent.items():
+                            left[name] += units
             for name, units in reservation.takes.items():
                 left[name] = left.get(name, 0) - units
         return next_check
@@ -118,34 +123,12 @@ class Preemption:
                 next_check = min(next_check, due)
                 continue
             lent = lease.demand.cls.shape.lent
-            if any(name in lent for name in missing) and (
-                self._has_room(lease, reservation) or self._can_requeue_for(lease, reservation)
-            ):
+            if any(name in lent for name in missing):
                 chosen.append(lease)
                 missing = missing.missing(lent)
                 if not missing:
                     return chosen, inf
         return [], next_check
-
-    def _has_room(self, lease: Lease, reservation: Reservation) -> bool:
-        """Return whether the node can have one more suspended worker. A worker that resumes in exchange makes room."""
-        node, host, resumed = lease.node, lease.node.host or lease.node, reservation.lease
-        if resumed is not None and resumed.counted_bytes >= lease.bytes:
-            return True
-        most, limit = MAX_SUSPENDED + node.total.get(CPU, 0) // UNIT, host.suspended_limit
-        if not (reservation.urgent or reservation.more_urgent):
-            most, limit = most // 2 + 1, None if limit is None else limit // 2
-        elif reservation.urgent or reservation.demand.cls.level == 0:
-            most *= 2
-        if len(node.suspending) - (resumed is not None) >= most:
-            return False
-        suspended = host.suspended_bytes - (resumed.counted_bytes if resumed is not None else 0)
-        return limit is None or suspended + lease.bytes <= limit
-
-    def _can_requeue_for(self, lease: Lease, reservation: Reservation) -> bool:
-        is_urgent = reservation.urgent or reservation.more_urgent
-        last = self._requeued_at.get(lease.node, -inf)
-        return is_urgent and _can_requeue(lease) and self._ledger.now - last >= REQUEUE_EVERY_S
 
     def cancel_stuck(self, node: Node) -> None:
         """Cancel reservations for new leases if no worker can be suspended for them.
@@ -157,22 +140,22 @@ class Preemption:
             return
         for reservation in list(node.reservations):
             is_new = reservation.lease is None and not reservation.urgent
-            if is_new and not any(self._has_room(lease, reservation) for lease in leases):
+            if is_new and not _has_room(reservation):
                 self._ledger.cancel(reservation)
 
-    def limit_memory(self, host: Node) -> None:
-        """If the suspended workers of the node use too much memory, requeue their tasks, the largest first."""
-        if host.suspended_limit is None or host.suspended_bytes <= host.suspended_limit:
-            return
-        leases = [
-            lease
-            for lease in self._ledger.suspended
-            if (lease.node.host or lease.node) is host and _can_requeue(lease) and lease.stop_order is None
-        ]
-        for lease in sorted(leases, key=lambda lease: -lease.counted_bytes):
-            if host.suspended_bytes <= host.suspended_limit:
-                return
-            self._ledger.order_stop(lease, Requeue(lease.number, lease.node.name))
+
+def _has_room(reservation: Reservation) -> bool:
+    """Return whether the node can have one more suspended worker. A worker that resumes in exchange makes room."""
+    node = reservation.node
+    most = MAX_SUSPENDED + node.total.get(CPU, 0) // UNIT
+    if not (reservation.urgent or reservation.more_urgent):
+        most = most // 2 + 1
+    elif reservation.urgent or reservation.demand.cls.level == 0:
+        most *= 2
+    demand = reservation.demand
+    # A job with a single worker would lose a time slice after each suspension, so it may always start a second one.
+    is_second = demand.held == len(demand.revoked) == 1 and not demand.cls.job.suspended
+    return reservation.lease is not None or is_second or len(node.suspending) < most
 
 
 def _suspension_time(lease: Lease, reservation: Reservation) -> float:
@@ -196,7 +179,3 @@ def can_suspend(lease: Lease) -> bool:
         not node.permanent
         or all(units <= node.total[name] - node.permanent.get(name, 0) for name, units in shape.lent.items())
     )
-
-
-def _can_requeue(lease: Lease) -> bool:
-    return lease.demand.cls.retriable and not lease.demand.cls.shape.permanent

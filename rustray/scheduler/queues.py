@@ -54,6 +54,13 @@ class DemandQueues:
                 self.starved.put(demand, (now + TURN_DELAY, demand.turn))
         elif queue is not None and demand in queue.ranks:
             self.starved.discard(demand)
+            self.remove(demand)
+
+    def remove(self, demand: Demand) -> None:
+        """Remove a demand from the queue of its shape, if it is there."""
+        job, shape = demand.cls.job, demand.cls.shape
+        queue = job.queues.get(shape)
+        if queue is not None and demand in queue.ranks:
             queue.discard(demand)
             if not queue.ranks:
                 del job.queues[shape]

@@ -11,13 +11,17 @@ from itertools import islice
 
 from rustray.model.resources import CPU, UNIT, Resources
 from rustray.scheduler.dispatch import SUSPENDED_COMPARED, suspended_rank
+from rustray.scheduler.extra_slots import grant_extra
+from rustray.scheduler.fairness import LOWEST
 from rustray.scheduler.ledger import Ledger
+from rustray.scheduler.memory import MemoryPlanner
 from rustray.scheduler.preemption import Preemption
 from rustray.scheduler.queues import TURN_DELAY
 from rustray.scheduler.ranked import Rank
 from rustray.scheduler.records import NOTHING, Demand, Job, Lease, Node, Reservation, Shape
 from rustray.scheduler.victims import (
     EPSILON,
+    NODES_SEARCHED,
     TURN_S,
     Plan,
     PreemptionReason,
@@ -32,6 +36,8 @@ STARVATION_S = 5.0
 """After this time without a lease, a demand receives one even from more urgent classes."""
 PROTECTED_S = 0.2
 """A starved demand keeps its lease for this time."""
+LATE_S = 1.0
+"""A revoked lease that is not returned within this time runs a long task."""
 
 # Limits for the work of one tick, so that the head stays responsive in a large cluster.
 MAX_TURNS = 128
@@ -47,9 +53,10 @@ MAX_OFFERS = 4
 class Reclaimer:
     """Requests leases for waiting demands."""
 
-    def __init__(self, ledger: Ledger, preemption: Preemption) -> None:
+    def __init__(self, ledger: Ledger, preemption: Preemption, memory: MemoryPlanner) -> None:
         self._ledger = ledger
         self._preemption = preemption
+        self._memory = memory
         self._searches_left = 0
         self._moves_left = MAX_MOVES
         self._next_queue = 0
@@ -58,6 +65,7 @@ class Reclaimer:
         """A demand changed: request the leases that it needs, and offer its idle leases."""
         ledger, cls = self._ledger, demand.cls
         if demand.need > 0:
+            self._pass_patient(demand)
             self._searches_left = 1
             self._request_for_first(cls.shape, cls.job)
         if cls.job.max_cpus is not None:
@@ -76,6 +84,14 @@ class Reclaimer:
             if job.max_cpus is not None:
                 self._return_idle(job, job.max_cpus)
         self._relieve_nodes()
+        self._memory.tick()
+
+    def _pass_patient(self, demand: Demand) -> bool:
+        """Grant an extra slot where the job's other demands already wait for long tasks. They keep their places."""
+        nodes = {
+            each.node: None for each in islice(demand.cls.job.reservations, NODES_SEARCHED) if each.patient
+        }
+        return any(grant_extra(self._ledger, demand, node) for node in nodes)
 
     # -- waiting demands, by rank
 
@@ -150,7 +166,8 @@ class Reclaimer:
             reasons.append(PreemptionReason.GUARANTEE)
         if ledger.revocable.least_urgent_tier() > cls.tier and is_within_reach(request.demand):
             reasons.append(PreemptionReason.URGENCY)
-        if ledger.revocable.jobs and self._moves_left > 0 and self._may_lack_share(request):
+        has_victims = ledger.revocable.jobs or ledger.revocable.reservations
+        if has_victims and self._moves_left > 0 and self._may_lack_share(request):
             reasons.append(PreemptionReason.FAIR_SHARE)
         if not reasons and ledger.revocable.idle:
             reasons.append(PreemptionReason.IDLE)
@@ -173,8 +190,8 @@ class Reclaimer:
 
     def _carry_out(self, plan: Plan, request: SlotRequest, reason: PreemptionReason) -> None:
         """Revoke the victims and reserve their resources for the request."""
-        if plan.cancelled is not None:
-            self._ledger.cancel(plan.cancelled)
+        for cancelled in plan.cancelled:
+            self._ledger.cancel(cancelled)
         for lease in plan.victims:
             if reason in (PreemptionReason.FAIR_SHARE, PreemptionReason.SERVICE) and not lease.demand.idle:
                 self._moves_left -= 1
@@ -214,14 +231,12 @@ class Reclaimer:
         demand = item if isinstance(item, Demand) else item.demand
         request, job = SlotRequest(demand, lease), demand.cls.job
         if lease is not None:
-            if lease.stop_order is not None:
-                return
             reasons = self._reasons(request)
             if self._may_lack_service(job):
                 reasons.append(PreemptionReason.SERVICE)
             if any(self._search(request, reason) for reason in reasons):
                 return
-        elif not demand.cls.shape.hosts:
+        elif not demand.cls.shape.hosts or self._memory.request_turn(demand) or self._pass_patient(demand):
             return
         reason = PreemptionReason.OWN_TURN
         plan = VictimSearch(self._ledger, request, reason).find() if job.share else None
@@ -273,9 +288,7 @@ class Reclaimer:
                 rank = (*shape.jobs.ranks[job], *demand.rank)
                 if (best is None or rank < best[0]) and (request := SlotRequest(demand)).allows(node):
                     best = rank, request
-        waiting = (
-            each for each in node.suspended.values() if each.reservation is None and each.stop_order is None
-        )
+        waiting = (each for each in node.suspended.values() if each.reservation is None)
         for suspended in islice(waiting, SUSPENDED_COMPARED):
             rank = suspended_rank(suspended)
             if best is None or rank < best[0]:
@@ -340,21 +353,36 @@ class Reclaimer:
     def _relieve_nodes(self) -> None:
         """Empty draining nodes, and revoke leases on nodes with more running workers than CPUs.
 
-        A node can have too many running workers after a waiting worker continues. Leases are revoked only after
-        `TURN_S`, because that worker may soon wait again.
+        A node has too many running workers after a waiting worker continues, and with extra slots. Leases are revoked
+        only after `TURN_S`, because that worker may soon wait again.
         """
-        overcommitted = self._ledger.overcommitted
-        for node in self._ledger.nodes.by_name.values():
-            if node.draining:
+        ledger, overcommitted = self._ledger, self._ledger.overcommitted
+        for node in (*ledger.nodes.by_name.values(), *ledger.nodes.bundles):
+            if node.draining and node.host is None:
                 self.empty(node)
+            elif node.revoked and not node.machine.draining:
+                self._keep_unneeded(node)
         for node, since in list(overcommitted.items()):
-            if min(node.free.values()) >= 0:
+            if min(*node.free.values(), *node.expected().values()) >= 0:
                 del overcommitted[node]
+                for lease in (*node.leases.values(), *node.revoked.values(), *node.suspended.values()):
+                    lease.is_extra = False
             elif self._ledger.now - since >= TURN_S:
+                for lease in list(node.leases.values()):
+                    if lease.is_extra and lease.revocable and lease.demand.cls.level == LOWEST:
+                        ledger.revoke(lease)
                 missing = Resources({name: -units for name, units in node.expected().items() if units < 0})
                 leases = [lease for lease in node.leases.values() if lease.revocable]
                 for lease in choose_victims(missing, leases) or ():
                     self._ledger.revoke(lease)
+
+    def _keep_unneeded(self, node: Node) -> None:
+        """A revoked lease may run for hours. If no reservation needs it, it counts for the share of its job again."""
+        for lease in list(node.revoked.values()):
+            is_running = not lease.blocked and lease.stop_order is None and not lease.is_extra
+            is_late = self._ledger.now - lease.revoked_at >= LATE_S
+            if is_running and is_late and node.covers(lease.takes, NOTHING):
+                self._ledger.keep(lease)
 
 
 def _first_waiting(shape: Shape, job: Job) -> Demand | None:

@@ -12,7 +12,7 @@ from math import inf
 
 from rustray.model.ids import ClientNumber, LeaseNumber
 from rustray.model.resources import CPU, MEMORY, UNIT, Match, Resources
-from rustray.scheduler.events import Constraint, Requeue, Suspend
+from rustray.scheduler.events import Constraint, Suspend
 from rustray.scheduler.ranked import ChangeLog, Rank, RankedQueue
 
 
@@ -56,8 +56,12 @@ LENT = frozenset((CPU, SPARE))
 GUARANTEED = -(2**31)
 """Tier of a job that uses less than its guaranteed CPUs. It is before all other tiers."""
 
-WORKER_MEMORY = 64 * 2**20
-"""Assumed memory of a worker in bytes, if nothing was measured or requested."""
+SMALL_BYTES = 64 << 20
+"""Tasks that need no more memory than this start in any case."""
+RAMP_BYTES = 1 << 30
+"""The memory that a task without measurements may add before its node reports it."""
+ALONE = 1.25
+"""A class runs alone on any node if it exceeds the room by at most this factor, because estimates are not exact."""
 
 NOTHING = Resources()
 
@@ -117,10 +121,15 @@ class Node:
     suspending: dict[int, Lease] = field(default_factory=dict)
     """Suspended leases and leases whose suspension was ordered."""
     reservations: dict[Reservation, None] = field(default_factory=dict)
-    suspended_limit: int | None = None
-    """Maximum for `suspended_bytes`, or None without a limit."""
-    suspended_bytes: int = 0
-    """Memory of the workers in `suspending`, including workers in the bundles on this node."""
+    memory_room: float = inf
+    """Bytes that the tasks of this node and of its bundles may use together. See `memory`."""
+    memory_counted: int = 0
+    """The sum of their `Lease.bytes`."""
+    large: dict[Lease, None] = field(default_factory=dict)
+    """The leases among them that count more than `SMALL_BYTES`."""
+    memory_turn: Demand | None = None
+    """The demand for which memory is being freed."""
+    memory_turn_since: float = 0.0
     gone: bool = False
     draining: bool = False
     """The node accepts no new leases."""
@@ -128,6 +137,32 @@ class Node:
     """False for a bundle without a host."""
     host: Node | None = None
     """The node on which a bundle is placed."""
+
+    @property
+    def machine(self) -> Node:
+        """The node itself, or the host of a bundle."""
+        return self.host or self
+
+    @property
+    def memory_left(self) -> float:
+        return self.memory_room - self.memory_counted
+
+    def has_memory(self, shape: Shape) -> bool:
+        """Return whether the memory allows one more lease of the shape."""
+        if shape.memory == 0:
+            return True
+        host = self.machine
+        turn = None if host.memory_turn is None else host.memory_turn.cls.shape
+        if turn is shape and all(lease.blocked for lease in host.large):
+            return True
+        if shape.memory is None:
+            return host.memory_left >= SMALL_BYTES or not host.large
+        room = host.memory_left if host.large else ALONE * host.memory_room
+        return shape.memory <= room and turn in (None, shape)
+
+    def reservations_in_order(self) -> list[Reservation]:
+        """Return the reservations, the earliest first. Patient reservations are last."""
+        return sorted(self.reservations, key=lambda reservation: reservation.patient)
 
     def load(self) -> Rank:
         """Rank for placement: the used share of the fullest resource, the number of leases, the node's number."""
@@ -156,17 +191,6 @@ class Node:
         for name, units in amounts.items():
             returning[name] = returning.get(name, 0) + sign * units
 
-    def count_suspended(self, lease: Lease, memory: int) -> None:
-        """Count a lease that is suspended, or will be, with this much memory."""
-        self.suspending[lease.number] = lease
-        (self.host or self).suspended_bytes += memory - lease.counted_bytes
-        lease.counted_bytes = memory
-
-    def uncount_suspended(self, lease: Lease) -> None:
-        if self.suspending.pop(lease.number, None) is not None:
-            (self.host or self).suspended_bytes -= lease.counted_bytes
-            lease.counted_bytes = 0
-
     def expected(self) -> dict[str, int]:
         """Return the resources that are available once all revoked leases are returned."""
         returning = self.returning
@@ -193,7 +217,7 @@ class Node:
 
 @dataclass(eq=False, repr=False, slots=True)
 class Shape:
-    """All scheduling classes with the same request and constraint. So their leases fit on the same nodes."""
+    """All scheduling classes with the same request, constraint and memory. So their leases fit on the same nodes."""
 
     request: Resources
     lent: Resources
@@ -204,6 +228,8 @@ class Shape:
     domain: Domain
     permanent: bool = False
     """Workers are never suspended."""
+    memory: int | None = 0
+    """See `SchedulingClass.memory_need`."""
     target: Node | None = None
     """The node of a soft affinity, if that node could run the shape."""
     hard: tuple[Match, ...] = ()
@@ -348,6 +374,16 @@ class SchedulingClass:
     demands: dict[int, Demand] = field(default_factory=dict)
     """By client."""
 
+    def memory_need(self) -> int | None:
+        """Return the bytes that a lease needs: 0 if the class is small, None if nothing is known about it."""
+        if self.memory > SMALL_BYTES:
+            step = 1 << (
+                self.memory.bit_length() - 6
+            )  # round up by at most 3 %, so that shapes rarely change
+            return -(-self.memory // step) * step
+        is_known = self.memory or self.run_s is not None or self.pinned or MEMORY in self.shape.request
+        return 0 if is_known else None
+
 
 @dataclass(eq=False, repr=False, slots=True)
 class Demand:
@@ -363,6 +399,7 @@ class Demand:
     waiting_since: float = 0.0
     without_lease_since: float = 0.0
     reported_infeasible: bool = False
+    reported_memory: bool = False
     near: tuple[str, ...] = ()
     """Nodes that have arguments of the tasks. The node with the most bytes is first."""
     awake: int = 0
@@ -419,7 +456,7 @@ class Lease:
     blocked: bool = False
     """The worker waits in `get`."""
     state: LeaseState = HELD
-    stop_order: Suspend | Requeue | None = None
+    stop_order: Suspend | None = None
     """An order to the worker that was not carried out yet."""
     revocable: bool = False
     """The lease is in `Job.revocable`."""
@@ -432,10 +469,13 @@ class Lease:
     protected_until: float = 0.0
     """Until then, the lease is not revoked."""
     suspended_at: float = 0.0
-    memory: int = 0
-    """Measured memory in bytes."""
-    counted_bytes: int = 0
-    """The part of the node's `suspended_bytes` that belongs to this lease."""
+    is_extra: bool = False
+    """The lease was granted without a free CPU, and its node still runs too many workers. See `extra_slots`."""
+    size: int = 0
+    growing: bool = True
+    """The latest `WorkerSize`."""
+    bytes: int = 0
+    """The part of `Node.memory_counted` that belongs to this lease."""
     reservation: Reservation | None = None
     """Reserves the CPU with which the suspended worker continues."""
 
@@ -445,10 +485,25 @@ class Lease:
         return self.state is HELD and not (self.blocked or self.demand.cls.pinned)
 
     @property
-    def bytes(self) -> int:
-        """Memory of the worker: measured, expected, requested or assumed."""
-        cls = self.demand.cls
-        return self.memory or cls.memory or cls.shape.request.get(MEMORY, 0) // UNIT or WORKER_MEMORY
+    def is_watched(self) -> bool:
+        """Whether the worker may be filling memory, and nothing is known about its class."""
+        return self.growing and self.demand.cls.shape.memory is None
+
+    def yields_to(self, cls: SchedulingClass, resumes: bool = False) -> bool:
+        """Return whether the worker may be suspended for a class. `resumes`: for a suspended worker of the class."""
+        own = self.demand.cls
+        return resumes or cls.job is not own.job or cls.priority > own.priority
+
+    def count_memory(self, ended: bool = False) -> None:
+        """Update the sums of the node, after the lease has begun or ended, or its size or its class has changed."""
+        host, expected = self.node.machine, self.demand.cls.shape.memory or 0
+        counted = 0 if ended else max(self.size, expected) + self.is_watched * RAMP_BYTES
+        host.memory_counted += counted - self.bytes
+        self.bytes = counted
+        if counted > SMALL_BYTES:
+            host.large[self] = None
+        else:
+            host.large.pop(self, None)
 
 
 @dataclass(eq=False, repr=False, slots=True)
@@ -467,6 +522,8 @@ class Reservation:
     """For a guarantee or a starved demand: running tasks are suspended without waiting for their time slices."""
     more_urgent: bool = False
     """Running tasks of a less urgent tier are suspended without waiting for their time slices."""
+    patient: bool = False
+    """It waits for the end of tasks of its own job, which may take hours. So other requests may go first."""
     protected_s: float = 0.0
     """Seconds during which the new lease is not revoked."""
     tier: int = 0

@@ -10,11 +10,13 @@ from math import inf
 from rustray.model.ids import ClientNumber, LeaseNumber
 from rustray.model.resources import UNIT, Resources
 from rustray.model.rows import DemandOwner, WaitingRow
+from rustray.scheduler.extra_slots import may_run_beside
 from rustray.scheduler.fairness import LOWEST, SLICES
 from rustray.scheduler.ledger import Ledger
 from rustray.scheduler.placement_groups import Groups
 from rustray.scheduler.preemption import GRACE_S, can_suspend
 from rustray.scheduler.records import NOTHING, Demand, Lease, Node, visible
+from rustray.text import byte_size
 from rustray.wire.messages.specs import Row
 
 AHEAD_SHOWN = 10
@@ -245,6 +247,10 @@ class Status:
             return f"its job is at its limit of {job.max_cpus / UNIT:g} CPU"
         if not shape.hosts:
             return self._ledger.nodes.closest(shape)[2]
+        hosts = list(self._ledger.nodes.hosts(shape))
+        if hosts and not any(node.has_memory(shape) for node in hosts):
+            needs = f"it needs about {byte_size(demand.cls.memory)}, and " if shape.memory else ""
+            return f"{needs}other tasks use or may soon use the memory"
         waits = self.groups.waits_for(shape.constraint.group) if shape.constraint.group else ""
         return f"its placement group is not ready: {waits}" if waits else ""
 
@@ -291,9 +297,11 @@ def start_s(ledger: Ledger, demand: Demand, ahead: Sequence[Demand]) -> float | 
 
 
 def _end_s(lease: Lease, demand: Demand, now: float) -> float:
-    """Return the seconds until the lease's task ends or is suspended for the demand; infinity if that is unknown."""
+    """Return the seconds until the lease's task ends or makes way for the demand; infinity if that is unknown."""
     cls, ran = lease.demand.cls, now - lease.running_since
     end = cls.run_s - ran % cls.run_s if cls.run_s and not cls.pinned else inf
+    if not lease.yields_to(demand.cls):
+        return min(end, GRACE_S) if may_run_beside(demand.cls, lease) else end
     if can_suspend(lease) and not demand.cls.shape.permanent and cls.tier >= demand.cls.tier:
         end = min(end, GRACE_S if cls.tier > demand.cls.tier else max(GRACE_S, SLICES[cls.level] - ran))
     return end

@@ -8,7 +8,7 @@ checks other nodes.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, auto
 from itertools import islice
 from math import ceil
@@ -83,9 +83,9 @@ class SlotRequest:
         if self.lease is not None:
             return node is self.lease.node
         shape = self.demand.cls.shape
-        return is_allowed(shape, node) and not (
-            shape.permanent and node.suspending and not leaves_room(shape.lent, node)
-        )
+        if shape.permanent and node.suspending and not leaves_room(shape.lent, node):
+            return False
+        return is_allowed(shape, node) and node.has_memory(shape)
 
     def share_after(self, ledger: Ledger) -> float:
         """Return the share of the demand's job with these resources."""
@@ -103,12 +103,12 @@ class SlotRequest:
 class Plan:
     """Revoke `victims`, so that the request fits on `node`.
 
-    `cancelled`: a reservation of a less urgent demand that is cancelled for the request.
+    `cancelled`: less urgent or patient reservations that are cancelled for the request.
     """
 
     node: Node
     victims: list[Lease]
-    cancelled: Reservation | None = None
+    cancelled: list[Reservation] = field(default_factory=list)
 
 
 class VictimSearch:
@@ -204,7 +204,24 @@ class VictimSearch:
         if self._own_cpus > missing.get(CPU, 0):
             missing = Resources({**missing, CPU: self._own_cpus})
         victims = self._choose(missing, node)
-        return Plan(node, victims) if victims is not None and self._is_enough(victims) else None
+        cancelled = []
+        for reservation in reversed(node.reservations):
+            if victims is None and reservation.patient and self._may_overtake(reservation):
+                cancelled.append(reservation)
+                missing = missing.missing(reservation.takes)
+                victims = self._choose(missing, node)
+        return Plan(node, victims, cancelled) if victims is not None and self._is_enough(victims) else None
+
+    def _may_overtake(self, patient: Reservation) -> bool:
+        """Return whether the request could suspend a task that the reservation waits for."""
+        self._forget_victims()
+        cls, resumes = self._demand.cls, self._request.lease is not None
+        return any(
+            lease.demand.cls.job is patient.demand.cls.job
+            and lease.yields_to(cls, resumes)
+            and self._may_revoke(lease)
+            for lease in patient.node.revoked.values()
+        )
 
     def _choose(self, missing: Resources, node: Node) -> list[Lease] | None:
         self._forget_victims()
@@ -233,7 +250,7 @@ class VictimSearch:
             node = reservation.node
             covers = node.covers(self._request.resources, reservation.takes)
             if reservation in node.reservations and covers and self._request.allows(node):
-                yield Plan(node, [], cancelled=reservation)
+                yield Plan(node, [], [reservation])
 
     def _next_nodes(self) -> Iterator[Node]:
         """Iterate over a few nodes, different ones each time."""
@@ -331,8 +348,8 @@ class VictimSearch:
         if reason is PreemptionReason.GUARANTEE:
             return not own
         if reason is PreemptionReason.URGENCY:
-            return lease.tier > self._tier
-        if lease.tier < self._tier:
+            return demand.cls.tier > self._tier
+        if demand.cls.tier < self._tier:
             return False
         if reason is PreemptionReason.FAIR_SHARE:
             if own:

@@ -8,7 +8,7 @@ import math
 import os
 import re
 import resource
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import cache
 from pathlib import Path
 
@@ -31,11 +31,12 @@ def usable_cpus(root: Path = ROOT) -> int:
     return max(1, min(counts))
 
 
-def memory(root: Path = ROOT) -> tuple[int, int]:
+def memory(root: Path = ROOT, own: Callable[[], int] = int) -> tuple[int, int]:
     """Return the used memory and its limit, in bytes.
 
     The limit is the smallest of these: the machine's memory, the limits of the process's control groups, and the limit
-    of Slurm. The used memory includes other processes with the same limit, but not cached files.
+    of Slurm. The used memory includes other processes with the same limit, but not cached files. If only
+    Slurm has the limit, nothing separates the jobs of the machine. Then `own` must return the memory of this job.
     """
     total, used = _machine_memory(root)
     for folder in _limited_groups("memory", root):
@@ -50,9 +51,20 @@ def memory(root: Path = ROOT) -> tuple[int, int]:
         if not megabytes:
             for_each = _number(os.environ.get("SLURM_MEM_PER_CPU", ""))
             megabytes = for_each * usable_cpus(root) if for_each else None
-        if megabytes:
-            total = min(total, megabytes << 20)
+        if megabytes and megabytes << 20 < total:
+            total, used = megabytes << 20, own()
     return used, total
+
+
+def oom_kills(root: Path = ROOT) -> int:
+    """Return how many processes Linux has killed for lack of memory, in this control group or else on this machine."""
+    groups = _limited_groups("memory", root)[:1]
+    paths = [group / name for group in groups for name in ("memory.events", "memory.oom_control")]
+    for path in (*paths, root / "proc/vmstat"):
+        with contextlib.suppress(OSError):  # each version of control groups has only one of the files
+            if count := re.search(r"^oom_kill (\d+)", path.read_text(), re.MULTILINE):
+                return int(count[1])
+    return 0
 
 
 def _machine_memory(root: Path) -> tuple[int, int]:
@@ -122,7 +134,9 @@ def _cached(folder: Path) -> int:
         fields = dict(line.split() for line in (folder / "memory.stat").read_text().splitlines())
     except (OSError, ValueError):
         return 0
-    return int(fields.get("total_inactive_file", fields.get("inactive_file", 0)))
+    return sum(
+        int(fields.get(f"total_{name}", fields.get(name, 0))) for name in ("inactive_file", "active_file")
+    )
 
 
 def _read_number(path: Path) -> int | None:

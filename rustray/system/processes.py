@@ -146,13 +146,41 @@ def _has_opened_locked_file(pid: int) -> bool:
 
 def private_memory(pid: int) -> int:
     """Return the memory of a process in bytes, or 0 if it is unknown. Only Linux leaves out shared memory."""
-    import psutil
+    if not _has_proc():
+        import psutil
 
-    try:
-        memory = psutil.Process(pid).memory_info()
-    except (psutil.Error, OSError):
-        return 0
-    return int(memory.rss - memory.shared if sys.platform == "linux" else memory.rss)
+        with contextlib.suppress(psutil.Error, OSError):
+            return int(psutil.Process(pid).memory_info().rss)
+    with contextlib.suppress(OSError), open(f"/proc/{pid}/statm", "rb") as file:
+        _size, resident, shared = map(int, file.read().split()[:3])
+        return (resident - shared) * resource.getpagesize()
+    return 0
+
+
+def proportional_memory(pid: int) -> int:
+    """Like `private_memory`, but processes that share a page after a fork each count their part of it. This is slow."""
+    with contextlib.suppress(OSError), open(f"/proc/{pid}/smaps_rollup", "rb") as file:
+        for line in file:
+            if line.startswith(b"Pss_Anon:"):  # since Linux 5.3
+                return int(line.split()[1]) * 1024
+    return private_memory(pid)
+
+
+def descendants(pid: int) -> list[int]:
+    """Return the children of a process, their children, and so on."""
+    if not (_has_proc() and os.path.exists("/proc/thread-self/children")):
+        import psutil  # it reads all processes of the machine
+
+        with contextlib.suppress(psutil.Error, OSError):
+            return [child.pid for child in psutil.Process(pid).children(recursive=True)]
+        return []
+    pids = [pid]
+    for parent in pids:
+        with contextlib.suppress(OSError):  # the process or the thread has ended
+            for thread in os.listdir(f"/proc/{parent}/task"):
+                with open(f"/proc/{parent}/task/{thread}/children", "rb") as file:
+                    pids += map(int, file.read().split())
+    return pids[1:]
 
 
 def own_memory() -> int:

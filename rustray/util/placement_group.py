@@ -103,7 +103,7 @@ def placement_group(
 
     Parameters
     ----------
-    bundles: the resources of each bundle, such as ``[{"CPU": 2, "GPU": 1}, {"CPU": 1}]``. Memory is in bytes.
+    bundles: the resources of each bundle, such as ``[{"CPU": 2, "GPU": 1}, {"CPU": 1}]``. Memory is in bytes, or "8GB".
     strategy: "PACK" uses as few nodes as possible, "SPREAD" distributes the bundles evenly, "STRICT_PACK" uses one
         node, and "STRICT_SPREAD" uses a different node for each bundle.
     name: a name for `get_placement_group`.
@@ -209,6 +209,8 @@ def _checked_bundle(bundle: object) -> dict[str, float]:
     if not isinstance(bundle, Mapping):
         raise OptionError(f"The bundle {bundle!r} is not allowed. Use resources such as {{'CPU': 1}}.")
     named = {option_checks.text("the name of a resource", name): value for name, value in bundle.items()}
+    if isinstance(named.get("memory"), str):
+        named["memory"] = option_checks.byte_count("bundle['memory']", named["memory"])
     asked = {name: float(option_checks.amount(f"bundle[{name!r}]", value)) for name, value in named.items()}
     try:
         Resources.of(**asked)

@@ -1,12 +1,17 @@
-"""Long tasks are suspended while short tasks run. They continue later without losing work."""
+"""Short tasks start beside long tasks. Only priorities and other programs suspend a task, which then continues."""
 
 from __future__ import annotations
 
 import fcntl
 import os
+import signal
+import sqlite3
 import statistics
 import time
 from collections.abc import Iterator
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import closing
+from multiprocessing import get_context
 
 import psutil
 import pytest
@@ -81,13 +86,61 @@ def test_a_short_task_does_not_wait_for_a_long_task(one_cpu, tmp_path):
     for value in range(5):
         assert rustray.get(quick.remote(value), timeout=SOON_S) == value
     assert time.monotonic() - started < SOON_S
-    # The long task was suspended, not killed. Now it continues.
-    eventually(lambda: process.status() != psutil.STATUS_STOPPED)
     before = process.cpu_times().user
     eventually(lambda: process.cpu_times().user > before + 0.2)
     rustray.cancel(long)
     with pytest.raises(errors.TaskCancelledError):
         rustray.get(long, timeout=SOON_S)
+
+
+def test_tasks_of_one_program_are_never_suspended(one_cpu, tmp_path):
+    gate = Gate(tmp_path / "gate")
+
+    @rustray.remote
+    def long():
+        continued = []
+        signal.signal(signal.SIGCONT, lambda *_: continued.append(True))
+        (tmp_path / "started").touch()
+        gate.wait()
+        return continued
+
+    ref = long.remote()
+    eventually((tmp_path / "started").exists)
+    assert rustray.get(quick.remote(1), timeout=SOON_S) == 1
+    gate.open()
+    assert rustray.get(ref, timeout=SOON_S) == []
+
+
+@pytest.mark.slow
+def test_a_program_with_database_locks_has_the_same_outcome_as_on_a_process_pool(one_cpu, tmp_path):
+    def run(submit, name):
+        path = str(tmp_path / name)
+        with closing(sqlite3.connect(path, isolation_level=None)) as database:
+            database.execute("create table account as select 0 as balance")
+            results = [submit(function, path) for function in (deposit, withdraw) for _ in range(2)]
+            return [result() for result in results], database.execute("select * from account").fetchall()
+
+    with ProcessPoolExecutor(1, get_context("spawn")) as pool:
+        expected = run(lambda function, path: pool.submit(function, path).result, "pool.db")
+    assert (
+        run(lambda function, path: rustray.remote(function).remote(path).future().result, "our.db")
+        == expected
+    )
+
+
+def deposit(path, amount=5):
+    """Keep a lock for longer than a time slice. Return whether the process was suspended meanwhile."""
+    continued = []
+    signal.signal(signal.SIGCONT, lambda *_: continued.append(True))
+    with closing(sqlite3.connect(path, timeout=LONG_S)) as database, database:
+        database.execute("update account set balance = balance + ?", (amount,))
+        time.sleep(0.6)
+    time.sleep(0.3)
+    return bool(continued)
+
+
+def withdraw(path):
+    return deposit(path, -2)
 
 
 @pytest.mark.slow
@@ -108,7 +161,7 @@ def test_a_series_of_short_tasks_below_its_fair_share_never_waits_long(two_cpus)
 def test_a_suspended_task_returns_its_result(one_cpu, tmp_path):
     long, _process = begin(announce, tmp_path / "pid", 2.0)
     for value in range(20):
-        rustray.get(quick.remote(value), timeout=SOON_S)
+        rustray.get(quick.options(priority=1).remote(value), timeout=SOON_S)
     assert rustray.get(long, timeout=30) == "finished"
 
 
@@ -130,14 +183,14 @@ def test_a_task_is_not_suspended_while_it_has_locked_a_file(one_cpu, tmp_path):
     long = write_often.remote()
     eventually((tmp_path / "locked").exists)
     for _ in range(3):
-        rustray.get(rustray.remote(write).remote(0), timeout=SOON_S)
+        rustray.get(rustray.remote(priority=1)(write).remote(0), timeout=SOON_S)
     assert not rustray.wait([long], timeout=0)[0]
 
 
 @pytest.mark.slow
 def test_tasks_that_are_not_preemptible_are_not_suspended(one_cpu, tmp_path):
     long, process = begin(announce, tmp_path / "pid", 3.0, preemptible=False)
-    waiting = quick.remote(1)
+    waiting = quick.options(priority=1).remote(1)
     stopped = False
     while not rustray.wait([waiting], timeout=0.02)[0]:
         stopped = stopped or process.is_running() and process.status() == psutil.STATUS_STOPPED

@@ -14,6 +14,7 @@ from rustray.scheduler.records import (
     HELD,
     LENT,
     REVOKED,
+    SMALL_BYTES,
     SUSPENDED,
     Demand,
     Job,
@@ -78,6 +79,8 @@ def _check_node(node: Node) -> None:
         _add(returning, lease.takes)
     assert _equal(returning, node.returning), f"{node.name}: wrong returning resources"
     expected = node.expected()
+    for lease in node.leases.values():  # it is revoked soon
+        _add(expected, lease.takes if lease.is_extra else {})
     for name in reserved:
         assert expected[name] >= 0, f"{node.name}: revoked leases do not cover the reservations of {name}"
 
@@ -186,8 +189,10 @@ def _check_suspended(ledger: Ledger) -> None:
         assert set(node.suspended) <= set(node.suspending)
         assert all(x.state is SUSPENDED or x.stop_order is not None for x in node.suspending.values())
     for node in ledger.nodes.by_name.values():
-        sizes = [x.counted_bytes for x in ledger.leases.values() if (x.node.host or x.node) is node]
-        assert sum(sizes) == node.suspended_bytes, f"{node.name}: wrong memory of suspended workers"
+        leases = [lease for lease in ledger.leases.values() if lease.node.machine is node]
+        assert sum(lease.bytes for lease in leases) == node.memory_counted, f"{node.name}: wrong memory"
+        assert {lease for lease in leases if lease.bytes > SMALL_BYTES} == set(node.large)
+        assert all(lease.bytes >= (lease.demand.cls.shape.memory or 0) for lease in leases)
     for lease in ledger.suspended:
         reservation = lease.reservation
         assert reservation is None or (reservation.lease is lease and reservation in lease.node.reservations)

@@ -24,8 +24,8 @@ from rustray.scheduler.events import (
     LeaseReturned,
     LeaseSuspended,
     LeaseUnblocked,
+    MemoryLimited,
     NodeAdded,
-    Requeue,
     Resume,
     Revoke,
     Suspend,
@@ -61,8 +61,8 @@ class Env:
                 words.append(f"suspend {action.lease}")
             elif isinstance(action, Resume):
                 words.append(f"resume {action.lease}")
-            elif isinstance(action, Requeue):
-                words.append(f"requeue {action.lease}")
+            elif isinstance(action, MemoryLimited):
+                words.append(f"memory limits {action.key.decode()} to less than {action.slots}")
             elif isinstance(action, Infeasible):
                 words.append(f"infeasible {action.key.decode()} for {action.client}")
         self.result = "; ".join(words)

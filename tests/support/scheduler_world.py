@@ -25,9 +25,9 @@ from rustray.scheduler.events import (
     LeaseReturned,
     LeaseSuspended,
     LeaseUnblocked,
+    MemoryLimited,
     NodeAdded,
     NodeMemory,
-    Requeue,
     Resume,
     Revoke,
     Suspend,
@@ -54,7 +54,6 @@ class Client:
     latencies: list[float] = field(default_factory=list)
     asked: int = 0
     pinned: bool = False
-    retriable: bool = False
     block: Callable[[], float] | None = None  # returns how long a new task waits in `get`
 
 
@@ -149,6 +148,8 @@ class SchedulerWorld:
         if isinstance(action, Grant):
             self._grant(action)
             return
+        if isinstance(action, MemoryLimited):
+            return
         worker = self.workers[action.lease]
         if isinstance(action, Revoke):
             assert not worker.client.pinned
@@ -159,9 +160,6 @@ class SchedulerWorld:
         elif isinstance(action, Resume):
             assert worker.stopped is not None, "a worker was resumed that was not suspended"
             self.after(self.latency, lambda: self._go_on(action.lease))
-        elif isinstance(action, Requeue):
-            assert worker.client.retriable
-            self.after(self.latency, lambda: self._kill(action.lease))
 
     def _grant(self, action: Grant) -> None:
         client = self.clients[action.key]
@@ -207,9 +205,7 @@ class SchedulerWorld:
         }
         request = Resources.of(CPU=cpu, GPU=more.pop("gpu", 0), **more)
         number = len(self.clients) + 1
-        self.clients[key.encode()] = Client(
-            number, key.encode(), job, request, pinned=pinned, retriable=options.get("retriable", False)
-        )
+        self.clients[key.encode()] = Client(number, key.encode(), job, request, pinned=pinned)
         self.step(ClassAdded(key.encode(), job, key, request, pinned, **options))
         return self
 
@@ -319,19 +315,6 @@ class SchedulerWorld:
             self._next(lease)
         elif not worker.blocked:
             self._start(worker, left)
-
-    def _kill(self, lease: int) -> None:
-        worker = self.workers.get(lease)
-        if worker is None:
-            return
-        client = worker.client
-        if worker.task is not None:
-            client.running -= 1
-            client.queue.append(worker.task)
-            client.submitted.append(worker.began)
-            worker.task = None
-        self._return(worker)
-        self._ask(client)
 
     # -- results
 

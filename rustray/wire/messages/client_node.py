@@ -191,6 +191,15 @@ class ClassInfeasible(NodeToClient):
     reason: str
 
 
+class MemoryLimited(NodeToClient):
+    """Fewer tasks of the class run than the cluster has `slots`, because each needs `memory` bytes."""
+
+    key: bytes
+    client: ClientNumber
+    memory: Count
+    slots: Count
+
+
 class KillWorker(ClientToNode, NodeToNode):
     """Kill a worker that runs a task of this client."""
 

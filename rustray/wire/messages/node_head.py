@@ -222,10 +222,8 @@ class LeaseResumed(LeaseEvent):
     """The worker of a suspended lease continues."""
 
 
-class WorkerSuspended(LeaseEvent):
-    """The worker of a lease was stopped. It keeps this many bytes of memory."""
-
-    memory: Count
+class LeaseSuspended(LeaseEvent):
+    """The worker of a lease was stopped. Other workers can use its CPU, but not its GPUs and memory."""
 
 
 class WorkerOrder(HeadToNode):
@@ -234,7 +232,7 @@ class WorkerOrder(HeadToNode):
 
 
 class Suspend(WorkerOrder):
-    """Stop the worker of the lease with SIGSTOP. `WorkerSuspended` follows, or `LeaseReturned` if its task has ended.
+    """Stop the worker of the lease with SIGSTOP. `LeaseSuspended` follows, or `LeaseReturned` if its task has ended.
 
     The client has already been asked to return the lease.
     """
@@ -242,13 +240,6 @@ class Suspend(WorkerOrder):
 
 class Resume(WorkerOrder):
     """Continue the suspended worker of the lease with SIGCONT. `LeaseResumed` follows."""
-
-
-class Requeue(WorkerOrder):
-    """Kill the worker of the lease because suspended workers need too much memory. `LeaseReturned` follows.
-
-    The owner runs the task again. This does not count as a retry.
-    """
 
 
 class Evict(WorkerOrder):
@@ -463,10 +454,19 @@ class TaskReport(Reported):
     running: list[RunningTask]
 
 
-class WorkerMemory(Reported):
-    """The largest memory of the workers of each class, in bytes."""
+class WorkerSize(NamedTuple):
+    """The bytes that a worker and its children use for tasks of the class `key`, and whether they have just grown."""
 
-    sizes: dict[bytes, Count]
+    key: bytes
+    size: Count
+    growing: bool
+
+
+class WorkerMemory(Reported):
+    """The bytes that all tasks of the node may use together, and their present sizes."""
+
+    room: Int
+    sizes: dict[LeaseNumber, WorkerSize]
 
 
 class Gather(HeadToNode):

@@ -13,7 +13,7 @@ import pytest
 
 import rustray
 from rustray import exceptions as errors
-from tests.support import Gate, eventually, is_running, run_program
+from tests.support import Gate, eventually, is_running
 
 
 def test_sys_exit_raises_worker_exited_error():
@@ -129,42 +129,6 @@ def test_a_missing_working_dir_is_an_error_until_it_exists_again(tmp_path):
             return ""
 
     assert eventually(where) == folder
-
-
-@pytest.mark.slow
-def test_the_task_that_uses_most_memory_is_killed(tmp_path):
-    used = psutil.virtual_memory()
-    if used.available < 3 << 30:
-        pytest.skip("not enough memory to fill some of it")
-    limit = 1 - (used.available - (1 << 30)) / used.total
-    program = """
-        import os, sys, time
-        os.environ["RUSTRAY_MEMORY_THRESHOLD"] = sys.argv[1]
-        import rustray
-        rustray.init(num_cpus=2)
-
-        @rustray.remote(max_retries=0)
-        def small():
-            time.sleep(3)  # runs while the other task fills the memory
-            return "fine"
-
-        @rustray.remote(max_retries=0)
-        def greedy():
-            held = []
-            for _ in range(40):
-                held.append(bytearray(os.urandom(1) * (100 << 20)))
-                time.sleep(0.05)  # the memory monitor must have time to react
-            time.sleep(30)  # until it is killed
-
-        ref = small.remote()
-        try:
-            rustray.get(greedy.remote())
-        except rustray.exceptions.OutOfMemoryError as error:
-            print("killed:", error)
-        print(rustray.get(ref))
-    """
-    output = run_program(program, str(limit), folder=tmp_path)
-    assert "killed:" in output and "fine" in output
 
 
 @pytest.mark.linux

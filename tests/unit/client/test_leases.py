@@ -360,3 +360,10 @@ def test_a_worker_is_killed_if_it_was_suspended_before_it_received_a_cancellatio
     bench.to_node.receive()
     bench.leases.on_suspended(worker.lease, True)
     assert [message[:2] for message in bench.to_node.receive()] == [("kill_worker", 1000 + worker.lease)]
+
+
+def test_an_idle_lease_is_returned_if_a_busy_one_is_revoked(bench: Bench) -> None:
+    bench.submit()
+    busy, _idle = bench.worker(), bench.worker()
+    bench.leases.on_revoke(busy.lease)
+    assert [lease.id for lease in bench.target.leases] == [busy.lease]

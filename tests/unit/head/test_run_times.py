@@ -10,11 +10,15 @@ from rustray.head.jobs import Estimate
 from rustray.model import ids
 from rustray.scheduler import events
 from rustray.wire.messages.client_node import AddClass, MeasuredRunTimes
-from rustray.wire.messages.node_head import WorkerMemory
+from rustray.wire.messages.node_head import WorkerMemory, WorkerSize
 from tests.support.head import DRIVER, Bench, node_spec
 
 KEY, OTHER_KEY, F = b"class", b"other class", b"f" * 16
 SPEC = {"name": "f", "function": F, "resources": {"CPU": 1.0}, "runtime_env": None, "env_key": b""}
+
+
+def memory(size: int, growing: bool = False) -> WorkerMemory:
+    return WorkerMemory(1 << 40, {1: WorkerSize(KEY, size, growing), 2: WorkerSize(b"unknown", 5, False)})
 
 
 @pytest.fixture
@@ -41,14 +45,14 @@ def test_the_scheduler_receives_run_times_and_memory(bench: Bench, stepped: list
     bench.send(AddClass(KEY, SPEC, 1, DRIVER))
     assert stepped[0].predicted is None and bench.received() == []
     bench.send(MeasuredRunTimes([(KEY, 2, 6.0)]))
-    bench.send(WorkerMemory({KEY: 1 << 20, b"unknown": 5}))
+    bench.send(memory(1 << 20))
     assert stepped[1:] == [events.EstimateChanged(KEY, 3.0, 0), events.EstimateChanged(KEY, 3.0, 1 << 20)]
 
 
 def test_a_new_class_of_a_known_function_starts_with_its_estimate(bench: Bench, stepped: list[Any]) -> None:
     bench.send(AddClass(KEY, SPEC, 1, DRIVER))
     bench.send(MeasuredRunTimes([(KEY, 2, 6.0)]))
-    bench.send(WorkerMemory({KEY: 1 << 20}))
+    bench.send(memory(1 << 20))
     bench.send(AddClass(OTHER_KEY, SPEC, 1, DRIVER))
     assert (stepped[-1].predicted, stepped[-1].predicted_memory) == (3.0, 1 << 20)
 
@@ -56,7 +60,7 @@ def test_a_new_class_of_a_known_function_starts_with_its_estimate(bench: Bench, 
 def test_another_function_of_the_same_name_has_no_estimate(bench: Bench, stepped: list[Any]) -> None:
     bench.send(AddClass(KEY, SPEC, 1, DRIVER))
     bench.send(MeasuredRunTimes([(KEY, 2, 6.0)]))
-    bench.send(WorkerMemory({KEY: 1 << 20}))
+    bench.send(memory(1 << 20))
     bench.send(AddClass(OTHER_KEY, {**SPEC, "function": b"g" * 16}, 1, DRIVER))
     assert bench.received() == [] and (stepped[-1].predicted, stepped[-1].predicted_memory) == (None, 0)
     bench.send(MeasuredRunTimes([(OTHER_KEY, 1, 0.001)]))
@@ -108,18 +112,24 @@ class TestEstimates:
         reported.send(MeasuredRunTimes([(KEY, 1000, 0.01), *[(KEY, 1, 1.0)] * 40]))
         assert estimate(reported).run_s == pytest.approx(1.0, rel=0.05)
 
-    def test_memory_rises_at_once_and_falls_slowly(self, reported: Bench) -> None:
-        for size in (100, 300, 100):
-            reported.send(WorkerMemory({KEY: size << 20}))
-        assert estimate(reported).run_s is None
-        assert 250 << 20 < estimate(reported).memory < 300 << 20
-        for _report in range(60):
-            reported.send(WorkerMemory({KEY: 100 << 20}))
-        assert estimate(reported).memory == pytest.approx(100 << 20, rel=0.05)
+    def test_memory_is_the_peak_of_the_latest_runs(self, reported: Bench) -> None:
+        reported.send(MeasuredRunTimes([(KEY, 1, 60.0)]))
+        reported.send(memory(300 << 20))
+        for minute in range(1, 12):
+            reported.now += 60.0
+            reported.send(memory(100 << 20))
+            assert estimate(reported).memory == 300 << 20 or minute > 4
+        assert estimate(reported).memory == 100 << 20
+
+    def test_memory_is_unknown_while_the_first_tasks_grow(self, reported: Bench) -> None:
+        reported.send(memory(300 << 20, growing=True))
+        assert estimate(reported).memory == 0
+        reported.send(memory(100 << 20))
+        assert estimate(reported).memory == 300 << 20
 
     def test_invalid_reports_are_ignored(self, reported: Bench) -> None:
         reported.send(
             MeasuredRunTimes([(KEY, 0, 1.0), (KEY, -1, 1.0), (KEY, 1, -1.0), (KEY, 1, float("nan"))])
         )
-        reported.send(WorkerMemory({KEY: -1}))
+        reported.send(memory(1 << 61))
         assert reported.head.run_times.estimate({"function": KEY}) is None

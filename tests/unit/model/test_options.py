@@ -124,6 +124,27 @@ def test_an_option_error_has_the_types_of_rays_errors() -> None:
         TaskOptions.build({"num_cpus": "2"})
 
 
+@pytest.mark.parametrize(
+    ("text", "size"),
+    [
+        ("200MB", 200 * 10**6),
+        ("1.1 gb", 11 * 10**8),
+        ("8GiB", 8 << 30),
+        ("4Gi", 4 << 30),
+        ("2k", 2000),
+        ("7", 7),
+    ],
+)
+def test_memory_may_have_a_unit(text: str, size: int) -> None:
+    assert TaskOptions.build({"memory": text}).memory == size
+
+
+@pytest.mark.parametrize("text", ["", "GB", "-1GB", "8 XB", "8iB", "1,5GB", "99999999TB"])
+def test_other_texts_are_not_sizes(text: str) -> None:
+    with pytest.raises(OptionError, match="such as '200MB'"):
+        TaskOptions.build({"memory": text})
+
+
 def test_memory_is_rounded_down() -> None:
     assert TaskOptions.build({"memory": 2.9}).memory == 2
 

@@ -67,3 +67,12 @@ def test_resources_are_immutable() -> None:
         r.update(CPU=2)
     assert pickle.loads(pickle.dumps(r)) == r
     assert repr(r) == "Resources(CPU=1)"
+
+
+@pytest.mark.parametrize("count", [3, 6, 7, 11, 15, 60])
+def test_equal_fractions_fit_into_one_cpu(count: int) -> None:
+    assert sum([Resources.of(CPU=1 / count)] * count, Resources()).fits(Resources.of(CPU=1))
+
+
+def test_decimal_fractions_are_exact() -> None:
+    assert all(Resources.of(CPU=units / UNIT)["CPU"] == units for units in range(1, 2 * UNIT, 7))

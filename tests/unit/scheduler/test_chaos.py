@@ -10,16 +10,15 @@ from rustray.scheduler.events import (
     Event,
     JobAdded,
     LeaseAdopted,
-    LeaseMemory,
     LeaseResumed,
     LeaseReturned,
     LeaseSuspended,
     NodeDraining,
     NodeMemory,
-    Requeue,
     Resume,
     Suspend,
     Tick,
+    WorkerSize,
 )
 from rustray.scheduler.records import visible
 from tests.support import seeds
@@ -35,8 +34,7 @@ class Chaos(World):
         super().__init__(seed)
         self.stopping: set[int] = set()
         self.stopped: set[int] = set()
-        self.killed: set[int] = set()
-        self.preemptible: dict[bytes, tuple[bool, bool]] = {}
+        self.preemptible: dict[bytes, bool] = {}
         self.parking: dict[str, int] = {}
         self.adopted = ADOPTED
 
@@ -45,14 +43,11 @@ class Chaos(World):
             key, _, node = self.leases[action.lease]
             assert node == action.node and key not in self.pinned and action.lease in self.revoked
             assert action.lease not in self.stopping | self.stopped, "a lease was suspended twice"
-            assert self.preemptible[key][0]
+            assert self.preemptible[key]
             self.stopping.add(action.lease)
         elif isinstance(action, Resume):
             assert self.leases[action.lease][2] == action.node and action.lease in self.stopped
             self.stopped.discard(action.lease)
-        elif isinstance(action, Requeue):
-            assert self.preemptible[self.leases[action.lease][0]] == (True, True)
-            self.killed.add(action.lease)
         else:
             super().obey(action)
 
@@ -61,13 +56,12 @@ class Chaos(World):
         for lease in leases:
             self.stopping.discard(lease)
             self.stopped.discard(lease)
-            self.killed.discard(lease)
 
     def add_class(self) -> None:
         key, job, pinned = self.draw_class()
         can, may = self.random.random() < 0.9, self.random.random() < 0.5
         request = self.random.choice(REQUESTS)
-        self.preemptible[key] = can and "GPU" not in request, may
+        self.preemptible[key] = can and "GPU" not in request
         self.step(
             ClassAdded(
                 key,
@@ -101,16 +95,22 @@ class Chaos(World):
         if dice < 0.72:
             self.stopped.discard(lease)
             return LeaseResumed(lease)
-        if dice < 0.77:
-            return LeaseMemory(lease, chance.choice([0, 10**6, 10**8, 10**10]))
         if dice < 0.82 and self.nodes:
-            return NodeMemory(chance.choice(sorted(self.nodes)), chance.choice([-(10**9), 0, 10**8, 10**10]))
+            node = chance.choice(sorted(self.nodes))
+            sizes = {
+                number: WorkerSize(key, chance.choice([0, 10**6, 10**8, 10**10]), chance.random() < 0.3)
+                for number, (key, _, place) in self.leases.items()
+                if place == node and key not in self.pinned
+            }
+            return NodeMemory(node, chance.choice([-(10**9), 0, 10**9, 10**10, 10**11]), sizes)
         if dice < 0.87:
             cap = chance.choice([None, None, 1.0, 2.5])
             return JobAdded(chance.randrange(5), chance.choice([0.5, 1.0, 3.0]), chance.choice([0, 1]), cap)
         if dice < 0.92 and self.classes:
             key = chance.choice(sorted(self.classes))
-            return EstimateChanged(key, chance.choice([None, 0.01, 1.0, 100.0]), chance.choice([0, 10**7]))
+            return EstimateChanged(
+                key, chance.choice([None, 0.01, 1.0, 100.0]), chance.choice([0, 10**7, 10**9])
+            )
         if dice < 0.94 and self.nodes:
             return NodeDraining(chance.choice(sorted(self.nodes)))
         if dice < 0.97 and self.classes and self.nodes:
@@ -168,8 +168,8 @@ def test_every_suspended_worker_continues_after_a_random_history(seed: int) -> N
             world.stopping.discard(lease)
             world.stopped.add(lease)
             world.step(LeaseSuspended(lease))
-        for lease in sorted(world.revoked - world.stopped | world.killed):
-            if lease in world.leases and (lease in world.killed or world.random.random() < 0.5):
+        for lease in sorted(world.revoked - world.stopped):
+            if lease in world.leases and world.random.random() < 0.5:
                 world.blocked.discard(lease)
                 world.forget(lease)
                 world.step(LeaseReturned(lease))

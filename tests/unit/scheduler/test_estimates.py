@@ -18,7 +18,7 @@ def explain(env: Env, key: str) -> dict[str, Any]:
 
 
 def test_a_slot_is_free_when_its_task_ends_or_has_had_its_time_slice() -> None:
-    env = Env().node(cpu=1).cls("f").cls("g").demand("f", 1).demand("g", 1)
+    env = Env().node(cpu=1).cls("f").cls("g", job=2).demand("f", 1).demand("g", 1)
     assert explain(env, "g")["level"] == 3
     assert explain(env, "g")["predicted_start"] == pytest.approx(SLICES[3])
     env.step(EstimateChanged(b"f", 1.5))
@@ -30,7 +30,7 @@ def test_a_slot_is_free_when_its_task_ends_or_has_had_its_time_slice() -> None:
 def test_demands_ahead_are_served_first() -> None:
     env = Env().node(cpu=1).cls("f").cls("g").cls("h").demand("f", 1).demand("g", 1).demand("h", 1)
     assert explain(env, "h")["ahead"] == 1
-    assert explain(env, "h")["predicted_start"] == pytest.approx(SLICES[3] + 60.0)
+    assert explain(env, "h")["predicted_start"] == pytest.approx(60.0 + 60.0)
 
 
 def test_an_actor_never_frees_its_slot() -> None:

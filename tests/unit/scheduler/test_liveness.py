@@ -20,7 +20,7 @@ def random_world(seed: int, checked: bool = True) -> SchedulerWorld:
     dice = random.Random(seed)
     world = SchedulerWorld(latency=dice.choice([0.0002, 0.001, 0.005]), checked=checked, seed=seed)
     for n in range(dice.randint(1, 3)):
-        world.node(f"n{n}", cpu=dice.choice([1, 2, 4]), memory=dice.choice([None, None, 2**28, 10**8]))
+        world.node(f"n{n}", cpu=dice.choice([1, 2, 4]), memory=dice.choice([None, None, 2**32, 2**28, 10**8]))
     for job in range(dice.randint(1, 4)):
         world.job(
             job,
@@ -36,7 +36,7 @@ def random_world(seed: int, checked: bool = True) -> SchedulerWorld:
                 job,
                 cpu=dice.choice([1, 1, 1, 0.5, 0]),
                 predicted=dice.choice([None, None, typical]),
-                predicted_memory=dice.choice([0, 10**7, 10**8]),
+                predicted_memory=dice.choice([0, 10**7, 10**8, 10**9]),
                 priority=dice.choice([0, 0, 0, 1, -1]),
                 preemptible=dice.random() < 0.9,
                 retriable=dice.random() < 0.5,

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from rustray.scheduler.events import ClientGone, JobEnded, LeaseMemory, NodeMemory, NodeRemoved, Suspend
+from rustray.scheduler.events import ClientGone, JobEnded, NodeRemoved, Suspend
 from rustray.scheduler.preemption import GRACE_S
 from tests.support.scheduler import Env, at_wake, behind_long
 
@@ -142,45 +142,6 @@ def test_actor_does_not_take_the_slot_of_a_suspended_worker() -> None:
     env = at_wake(behind_long()).suspended(1).cls("actor", job=3, pinned=True).demand("actor", 1, client=3)
     assert env.demand("quick", 0, client=2).returned(2).result == "resume 1"
     assert env.resumed(1).tick(0.1).tick(0.1).returned(1).result == "grant 3 of actor to 3 on n1"
-
-
-# -- memory
-
-
-def small(**options: Any) -> Env:
-    """Return two slots with long tasks, and memory for one suspended worker."""
-    env = Env().node(cpu=2).step(NodeMemory("n1", 100))
-    env.cls("long", job=1, predicted_memory=60, **options).cls("quick", job=2, predicted=0.1)
-    return env.demand("long", 2).tick(10.0)
-
-
-def test_worker_is_not_suspended_without_memory() -> None:
-    env = at_wake(small().demand("quick", 2, client=2))
-    assert env.result == "suspend 1"
-    assert env.suspended(1).result == "grant 3 of quick to 2 on n1"
-    for _ in range(50):
-        assert "suspend" not in env.tick(0.01).result
-
-
-def test_retriable_task_is_requeued_without_memory() -> None:
-    env = at_wake(small(retriable=True).demand("quick", 2, client=2))
-    assert env.result == "suspend 1; requeue 2"
-    assert env.returned(2).result == "grant 3 of quick to 2 on n1"
-
-
-def test_measured_memory_limits_suspension() -> None:
-    env = small().step(LeaseMemory(1, 101)).step(LeaseMemory(2, 10))
-    assert at_wake(env.demand("quick", 1, client=2)).result == ""  # lease 1 was revoked and is too large
-    env = small().step(LeaseMemory(1, 10)).step(LeaseMemory(2, 10))
-    assert at_wake(env.demand("quick", 2, client=2)).result == "suspend 1; suspend 2"
-
-
-def test_suspended_task_is_requeued_when_memory_becomes_scarce() -> None:
-    env = at_wake(small(retriable=True).demand("quick", 1, client=2)).suspended(1)
-    assert env.step(NodeMemory("n1", 50)).result == ""
-    assert env.step(NodeMemory("n1", -1)).result == "requeue 1"
-    assert env.step(NodeMemory("n1", -1)).result == ""  # only once
-    assert env.returned(1).scheduler.status.totals()["suspended"] == 0
 
 
 @pytest.mark.slow

@@ -51,7 +51,7 @@ def test_short_tasks_start_at_once_in_any_cluster(cpus: int, jobs: int) -> None:
     assert p95(quick.latencies) < 0.05
 
 
-def test_burst_of_short_tasks_suspends_few_workers() -> None:
+def test_burst_of_short_tasks_suspends_no_worker_of_its_job() -> None:
     world = SchedulerWorld(checked=False).node("n1", cpu=16).cls("long", job=1, predicted=60.0)
     world.submit("long", *[60.0] * 100)
     world.run(5.0)
@@ -59,7 +59,7 @@ def test_burst_of_short_tasks_suspends_few_workers() -> None:
     world.submit("quick", *[0.002] * 100)
     world.run(5.1)
     assert world.clients[b"quick"].done > 10
-    assert world.counts["Suspend"] <= 8
+    assert "Suspend" not in world.counts
 
 
 def test_starved_task_runs_for_a_moment() -> None:

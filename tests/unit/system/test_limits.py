@@ -93,3 +93,33 @@ def test_a_slurm_job(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert limits.memory(root)[1] == 16 * GIB
     monkeypatch.setenv("SLURM_MEM_PER_NODE", "4096")
     assert limits.memory(root)[1] == 4 * GIB
+
+
+def test_a_slurm_job_without_a_control_group_counts_its_own_memory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SLURM_JOB_ID", "7")
+    monkeypatch.setenv("SLURM_MEM_PER_NODE", "4096")
+    assert limits.memory(write(tmp_path, {}), own=lambda: GIB) == (GIB, 4 * GIB)
+
+
+def test_a_slurm_job_with_a_control_group_counts_the_group(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SLURM_JOB_ID", "7")
+    monkeypatch.setenv("SLURM_MEM_PER_NODE", "4096")
+    files = {
+        "proc/self/cgroup": "0::/\n",
+        "proc/vmstat": "oom_kill 9\n",
+        "sys/fs/cgroup/memory.max": f"{4 * GIB}\n",
+        "sys/fs/cgroup/memory.current": f"{3 * GIB}\n",
+        "sys/fs/cgroup/memory.stat": f"active_file {GIB}\n",
+        "sys/fs/cgroup/memory.events": "oom 5\noom_kill 2\noom_group_kill 0\n",
+    }
+    root = write(tmp_path, files)
+    assert limits.memory(root, own=lambda: 1) == (2 * GIB, 4 * GIB)
+    assert limits.oom_kills(root) == 2
+
+
+def test_kills_of_the_machine_count_without_a_control_group(tmp_path: Path) -> None:
+    assert limits.oom_kills(write(tmp_path, {"proc/vmstat": "pgfault 3\noom_kill 9\n"})) == 9
