@@ -14,11 +14,12 @@ from rustray import runtime_env as runtime_envs
 from rustray import serialization
 from rustray.client import session as this_process
 from rustray.client import surroundings
-from rustray.client.functions import Code, LimitedCalls, ModuleEdits, signature_of
+from rustray.client.functions import Code, LimitedCalls, ModuleEdits, TimedCalls, signature_of
 from rustray.client.objects import ObjectRef
 from rustray.client.records import Target, num_returns_of, returns_of
 from rustray.client.session import Session
 from rustray.client.surroundings import UNCHANGED, Changes
+from rustray.errors import OptionError
 from rustray.integrations import call_settings
 from rustray.model.options import ActorOptions, TaskOptions
 from rustray.model.strategies import PlacementGroupSchedulingStrategy, constraint_of
@@ -35,6 +36,7 @@ class _Pickled(NamedTuple):
 
     session: Session
     max_calls: int | None
+    fingerprint: bytes | None
     code: serialization.Packed
     bindings: Bindings
 
@@ -47,7 +49,7 @@ class RemoteFunction:
     """
 
     def __new__(cls, _function: Callable[..., object], options: TaskOptions) -> RemoteFunction:
-        return super().__new__(_ReplicatedFunction if options.replicas > 1 else cls)
+        return super().__new__(_StoringFunction if options.replicas > 1 or options.cache else cls)
 
     def __init__(self, function: Callable[..., Any], options: TaskOptions) -> None:
         functools.update_wrapper(self, function)
@@ -57,6 +59,16 @@ class RemoteFunction:
         self._name: str = options.name or qualname.rpartition("<locals>.")[2]
         returns = num_returns_of(options.num_returns, function)
         self._returns = returns_of(returns, options._generator_backpressure_num_objects)
+        self._fingerprint: bytes | None = (
+            None  # only with the option `cache`: the hash of the code at the last call
+        )
+        if options.cache:
+            if returns != 1:
+                raise OptionError(
+                    f"{self._name}(): cache=True needs a single result, and does not work with generators or "
+                    "num_returns. Return a tuple or a list instead."
+                )
+            self._returns = 2  # the value and the running time
         self._session: Session | None = None
         self._placement_group: tuple[bytes, bool] | None = None
         self._target: tuple[call_settings.Watch, Target | None] = call_settings.EXPIRED, None
@@ -146,10 +158,12 @@ class RemoteFunction:
         session.check_open()
         revision, origin, calls = surroundings.revision, self._origin or self, self._options.max_calls
         pickled = origin._pickled
-        if pickled is None or pickled[:2] != (session, calls) or pickled.bindings.changed():
-            function = LimitedCalls(self._function, calls) if calls else self._function
+        purpose = session, calls, self._fingerprint
+        if pickled is None or pickled[:3] != purpose or pickled.bindings.changed():
+            function = TimedCalls(self._function) if self._options.cache else self._function
+            function = LimitedCalls(function, calls) if calls else function
             code = session.code.pack(function, f"function {self._name}", stacklevel=3)
-            pickled = origin._pickled = _Pickled(session, calls, code, Bindings(self._function))
+            pickled = origin._pickled = _Pickled(*purpose, code, Bindings(self._function))
             session.code.on_expiry(origin)
         watch = call_settings.watch()
         target = scheduling_class(session, pickled.code, self._name, self._options, code_hash(self._function))
@@ -169,16 +183,28 @@ class RemoteFunction:
         return f"RemoteFunction({', '.join((self._name, *self._options.changed()))})"
 
 
-class _ReplicatedFunction(RemoteFunction):
-    """A function with the option `replicas`. This is a separate class, so that calls of other functions stay fast."""
+class _StoringFunction(RemoteFunction):
+    """A function with the option `replicas` or `cache`. It is a separate class, so that other functions stay fast."""
 
     def remote(self, *args: object, **kwargs: object) -> Any:
-        result = super().remote(*args, **kwargs)
-        assert self._session is not None
+        result = self._cached(args, kwargs) if self._options.cache else super().remote(*args, **kwargs)
         for ref in result if isinstance(result, list) else [result]:
-            if isinstance(ref, ObjectRef):
-                self._session.objects.replicate(ref, self._options.replicas)
+            if isinstance(ref, ObjectRef) and self._options.replicas > 1:
+                this_process.current().objects.replicate(ref, self._options.replicas)
         return result
+
+    def _cached(self, args: tuple[object, ...], kwargs: dict[str, object]) -> ObjectRef:
+        from rustray.cache.tasks import cached_tasks  # here, because it imports SQLite
+
+        def submit(fingerprint: bytes) -> Any:
+            # `Bindings` misses changes inside large values. The task must run the code that the key describes.
+            if fingerprint != self._fingerprint:
+                self._fingerprint, self._session = fingerprint, None
+            return RemoteFunction.remote(self, *args, **kwargs)
+
+        session = this_process.auto_init()
+        session.check_open()
+        return cached_tasks(session).call(self._name, self._function, self._options, (args, kwargs), submit)
 
 
 def scheduling_class(

@@ -84,6 +84,7 @@ class TaskKeywords(_PlacementKeywords, _CallKeywords, total=False):
     max_calls: int | None
     preemptible: bool | None
     replicas: int | None
+    cache: bool | None
 
 class ActorKeywords(_PlacementKeywords, total=False):
     """The fields of `ActorOptions` as users write them."""

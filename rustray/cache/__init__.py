@@ -9,6 +9,13 @@ import time
 STARTED = time.time()
 """When the program has imported RustRay. No worker of the program has imported a module before that."""
 
+LIVE_VALUES = {
+    "_load_ref": "an ObjectRef",
+    "_load_handle": "an actor handle",
+    "rustray.integrations.numpy_memmap": "a writable memory map",
+}
+"""Values whose pickles do not contain their state, by the function that restores them or by its module."""
+
 
 class Uncacheable(Exception):
     """The result must be computed, and must not be saved. The text is the reason, as a part of a sentence."""

@@ -106,6 +106,12 @@ def _add_surroundings(hasher: PartHasher, options: TaskOptions) -> None:
     hasher.add_plain("the option num_gpus", (options.num_gpus > 0, options.accelerator_type))
     hasher.add("the runtime_env", dict(runtime_env.RuntimeEnv(options.runtime_env)))
     session = current_or_none()
+    if session is not None and "engine_env" in session.info:
+        env, copied_at = session.info["engine_env"]
+        hasher.add("the runtime_env of init()\nengine", dict(env))
+        for path in filter(None, (env.get("working_dir"), *env.get("py_modules", ()))):
+            if (paths := Paths()).stamp(path) and paths.newest > copied_at:
+                raise Uncacheable(f"{path} has changed since init() sent it to the cluster")
     job = session and session.info.get("runtime_env") or {}
     # The name of a copied folder is a hash of its content. Its parent is new in each session.
     copies = [path.rpartition("/runtime_envs/")[2] for path in (job.get("cwd", ""), *job.get("sys_path", ()))]

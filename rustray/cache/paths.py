@@ -25,11 +25,15 @@ _LIST_AFTER = 1000
 
 
 class Paths:
-    """Looks at paths. It looks at each path only once, so use a new object for each batch."""
+    """Looks at paths. It looks at each path only once, so use a new object for each batch.
+
+    `newest` is the time of the last change of any file that it has seen.
+    """
 
     def __init__(self) -> None:
         self.folder = os.getcwd()
         self._stamps: dict[str, bytes] = {}
+        self.newest = 0.0
         self._texts = 0
         self._names: set[str] | None = None
         self._settled = 0.0
@@ -73,6 +77,7 @@ class Paths:
                 elif stat.S_ISREG(status.st_mode):
                     # The last time also reveals a replacement with `cp -p`, `tar` or `mv`.
                     digest.update(b"%d %d %d\0" % (status.st_size, status.st_mtime_ns, status.st_ctime_ns))
+                    self.newest = max(self.newest, status.st_ctime)
                     tick = FINE_TICK_S if status.st_ctime_ns % 10**9 else COARSE_TICK_S
                     self._settled = max(self._settled, min(status.st_ctime, time.time()) + tick)
                 elif name == path != os.devnull:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import marshal
 import os
+import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from rustray.cache import Uncacheable
+from rustray.cache import LIVE_VALUES, Uncacheable
 from rustray.cache.paths import Paths
 from rustray.durable import store_folder
 from rustray.durable.results import Entry, ResultTable, size_limit
@@ -16,6 +17,8 @@ from rustray.serialization import Packed
 from rustray.text import byte_size, clock, counted, short_duration
 from rustray.text.command_line import Parser
 from rustray.text.table import Column, Table
+
+_LIVE = re.compile("|".join(map(re.escape, LIVE_VALUES)).encode())
 
 
 class Key(NamedTuple):
@@ -72,10 +75,10 @@ class FunctionCache:
             size = len(value.pickle) + sum(map(len, value.buffers))
             if path := changed or _first_change(key.files, paths):
                 reasons.append(f"{path} has changed during the run")
-            elif value.refs:
-                reasons.append("the result contains an ObjectRef or an actor handle")
             elif size > limit.entry:
                 reasons.append(f"the result is larger than {byte_size(limit.entry)}")
+            elif live := _LIVE.search(value.pickle):  # the owner of a large result does not know its refs
+                reasons.append(f"the result contains {LIVE_VALUES[live[0].decode()]}")
             else:
                 pickled = bytes(value.pickle)
                 for identity, substitute in key.identities.items():

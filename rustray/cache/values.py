@@ -18,10 +18,11 @@ from pathlib import PurePath
 from types import FunctionType, ModuleType
 from typing import Any
 
-from rustray.cache import Uncacheable
+from rustray.cache import LIVE_VALUES, Uncacheable
 from rustray.cache.bytecode import stable_repr
 from rustray.cache.paths import LIKE_PATH, Paths
 from rustray.integrations import class_name
+from rustray.serialization.bindings import SMALL
 from rustray.serialization.hooks import collecting
 from rustray.serialization.markers import reduce_marker
 from rustray.serialization.pickler import ByValuePickler, dispatch_table
@@ -60,14 +61,12 @@ class ValueHasher(ABC):
         """Return the hash of a value. Raises Uncacheable, with `name` in the reason."""
         self._name, self._count, self._hash = name, 0, sha256()
         try:
-            with collecting() as refs:
+            with collecting():  # otherwise the session would keep a ref forever
                 self._add(value)
         except Uncacheable:
             raise
         except Exception as error:  # reducers run the code of users and libraries
             raise Uncacheable(f"{name} cannot be hashed ({type(error).__name__}: {error})") from error
-        if refs:
-            raise Uncacheable(f"{name} contains an ObjectRef or an actor handle")
         return self._hash.digest()
 
     @abstractmethod
@@ -108,9 +107,10 @@ class ValueHasher(ABC):
         if kinds <= _ATOMS:
             self._write(label, items)
             for item in items if str in kinds else ():
-                # A plain word as a key is the name of an attribute or a column, even if a folder has the same name.
+                # A plain word as a key names an attribute or a column. Among many texts, "." is a token.
                 if type(item) is str and not (label == "keys" and item.isidentifier()):
-                    self._note_text(item)
+                    if len(items) <= SMALL or item.strip("./~"):
+                        self._note_text(item)
         else:
             self._write(label, len(items))
             for item in items:
@@ -158,9 +158,10 @@ class ValueHasher(ABC):
             self._write("variable", reduced, kind.__name__)
             module = sys.modules.get(pickle.whichmodule(value, reduced))  # type: ignore[attr-defined]
             self._add((module, getattr(value, "__wrapped__", None)))
-        elif getattr(reduced[0], "__module__", "") == "rustray.integrations.numpy_memmap":
-            raise Uncacheable(f"{self._name} contains a writable memory map")
         else:
+            for name in (getattr(reduced[0], "__name__", ""), getattr(reduced[0], "__module__", "")):
+                if name in LIVE_VALUES:
+                    raise Uncacheable(f"{self._name} contains {LIVE_VALUES[name]}")
             iterators = [None if items is None else list(items) for items in reduced[3:5]]
             self._add_items("object", (*reduced[:3], *iterators, *reduced[5:]))
 

@@ -12,6 +12,7 @@ import math
 import os
 import pickle
 import sys
+import time
 import warnings
 from collections.abc import Callable
 from importlib.machinery import PathFinder
@@ -76,6 +77,18 @@ class LimitedCalls:
         if error is not None:
             raise error
         return value
+
+
+class TimedCalls:
+    """A function with the option `cache`. It returns its value and its running time in seconds."""
+
+    def __init__(self, function: Callable[..., object]) -> None:
+        functools.update_wrapper(self, function, updated=())
+        self._function = function
+
+    def __call__(self, /, *args: object, **kwargs: object) -> tuple[object, float]:
+        start = time.monotonic()
+        return self._function(*args, **kwargs), time.monotonic() - start
 
 
 class StoredCode:

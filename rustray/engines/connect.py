@@ -6,6 +6,7 @@ import importlib
 import json
 import random
 import tempfile
+import time
 import uuid
 from collections.abc import Mapping
 from typing import Any
@@ -39,6 +40,7 @@ def open_session(address: str, options: Mapping[str, Any], output: OutputReceive
     """
     if changed := changed_files("program"):  # the workers get these files
         raise VersionMismatchError(changed)
+    started = time.time()
     engine = open_engine(address, options)
     info = {
         "namespace": options.get("namespace") or uuid.uuid4().hex,
@@ -47,6 +49,7 @@ def open_session(address: str, options: Mapping[str, Any], output: OutputReceive
         "folder": tempfile.gettempdir(),
         "socket": address,
         "runtime_env": None,
+        "engine_env": (options.get("runtime_env") or {}, started),  # for the keys of the cache
     }
     try:
         if options["scheduling"]:

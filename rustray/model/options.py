@@ -193,6 +193,7 @@ class TaskOptions(_PlacementOptions):
     preemptible: whether the task may be suspended, and whether quick tasks may share its CPUs.
     _generator_backpressure_num_objects: a generator waits while it has this many untaken values. -1 means no limit.
     replicas: the number of nodes that keep a large result.
+    cache: whether results are saved on disk and used again: see docs/cache.md.
     """
 
     _kind = "a task"
@@ -204,6 +205,7 @@ class TaskOptions(_PlacementOptions):
     preemptible: bool = _option(True, check.flag)
     _generator_backpressure_num_objects: int | None = _option(None, check.values_ahead)
     replicas: int = _option(1, check.count(least=1))
+    cache: bool = _option(False, check.flag)
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,6 +29,7 @@ from rustray.exceptions import (
 from rustray.util.executor import Executor
 from rustray.util.multiprocessing import Pool
 from tests.support import eventually, tick, ticks
+from tests.unit.cache.programs import run
 
 LARGE = 1_000_000
 """Numbers in an array that does not fit into a message."""
@@ -361,3 +362,11 @@ def test_options_that_the_engine_cannot_fulfil_raise_a_typed_error(address: str)
     for option in ({"max_calls": 1}, {"replicas": 2}):
         with pytest.raises(UnsupportedError, match=next(iter(option))):
             square.options(**option).remote(1)
+
+
+@pytest.mark.parametrize("size", [1, LARGE])
+def test_the_cache_is_on_the_machine_of_the_program(size: int) -> None:
+    draw = run("import numpy\ndef draw(size): return numpy.random.default_rng().random(size)")["draw"]
+    cached = rustray.remote(cache=True)(draw)
+    first = rustray.get(cached.remote(size))
+    assert first.shape == (size,) and np.array_equal(rustray.get(cached.remote(size)), first)

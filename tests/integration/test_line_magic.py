@@ -229,3 +229,15 @@ def test_unloading_the_extension_removes_its_patches_of_the_kernel(notebook: Not
     )
     assert notebook.run(f"%unload_ext rustray\n{patches}").value == "set()"
     assert notebook.run(f"%load_ext rustray\n{patches}").value == "{'rustray'}"
+
+
+@pytest.mark.slow
+def test_cache_lists_the_results_of_a_function_from_any_cell(notebook: Notebook) -> None:
+    define = "import os\n@rustray.remote(cache=True)\ndef cached_draw(x):\n    return os.urandom(8).hex()\n"
+    call = "print(rustray.get(cached_draw.remote(1)))"
+    first = notebook.run(define + call).text["stdout"]
+    notebook.run("# moved\n\n" + define)
+    assert notebook.run(call).text["stdout"] == first
+    assert "cached_draw" in notebook.run("table = %rustray cache\nprint(table)").text["stdout"]
+    assert "Removed 1 result." in notebook.run("table = %rustray cache clear\nprint(table)").text["stdout"]
+    assert notebook.run(call).text["stdout"] != first

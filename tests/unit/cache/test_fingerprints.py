@@ -140,7 +140,9 @@ def version(text: str, which: int) -> str:
     return re.sub("«(.*?)\\|(.*?)»", lambda match: match[which], text, flags=re.DOTALL)
 
 
-@pytest.mark.parametrize("name", EDITS)
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=[pytest.mark.slow] * ("pandas" in EDITS[name][1])) for name in EDITS]
+)
 def test_an_edit_gives_no_stale_hit(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     part, program, files = EDITS[name]
     monkeypatch.setenv("MODE", "")
