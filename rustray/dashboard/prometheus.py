@@ -14,8 +14,8 @@ from rustray.wire.messages import queries
 Row = Mapping[str, Any]
 """The metrics read the rows of all queries, by the keys in `_ROWS`."""
 
-RECENT_S = 5.0
-"""A node whose latest sample is older than this is left out."""
+RECENT_S = 15.0
+"""A node whose latest sample is older than this is left out. An idle node sends a sample every 4 to 5 seconds."""
 LINKS = 1000
 """Maximum number of connections with their own metrics."""
 ALL = "(all)"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import socket
 import subprocess
 import sys
 import time
@@ -124,8 +125,9 @@ def _facts(process: subprocess.Popen[bytes], runtime: Path, log: Path) -> dict[s
     while time.monotonic() < deadline and process.poll() is None:
         try:
             facts: dict[str, str] = json.loads(path.read_text())
+            socket.create_connection(("127.0.0.1", int(facts["port"]))).close()
         except (OSError, ValueError):
-            time.sleep(0.05)  # the file does not exist yet or is incomplete
+            time.sleep(0.05)  # Jupyter writes the file first, and then opens its port
             continue
         return facts
     raise AssertionError(f"JupyterLab did not start:\n{log.read_text()[-4000:]}")

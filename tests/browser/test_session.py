@@ -27,9 +27,12 @@ import time
 @rustray.remote
 def short():
     time.sleep(0.02)
-end = time.time() + 8
-while time.time() < end:
+while not os.path.exists("enough"):
     rustray.get([short.remote() for _ in range(20)])"""
+# The state may be over before the test looks at it.
+NOTE_START = """sidebar => new MutationObserver(() => {
+  window.wasStarting ||= sidebar.querySelector(".rr-Card-state")?.textContent.includes("starting");
+}).observe(sidebar, {subtree: true, childList: true, characterData: true})"""
 
 
 def test_start_connect_run_watch_scale_and_stop(lab: Lab, page: Page) -> None:
@@ -42,10 +45,11 @@ def test_start_connect_run_watch_scale_and_stop(lab: Lab, page: Page) -> None:
     dialog = page.get_by_role("dialog")
     dialog.get_by_label("Name").fill("mine")
     dialog.get_by_label("CPUs per node").fill("2")
+    sidebar.evaluate(NOTE_START)
     dialog.get_by_role("button", name="Start").click()
     mine = card(sidebar, "mine")
-    expect(mine).to_contain_text("starting")
     expect(mine).to_contain_text("1 node · 2 CPUs")
+    assert page.evaluate("window.wasStarting")
     assert [cluster.name for cluster in clusters.list()] == ["mine"]
 
     mine.get_by_role("button", name="Connect notebook").click()
@@ -68,6 +72,7 @@ def test_start_connect_run_watch_scale_and_stop(lab: Lab, page: Page) -> None:
     eventually(lambda: rates(frame) != first)
     eventually(lambda: max(rates(frame)) > 0)
     expect(mine.locator(".rr-mod-tasks")).to_contain_text("/s")
+    (lab.notebooks / "enough").touch()
 
     mine.get_by_role("button", name="Add a node").click()
     expect(mine).to_contain_text("2 nodes · 4 CPUs")

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import re
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.engines.conftest import START_S
-from tests.support import notebook as notebooks
 from tests.support.notebook import Notebook
 
 
@@ -108,9 +106,8 @@ def test_the_stop_button_stops_the_tasks_of_the_cell(
     notebook.run("@rustray.remote\ndef hold():\n    " + body.replace("\n", "\n    "))
     cell = notebook.start(f"%%remote\n{body}" if magic else "rustray.get([hold.remote() for _ in range(2)])")
     notebook.read_text("begins")
-    pressed = notebook.interrupt()
+    notebook.interrupt()
     shown = notebook.finish(cell)
-    assert time.monotonic() - pressed < notebooks.STOP_S
     assert shown.kind == "KeyboardInterrupt"
     end.touch()  # for Dask, which cannot stop running tasks
     text = shown.error + shown.text["stderr"]

@@ -36,11 +36,12 @@ def runtime_folder(
 @pytest.fixture(scope="module")
 def notebook() -> Iterator[Notebook]:
     """A kernel with a cluster of 4 CPUs."""
-    from tests.support.notebook import OPEN, Notebook
+    from tests.support.notebook import OPEN, PATIENT, Notebook
 
     opened = Notebook()
     try:
         assert "4 CPUs" in opened.run(OPEN).text["stdout"]
+        assert not opened.run(PATIENT).error
         yield opened
     finally:
         opened.close()

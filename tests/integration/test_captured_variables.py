@@ -14,7 +14,7 @@ import rustray
 from rustray.client.session import current
 from rustray.errors import SerializationError
 from rustray.wire.messages.queries import StoreStats
-from tests.support import Gate, eventually
+from tests.support import WAIT_S, Gate, eventually
 
 SMALL = np.arange(3)
 BIG = np.ones(200_000)
@@ -90,7 +90,7 @@ def test_a_function_captures_a_ref_whose_task_is_still_running():
     def read():
         return rustray.get(ref) + 1
 
-    assert rustray.get(read.remote(), timeout=20) == 8
+    assert rustray.get(read.remote(), timeout=WAIT_S) == 8
 
 
 def test_actor_classes_capture_refs():

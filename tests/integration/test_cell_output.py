@@ -13,6 +13,7 @@ from typing import Any
 import ipykernel
 import pytest
 
+from rustray.worker.output import BAR_S
 from tests.support import Gate
 from tests.support.notebook import CELL_S, Notebook, Shown, is_idle
 
@@ -199,14 +200,23 @@ def test_equal_lines_of_several_workers_are_shown_once(notebook: Notebook, gate:
     notebook.run("del speakers\ntranscript.REPORT_S = kept")
 
 
-def test_a_progress_bar_uses_one_line(notebook: Notebook) -> None:
-    shown = notebook.run(
-        "@rustray.remote\ndef bar():\n    import sys\n    for n in range(30):\n"
-        "        print(f'\\r{n}%', end='', file=sys.stderr, flush=True)\n        time.sleep(0.03)\n"
+def test_a_progress_bar_uses_one_line(notebook: Notebook, gate: Gate) -> None:
+    started = time.monotonic()
+    cell = notebook.start(
+        "@rustray.remote\ndef bar():\n    import sys\n    while not gate.path.exists():\n"
+        "        print(f'\\r{time.time()}', end='', file=sys.stderr, flush=True)\n        time.sleep(0.01)\n"
         "    print('\\rdone', file=sys.stderr)\nrustray.get(bar.remote())"
     )
+    # Two steps arrive while the task runs. A bar without a limit would have sent many more by then.
+    notebook.read(
+        lambda _message: (
+            notebook.shown[cell].text["stderr"].count("\r") >= 2 and time.monotonic() > started + 2 * BAR_S
+        )
+    )
+    gate.open()
+    shown = notebook.finish(cell)
     steps = shown.text["stderr"].split("\r")
-    assert 3 <= len(steps) < 12 and shown.text["stderr"].count("\n") == 1
+    assert len(steps) <= (time.monotonic() - started) / BAR_S + 3 and shown.text["stderr"].count("\n") == 1
     assert steps[-1].rstrip().endswith(") done")
 
 

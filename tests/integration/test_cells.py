@@ -256,9 +256,14 @@ def test_a_background_loop_returns_a_list_of_refs(notebook: Notebook) -> None:
     )
 
 
-def test_a_cell_stops_after_its_timeout(notebook: Notebook) -> None:
-    shown = notebook.run("%%remote --timeout 4 --name slow\nprint('begins')\nimport time\ntime.sleep(600)")
-    assert shown.error.startswith("GetTimeoutError: ") and "\n" not in shown.error
+def test_a_cell_stops_after_its_timeout(notebook: Notebook, tmp_path: Path) -> None:
+    gate, timeout = notebook.make_gate(tmp_path / "gate"), 0.25
+    while not gate.waiters:  # on a busy machine, the time may end before the cell begins
+        timeout *= 2
+        shown = notebook.run(
+            f"%%remote --timeout {timeout} --name slow\nprint('begins', flush=True)\ngate.wait()"
+        )
+        assert shown.error.startswith("GetTimeoutError: ") and "\n" not in shown.error
     assert shown.text["stdout"] == "begins\n"
 
 

@@ -267,4 +267,4 @@ def test_processes_that_ignore_the_signal_are_killed() -> None:
         assert stubborn.stdout is not None and stubborn.stdout.readline()
         process = register(pid=stubborn.pid, create_time=create_time(stubborn.pid))
         assert processes.end_processes([process], signal.SIGTERM, 0.1) == [process]
-        assert stubborn.wait(10) == -signal.SIGKILL
+        assert stubborn.wait() == -signal.SIGKILL

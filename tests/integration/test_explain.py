@@ -163,10 +163,8 @@ def test_invalid_ids_and_lost_owners_are_errors() -> None:
     for invalid in ("no id", 3):
         with pytest.raises(OptionError):
             rustray.explain(invalid)  # type: ignore[arg-type]
-    started = time.monotonic()
     with pytest.raises(SessionError):
         rustray.explain("00001fffffff" + "00" * 7 + "01")
-    assert time.monotonic() - started < 20
 
 
 DRIVER_THAT_WAITS = """

@@ -110,7 +110,11 @@ def test_stop_without_a_cluster() -> None:
     assert "No cluster" in jupyter_rustray("stop")
 
 
-def test_an_interrupted_start_stops_all_processes() -> None:
+def test_an_interrupted_start_stops_all_processes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # The node never starts, so the command cannot finish before the signal.
+    hang = "import sys, time\nif 'rustray.node.server' in sys.orig_argv: time.sleep(3600)"
+    (tmp_path / "sitecustomize.py").write_text(hang)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
     process = start("start", "--heads", "3")
     eventually(registry.processes)
     process.send_signal(signal.SIGTERM)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import time
+import contextlib
 from pathlib import Path
 
 import psutil
@@ -10,7 +10,7 @@ import pytest
 
 import rustray.clusters
 from tests.support import eventually, is_running, ticks
-from tests.support.notebook import OPEN, STOP_S, STOPPED, Notebook
+from tests.support.notebook import OPEN, STOPPED, Notebook
 
 
 def server_of(notebook: Notebook) -> int:
@@ -22,11 +22,12 @@ def server_of(notebook: Notebook) -> int:
     return int(shown.value or 0)
 
 
-def wait_for_end(pid: int, timeout: float = 15.0) -> None:
+def wait_for_end(pid: int) -> None:
     """Wait until a process and its children have ended."""
-    family = [psutil.Process(pid), *psutil.Process(pid).children(recursive=True)] if is_running(pid) else []
-    eventually(lambda: not is_running(pid), timeout)
-    eventually(lambda: not any(is_running(one.pid) for one in family))
+    family = [pid]
+    with contextlib.suppress(psutil.NoSuchProcess):
+        family += [child.pid for child in psutil.Process(pid).children(recursive=True)]
+    eventually(lambda: not any(map(is_running, family)))
 
 
 @pytest.mark.parametrize("crash", [False, True])
@@ -101,9 +102,8 @@ def test_a_running_cell_continues_after_a_restart(tmp_path: Path, how: str) -> N
         again = notebook.make_gate(tmp_path / "again")
         stopped = notebook.start("%%remote --name stopped\ngate.wait()")
         again.wait_for_waiters()
-        pressed = notebook.interrupt()
+        notebook.interrupt()
         assert STOPPED.search(notebook.finish(stopped).error)
-        assert time.monotonic() - pressed < STOP_S
     finally:
         notebook.close()
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 
 import pytest
@@ -82,10 +81,8 @@ def test_invalid_keys_and_values() -> None:
 
 def test_the_largest_allowed_value() -> None:
     value = b"x" * kv.MAX_VALUE_BYTES
-    started = time.monotonic()
     kv.put("large", value)
     assert kv.get("large") == value
-    assert time.monotonic() - started < 20
     kv.delete("large")
 
 

@@ -10,7 +10,7 @@ import pytest
 
 import rustray.clusters
 from rustray.notebook.line_magic import RUSTRAY
-from tests.support.notebook import CELL_S, Notebook
+from tests.support.notebook import CELL_S, PATIENT, Notebook
 
 
 @pytest.fixture(scope="module")
@@ -22,6 +22,7 @@ def notebook(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Notebook]:
             "from rustray.util import state\nfrom tqdm.auto import tqdm"
         )
         assert "2 CPUs" in shown.text["stdout"], shown
+        assert not opened.run(PATIENT).error
         yield opened
     finally:
         opened.close()
@@ -42,7 +43,7 @@ def test_names_and_options_are_completed(notebook: Notebook) -> None:
         "@rustray.remote\ndef nap(s):\n    time.sleep(s)\n    return s\n"
         "@rustray.remote\nclass Counter:\n    def one(self):\n        return 1\n"
         "counter = Counter.options(name='the-counter').remote()\nrustray.get(counter.one.remote())\n"
-        "dozing = nap.options(num_cpus=2).remote(60)\nqueued = [nap.remote(60)]"
+        "dozing = nap.options(num_cpus=2).remote(3600)\nqueued = [nap.remote(3600)]"
     )
     assert completed(notebook, "%rustray sta") == ["status"]
     assert completed(notebook, "%rustray init --n") == ["--name", "--num-cpus", "--new"]
@@ -89,12 +90,12 @@ def test_commands_return_the_same_as_the_python_functions_in_their_help(notebook
 
 def test_cancel_tasks(notebook: Notebook) -> None:
     assert "1 task" in notebook.run("%rustray cancel queued").text["stdout"]
-    notebook.run("rustray.wait(queued, timeout=20)")  # it may have started
+    notebook.run("rustray.wait(queued)")  # it may have started
     stopped = notebook.run("%rustray cancel --all").text["stdout"]
     assert "1 task stopped" in stopped
     shown = notebook.run("(queued[0], dozing)")
     assert (shown.value or "").count("failed)") == 2
-    again = notebook.run("late = nap.options(num_cpus=2).remote(60)\ntask = late.task_id()")
+    again = notebook.run("late = nap.options(num_cpus=2).remote(3600)\ntask = late.task_id()")
     assert again.error == ""
     notebook.run("rustray.cancel(task)")
     assert "TaskCancelledError" in notebook.run("rustray.get(late)").kind
@@ -102,7 +103,7 @@ def test_cancel_tasks(notebook: Notebook) -> None:
 
 def test_cancel_cells(notebook: Notebook) -> None:
     for how in ("long", "ref", "ref2", "--all"):
-        started = notebook.run("%%remote -b --name long -o ref2\nimport time\nref2 = 1\ntime.sleep(60)")
+        started = notebook.run("%%remote -b --name long -o ref2\nimport time\nref2 = 1\ntime.sleep(3600)")
         assert started.error == ""
         notebook.run("ref = rustray_cells['long']")
         assert completed(notebook, "%rustray cancel lo") == ["long"]
@@ -158,7 +159,7 @@ def test_progress_is_updated_while_a_cell_runs(notebook: Notebook, tmp_path: Pat
 
 
 def test_progress_after_an_interrupt(notebook: Notebook) -> None:
-    cell = notebook.start("refs = [nap.remote(30) for _ in range(2)]\nrustray.progress(refs)")
+    cell = notebook.start("refs = [nap.remote(3600) for _ in range(2)]\nrustray.progress(refs)")
     notebook.read(lambda message: message["msg_type"] == "update_display_data")
     notebook.interrupt()
     shown = notebook.finish(cell)

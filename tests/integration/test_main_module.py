@@ -194,7 +194,6 @@ def start_in_terminal(program: Path) -> tuple[int, int]:
     return pid, terminal
 
 
-@pytest.mark.timeout(60)
 def test_a_cancelled_task_does_not_take_the_next_line_of_the_terminal(tmp_path):
     (tmp_path / "program.py").write_text(INPUT)
     pid, terminal = start_in_terminal(tmp_path / "program.py")

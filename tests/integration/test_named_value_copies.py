@@ -253,7 +253,8 @@ def test_durable_values_survive_the_cluster(
         run_program(program, cluster.address)
         eventually(lambda: sum(path.is_file() for path in tmp_path.glob("*/files/*")) == 3)
         for pid in cluster.processes():
-            os.kill(pid, stop)
+            with suppress(ProcessLookupError):  # a worker ends with its node
+                os.kill(pid, stop)
     with PatientCluster(heads=1, nodes=1, num_cpus=1) as cluster:
         rustray.init(cluster.address)
         try:

@@ -15,7 +15,7 @@ import rustray
 from rustray import errors
 from rustray.testing import Cluster
 from rustray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
-from tests.support import Gate, eventually, tick, ticks
+from tests.support import WAIT_S, Gate, eventually, tick, ticks
 
 
 @pytest.fixture
@@ -46,7 +46,7 @@ def test_tasks_of_a_dead_node_run_again_on_another_node(cluster, tmp_path):
     cluster.add_node(num_cpus=2)
     cluster.kill_node(killed)
     gate.open()
-    assert rustray.get(refs, timeout=40) == list(range(20))
+    assert rustray.get(refs, timeout=WAIT_S) == list(range(20))
     eventually(lambda: killed.name not in alive())
 
 
@@ -73,11 +73,11 @@ def test_lost_results_are_computed_again(cluster):
         return np.full(500_000, seed)
 
     refs = [make.remote(i) for i in range(3)]
-    rustray.wait(refs, num_returns=3, timeout=30, fetch_local=False)
-    assert rustray.get(refs[0], timeout=30)[0] == 0  # this result now has a second copy
+    rustray.wait(refs, num_returns=3, timeout=WAIT_S, fetch_local=False)
+    assert rustray.get(refs[0], timeout=WAIT_S)[0] == 0  # this result now has a second copy
     cluster.add_node(num_cpus=2)
     cluster.kill_node(killed)
-    assert [int(array[0]) for array in rustray.get(refs, timeout=40)] == [0, 1, 2]
+    assert [int(array[0]) for array in rustray.get(refs, timeout=WAIT_S)] == [0, 1, 2]
 
 
 @pytest.mark.slow
@@ -109,15 +109,15 @@ def test_actors_of_a_dead_node_restart_on_another_node(cluster):
             return rustray.get_runtime_context().get_node_id()
 
     service = Service.options(name="service").remote()
-    assert rustray.get(service.where.remote(), timeout=30) == killed.name
+    assert rustray.get(service.where.remote(), timeout=WAIT_S) == killed.name
     mortal = Service.options(max_restarts=0, max_task_retries=0).remote()
-    rustray.get(mortal.where.remote(), timeout=30)
+    rustray.get(mortal.where.remote(), timeout=WAIT_S)
     other = cluster.add_node(num_cpus=2)
     cluster.kill_node(killed)
-    assert rustray.get(service.where.remote(), timeout=40) == other.name
-    assert rustray.get(rustray.get_actor("service").where.remote(), timeout=30) == other.name
+    assert rustray.get(service.where.remote(), timeout=WAIT_S) == other.name
+    assert rustray.get(rustray.get_actor("service").where.remote(), timeout=WAIT_S) == other.name
     with pytest.raises(errors.ActorDiedError):
-        rustray.get(mortal.where.remote(), timeout=30)
+        rustray.get(mortal.where.remote(), timeout=WAIT_S)
 
 
 @pytest.mark.slow

@@ -18,7 +18,7 @@ import pytest
 import rustray
 from rustray.client.session import current
 from rustray.wire.messages.queries import ClusterSamples, StoreStats
-from tests.support import eventually, run_program, small_disk
+from tests.support import WAIT_S, eventually, run_program, small_disk
 
 MIB = 1 << 20
 
@@ -281,7 +281,7 @@ class TestPressure:
         keeper = Keeper.remote()
         rustray.get(keeper.keep.remote(refs[-15:]))
         for number, ref in enumerate(refs):
-            assert (rustray.get(ref, timeout=20) == number).all()
+            assert (rustray.get(ref, timeout=WAIT_S) == number).all()
 
 
 @pytest.mark.slow

@@ -14,7 +14,7 @@ import rustray
 from rustray.client.session import current
 from rustray.testing import Cluster
 from rustray.wire.messages.queries import StoreStats
-from tests.support import Gate, eventually, tick, ticks
+from tests.support import WAIT_S, Gate, eventually, tick, ticks
 
 MIB = 1 << 20
 
@@ -46,7 +46,7 @@ def stats() -> dict[str, int]:
 
 
 def stores() -> list[dict[str, int]]:
-    return rustray.get([on(node, stats).remote() for node in ("here", "there")], timeout=20)
+    return rustray.get([on(node, stats).remote() for node in ("here", "there")], timeout=WAIT_S)
 
 
 def full(size: int, value: int) -> np.ndarray:
@@ -65,21 +65,21 @@ def assert_stores_become_empty() -> None:
 def test_arguments_and_results(driver: None) -> None:
     array = rustray.put(np.arange(MIB))
     sums = [on(node, total).remote(array) for node in ("here", "there") for _task in range(4)]
-    assert set(rustray.get(sums, timeout=20)) == {MIB * (MIB - 1) // 2}
+    assert set(rustray.get(sums, timeout=WAIT_S)) == {MIB * (MIB - 1) // 2}
     made = [on(node, full).remote(3 * MIB, 7) for node in ("here", "there")]
     crossed = [on(node, total).remote(ref) for node in ("here", "there") for ref in made]
-    assert rustray.get(crossed, timeout=20) == [21 * MIB] * 4
-    assert all((value == 7).all() for value in rustray.get(made, timeout=20))
+    assert rustray.get(crossed, timeout=WAIT_S) == [21 * MIB] * 4
+    assert all((value == 7).all() for value in rustray.get(made, timeout=WAIT_S))
     del array, made, sums, crossed
     assert_stores_become_empty()
 
 
 def test_a_result_is_copied_only_when_it_is_read(driver: None) -> None:
     made = on("there", full).remote(8 * MIB, 1)
-    assert rustray.wait([made], timeout=20) == ([made], [])
+    assert rustray.wait([made], timeout=WAIT_S) == ([made], [])
     here, there = stores()
     assert here["used"] < MIB < there["used"]
-    assert rustray.get(on("there", total).remote(made), timeout=20) == 8 * MIB
+    assert rustray.get(on("there", total).remote(made), timeout=WAIT_S) == 8 * MIB
     del made
     assert_stores_become_empty()
 
@@ -98,12 +98,12 @@ def test_refs_in_arguments_and_results(driver: None) -> None:
 
     for maker, user in (("here", "there"), ("there", "here"), ("there", "there")):
         boxed = on(maker, box).remote([rustray.put(full(MIB, 1))])
-        assert rustray.get(on(user, open_all).remote([boxed]), timeout=20) == 5 * MIB + 4
-        inner = rustray.get(boxed, timeout=20)
+        assert rustray.get(on(user, open_all).remote([boxed]), timeout=WAIT_S) == 5 * MIB + 4
+        inner = rustray.get(boxed, timeout=WAIT_S)
         del boxed
         time.sleep(0.3)  # a wrong release would arrive now
-        assert total(rustray.get(inner["old"], timeout=20)) == MIB
-        assert total(rustray.get(inner["new"], timeout=20)) == 4 * MIB
+        assert total(rustray.get(inner["old"], timeout=WAIT_S)) == MIB
+        assert total(rustray.get(inner["new"], timeout=WAIT_S)) == 4 * MIB
         del inner
     # The workers continue to run because they own objects. The objects are freed with their last ref.
     assert_stores_become_empty()
@@ -124,7 +124,7 @@ def test_a_task_waits_for_a_result_from_another_node(driver: None, tmp_path: Pat
         gate.wait_for_waiters()
         eventually(lambda begun=begun: ticks(begun))
         gate.open()
-        assert rustray.get(used, timeout=20) == 3 * MIB
+        assert rustray.get(used, timeout=WAIT_S) == 3 * MIB
 
 
 def test_errors_are_raised_on_other_nodes(driver: None) -> None:
@@ -139,7 +139,7 @@ def test_errors_are_raised_on_other_nodes(driver: None) -> None:
         return "no error"
 
     failed = on("here", fail).remote()
-    assert "on purpose" in rustray.get(on("there", use).remote([failed]), timeout=20)
+    assert "on purpose" in rustray.get(on("there", use).remote([failed]), timeout=WAIT_S)
 
 
 def test_actors_keep_refs_to_objects_of_other_nodes(driver: None) -> None:
@@ -160,10 +160,10 @@ def test_actors_keep_refs_to_objects_of_other_nodes(driver: None) -> None:
     ]
     for keeper in keepers:
         rustray.get(
-            keeper.keep.remote([rustray.put(full(MIB, 3)), on("there", full).remote(MIB, 4)]), timeout=20
+            keeper.keep.remote([rustray.put(full(MIB, 3)), on("there", full).remote(MIB, 4)]), timeout=WAIT_S
         )
     time.sleep(0.5)  # a wrong release would arrive now
-    assert rustray.get([keeper.total.remote() for keeper in keepers], timeout=20) == [10 * MIB] * 2
+    assert rustray.get([keeper.total.remote() for keeper in keepers], timeout=WAIT_S) == [10 * MIB] * 2
     del keepers, keeper
     assert_stores_become_empty()
 

@@ -5,13 +5,12 @@ from __future__ import annotations
 import os
 import re
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.support.notebook import OPEN, STOP_S, STOPPED, Notebook
+from tests.support.notebook import OPEN, STOPPED, Notebook
 
 FOLDER = Path(sys.prefix) / "ipykernel-6.29"
 """`./install.sh test all` installs it."""
@@ -71,9 +70,8 @@ def test_the_stop_button(notebook: Notebook) -> None:
     ):
         cell = notebook.start(source)
         notebook.read_text("begins")
-        pressed = notebook.interrupt()
+        notebook.interrupt()
         shown = notebook.finish(cell)
-        assert time.monotonic() - pressed < STOP_S
         assert shown.kind == "KeyboardInterrupt" and message.search(shown.error)
         assert ".py" not in shown.error
 

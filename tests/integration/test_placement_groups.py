@@ -30,7 +30,7 @@ from rustray.util.scheduling_strategies import (
     NotIn,
     PlacementGroupSchedulingStrategy,
 )
-from tests.support import Gate, eventually
+from tests.support import WAIT_S, Gate, eventually
 
 IN = PlacementGroupSchedulingStrategy
 """``IN(group)`` runs a task or actor in this placement group."""
@@ -137,7 +137,7 @@ class TestOnOneNode:
         group = placement_group([{"CPU": 1}])
         rustray.get(group.ready())
         others = [hold.remote(never) for _ in range(9)]
-        rustray.get(current_group.options(scheduling_strategy=IN(group)).remote(), timeout=30)
+        rustray.get(current_group.options(scheduling_strategy=IN(group)).remote(), timeout=WAIT_S)
         for other in others:
             rustray.cancel(other, force=True)
 

@@ -175,10 +175,9 @@ def test_a_worker_ends_after_max_calls() -> None:
             raise ValueError(os.getpid())
         return os.getpid()
 
-    pids = [rustray.get(pid.remote()) for _ in range(4)]
-    assert pids[0] == pids[1] != pids[2] == pids[3]
-    many = rustray.get([pid.remote() for _ in range(20)])
-    assert max(map(many.count, many)) == 2
+    pids = [rustray.get(pid.remote()) for _ in range(4)] + rustray.get([pid.remote() for _ in range(20)])
+    assert max(map(pids.count, pids)) == 2
+    eventually(lambda: not any(psutil.pid_exists(each) for each in pids if pids.count(each) == 2))
     with pytest.raises(ValueError):
         rustray.get(pid.options(max_calls=1).remote(True))
 
@@ -346,7 +345,7 @@ def test_processes_and_lists_show_the_names_of_tasks(tmp_path: Path) -> None:
         lambda: len(list_tasks(filters=[("name", "=", "Waiting.wait"), ("state", "=", "RUNNING")])) == 2
     )
     state = "PENDING_ACTOR_TASK_ORDERING_OR_CONCURRENCY"
-    assert len(list_tasks(filters=[("name", "=", "Waiting.wait"), ("state", "=", state)])) == 1
+    eventually(lambda: len(list_tasks(filters=[("name", "=", "Waiting.wait"), ("state", "=", state)])) == 1)
     (tmp_path / "end").touch()
     rustray.get([outer, *refs])
 

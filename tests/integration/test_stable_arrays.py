@@ -78,8 +78,8 @@ def test_in_a_forked_process(cluster: Cluster, end: str) -> None:
 
             def are_on_disk() -> bool:
                 filling.append(rustray.put(np.full(SIZES[1], 7, "u1")))
-                [node] = current().requests.query(ListObjects(1000))
-                on_disk = {row["id"] for row in node["objects"] if row["place"] == "disk"}
+                nodes = current().requests.query(ListObjects(1000))
+                on_disk = {row["id"] for node in nodes for row in node["objects"] if row["place"] == "disk"}
                 return on_disk >= {ref.hex() for ref in refs}
 
             eventually(are_on_disk)

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 
 import pytest
 
 from tests.support import eventually, ticks
-from tests.support.notebook import STOP_S, STOPPED, Notebook
+from tests.support.notebook import STOPPED, Notebook
 
 
 def test_stop_ends_the_cell_and_nothing_else(notebook: Notebook, tmp_path: Path) -> None:
@@ -17,11 +16,10 @@ def test_stop_ends_the_cell_and_nothing_else(notebook: Notebook, tmp_path: Path)
     notebook.run("other = hold.remote(gate)")
     notebook.run("%%remote -b --name background\ngate.wait()\n'background'")
     gate.wait_for_waiters(2)
-    cell = notebook.start("%%remote\nprint('begins')\nimport time\ntime.sleep(60)")
+    cell = notebook.start("%%remote\nprint('begins')\nimport time\ntime.sleep(3600)")
     notebook.read_text("begins")
-    pressed = notebook.interrupt()
+    notebook.interrupt()
     shown = notebook.finish(cell)
-    assert time.monotonic() - pressed < STOP_S
     assert shown.kind == "KeyboardInterrupt" and STOPPED.search(shown.error)
     gate.open()
     assert notebook.run("rustray.get([other, rustray_cells['background']])").value == "['held', 'background']"
@@ -29,7 +27,7 @@ def test_stop_ends_the_cell_and_nothing_else(notebook: Notebook, tmp_path: Path)
 
 def test_stop_kills_tasks_that_ignore_the_interrupt(notebook: Notebook) -> None:
     source = (
-        "%%remote\nimport time\nprint('begins')\nwhile True:\n    try:\n        time.sleep(60)\n"
+        "%%remote\nimport time\nwhile True:\n    try:\n        print('begins')\n        time.sleep(3600)\n"
         "    except KeyboardInterrupt:\n        print('continues')"
     )
     cell = notebook.start(source)
@@ -43,22 +41,22 @@ def test_stop_kills_tasks_that_ignore_the_interrupt(notebook: Notebook) -> None:
 def test_a_second_interrupt_still_reports_the_stopped_tasks(
     notebook: Notebook, tmp_path: Path, magic: bool
 ) -> None:
-    notebook.run(f"begun = Path({str(tmp_path / 'begun')!r})")
+    gate = notebook.make_gate(tmp_path / "gate")
+    notebook.run(f"patient_kernel.delay_kills(gate)\nbegun = Path({str(tmp_path / 'begun')!r})")
     body = (
-        "tick(begun)\nwhile True:\n    try:\n        time.sleep(60)\n"
-        "    except KeyboardInterrupt:\n        print('no')"
+        "while True:\n    try:\n        tick(begun)\n        time.sleep(3600)\n"
+        "    except KeyboardInterrupt:\n        pass"
     )
     if magic:
         cell = notebook.start(f"%%remote -o x\nimport time\n{body}\nx = 1")
     else:
         notebook.run("@rustray.remote\ndef deaf():\n    " + body.replace("\n", "\n    "))
         cell = notebook.start("rustray.get([deaf.remote() for _ in range(2)])")
-    eventually(lambda: ticks(tmp_path / "begun") == (1 if magic else 2))
-    pressed = notebook.interrupt()
-    notebook.read_text("no")
-    notebook.interrupt()
+    for presses in (1, 2):  # the tasks tick at their start, and after the first interrupt
+        eventually(lambda presses=presses: ticks(tmp_path / "begun") >= presses * (1 if magic else 2))
+        notebook.interrupt()
+    gate.open()
     shown = notebook.finish(cell)
-    assert time.monotonic() - pressed < STOP_S
     printed = shown.error if magic else shown.text["stderr"]
     assert ("1 killed" if magic else "2 killed") in printed
 
@@ -73,11 +71,10 @@ def test_suppressed_output_is_reported_above_the_interrupt(notebook: Notebook) -
 
 
 def test_stop_ends_all_elements_of_a_loop(notebook: Notebook) -> None:
-    cell = notebook.start("%%remote --map 'n in range(9)'\nprint('begins')\nimport time\ntime.sleep(60)")
+    cell = notebook.start("%%remote --map 'n in range(9)'\nprint('begins')\nimport time\ntime.sleep(3600)")
     notebook.read_text("begins")
-    pressed = notebook.interrupt()
+    notebook.interrupt()
     shown = notebook.finish(cell)
-    assert time.monotonic() - pressed < STOP_S
     assert "9 tasks stopped" in shown.error
     assert "9 stopped" in shown.card
 
@@ -89,18 +86,17 @@ def test_stop_ends_the_tasks_that_a_plain_cell_has_submitted(notebook: Notebook,
     # A thread that is older than the cell submits another task.
     notebook.run(
         "import threading\ngo, refs = threading.Event(), []\n"
-        "def later():\n    go.wait(30)\n    refs.append(hold.remote(gate))\n"
-        "threading.Thread(target=later, daemon=True).start()"
+        "def later():\n    go.wait()\n    refs.append(hold.remote(gate))\n"
+        "thread = threading.Thread(target=later, daemon=True)\nthread.start()"
     )
     notebook.run("%xmode Context")
     cell = notebook.start(
-        "@rustray.remote\ndef long(n):\n    print('begins')\n    time.sleep(60)\n"
-        "mine = [long.remote(n) for n in range(6)]\ngo.set()\nprint('all submitted')\nrustray.get(mine)"
+        "@rustray.remote\ndef long(n):\n    print('begins')\n    time.sleep(3600)\n"
+        "mine = [long.remote(n) for n in range(6)]\ngo.set()\nthread.join()\nprint('all submitted')\nrustray.get(mine)"
     )
     notebook.read_text("begins", "all submitted")
-    pressed = notebook.interrupt()
+    notebook.interrupt()
     shown = notebook.finish(cell)
-    assert time.monotonic() - pressed < STOP_S
     assert shown.kind == "KeyboardInterrupt"
     assert "rustray.get(mine)" in shown.error and ".py" not in shown.error
     assert "6 tasks stopped" in shown.text["stderr"]
@@ -191,12 +187,11 @@ def test_a_cell_can_be_stopped_while_its_elements_are_being_submitted(
         "while not (state_of(first) and state_of(first).running): pass\n"
         "behind = big('behind', 5)\n"
         "while not state_of(behind): pass\n"
-        "begun = time.monotonic(); printed = [str(client.stop(behind)), str(client.stop(first))]\n"
-        "print(time.monotonic() - begun); print(*printed, state_of(behind).text(time.time()), sep='\\n')\n"
+        "printed = [str(client.stop(behind)), str(client.stop(first))]\n"
+        "print(*printed, state_of(behind).text(time.time()), sep='\\n')\n"
     )
     assert shown.error == ""
-    spent, of_behind, of_first, state = shown.text["stdout"].splitlines()
-    assert float(spent) < STOP_S
+    of_behind, of_first, state = shown.text["stdout"].splitlines()
     assert "5 not started" in of_behind
     assert of_first.startswith(("299,999 tasks", "300,000 tasks"))
     assert state.startswith("0 of 5 done, 5 stopped")

@@ -13,7 +13,7 @@ import rustray
 from rustray import errors
 from rustray.testing import Cluster
 from rustray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
-from tests.support import Gate, eventually, run_program
+from tests.support import WAIT_S, Gate, eventually, run_program
 
 
 @pytest.fixture(scope="module")
@@ -69,7 +69,7 @@ def on(node, soft=False):
 
 def test_tasks_run_on_the_node_of_their_affinity_strategy(cluster):
     for node in cluster.nodes:
-        assert rustray.get(where.options(**on(node)).remote(), timeout=30) == node.name
+        assert rustray.get(where.options(**on(node)).remote(), timeout=WAIT_S) == node.name
 
 
 def test_results_and_errors_of_tasks_on_another_node(cluster):
@@ -79,11 +79,11 @@ def test_results_and_errors_of_tasks_on_another_node(cluster):
     def fail(text):
         raise KeyError(text)
 
-    assert rustray.get([add.options(**on(other)).remote(i, i) for i in range(500)], timeout=30) == [
+    assert rustray.get([add.options(**on(other)).remote(i, i) for i in range(500)], timeout=WAIT_S) == [
         2 * i for i in range(500)
     ]
     with pytest.raises(KeyError, match="remote error"):
-        rustray.get(fail.remote("remote error"), timeout=30)
+        rustray.get(fail.remote("remote error"), timeout=WAIT_S)
 
 
 def test_nested_tasks_on_another_node_and_refs_in_their_results(cluster):
@@ -102,30 +102,30 @@ def test_nested_tasks_on_another_node_and_refs_in_their_results(cluster):
         return {"sum": sum(float(rustray.get(ref).sum()) for ref in refs), "refs": own}
 
     given = [rustray.put(np.ones(300_000)) for _ in range(3)]
-    answer = rustray.get(outer.options(**on(other)).remote(given, here.name), timeout=30)
+    answer = rustray.get(outer.options(**on(other)).remote(given, here.name), timeout=WAIT_S)
     assert answer["sum"] == 900_000
-    assert [float(array.mean()) for array in rustray.get(answer["refs"], timeout=30)] == [0, 1, 2]
+    assert [float(array.mean()) for array in rustray.get(answer["refs"], timeout=WAIT_S)] == [0, 1, 2]
 
 
 def test_an_actor_is_called_from_all_nodes(cluster):
     here, other = cluster.nodes
     counter = Counter.options(**on(other)).remote(10)
-    assert rustray.get(counter.node.remote(), timeout=30) == other.name
+    assert rustray.get(counter.node.remote(), timeout=WAIT_S) == other.name
 
     @rustray.remote
     def call(handle, times):
         return rustray.get([handle.inc.remote() for _ in range(times)])[-1]
 
     for node in cluster.nodes:
-        rustray.get(call.options(**on(node)).remote(counter, 50), timeout=30)
-    assert rustray.get(counter.inc.remote(), timeout=30) == 111
-    assert rustray.get([counter.inc.remote() for _ in range(500)], timeout=30)[-1] == 611
+        rustray.get(call.options(**on(node)).remote(counter, 50), timeout=WAIT_S)
+    assert rustray.get(counter.inc.remote(), timeout=WAIT_S) == 111
+    assert rustray.get([counter.inc.remote() for _ in range(500)], timeout=WAIT_S)[-1] == 611
 
 
 def test_an_actor_on_another_node_ends_with_its_last_handle(cluster):
     other = cluster.nodes[1]
     counter = Counter.options(**on(other)).remote()
-    pid = rustray.get(counter.pid.remote(), timeout=30)
+    pid = rustray.get(counter.pid.remote(), timeout=WAIT_S)
     del counter
     eventually(lambda: not psutil.pid_exists(pid))
 
@@ -137,7 +137,7 @@ def test_output_from_another_node_appears_in_the_driver(cluster, capfd):
     def speak():
         print("hello from the other node")
 
-    rustray.get(speak.remote(), timeout=30)
+    rustray.get(speak.remote(), timeout=WAIT_S)
     eventually(lambda: "hello from the other node" in capfd.readouterr().out)
 
 
@@ -165,7 +165,7 @@ def test_a_worker_that_dies_on_another_node_raises_an_error(cluster):
         os.kill(os.getpid(), 9)
 
     with pytest.raises(errors.WorkerCrashedError, match="SIGKILL"):
-        rustray.get(die.remote(), timeout=30)
+        rustray.get(die.remote(), timeout=WAIT_S)
 
 
 def test_two_drivers_share_the_cluster(cluster):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Awaitable, Callable, Iterator
 from http.cookies import SimpleCookie
 from pathlib import Path
@@ -9,11 +10,14 @@ from typing import Any
 
 import pytest
 from pytest_jupyter.jupyter_server import *  # noqa: F403  (fixtures; some run for every test, so the import is only here)
+from pytest_jupyter.jupyter_server import jp_fetch as jupyter_fetch  # noqa: F401  (a fixture)
 from tornado.httpclient import HTTPResponse
 
 import rustray
 from rustray import clusters
 from rustray.clusters import Cluster
+from rustray.wire.messages.queries import ClusterSamples
+from tests.support import WAIT_S, eventually
 
 NAME = "shown"
 
@@ -35,6 +39,8 @@ def runtime_folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 def cluster(runtime_folder: Path) -> Iterator[Cluster]:
     """A small cluster for tests that do not change it."""
     cluster = clusters.start(NAME, num_cpus=1)
+    with cluster.contact() as contact:
+        eventually(lambda: contact.query(ClusterSamples()))
     yield cluster
     cluster.stop()
 
@@ -53,7 +59,16 @@ def jp_runtime_dir(runtime_folder: Path) -> Path:
 
 @pytest.fixture
 def jp_server_config() -> dict[str, Any]:
-    return {"ServerApp": {"jpserver_extensions": {"rustray_jupyter": True}}}
+    return {
+        "ServerApp": {"jpserver_extensions": {"rustray_jupyter": True}},
+        "RustRayExtension": {"query_timeout": WAIT_S},
+    }
+
+
+@pytest.fixture
+def jp_fetch(jupyter_fetch: Fetch) -> Fetch:  # noqa: F811
+    """Jupyter's fixture, with more time for a request than its 20 s."""
+    return functools.partial(jupyter_fetch, request_timeout=2 * WAIT_S)
 
 
 @pytest.fixture
@@ -65,6 +80,7 @@ def bare_fetch(http_server_client: Any, jp_base_url: str) -> Fetch:
             jp_base_url + path.lstrip("/"),
             follow_redirects=False,
             raise_error=False,
+            request_timeout=2 * WAIT_S,
             allow_nonstandard_methods=True,
             **options,
         )

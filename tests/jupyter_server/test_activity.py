@@ -11,6 +11,7 @@ import pytest
 
 from rustray.errors import SessionError
 from rustray.wire.messages.queries import ClusterSamples
+from tests.support import WAIT_S
 
 
 @pytest.fixture
@@ -35,7 +36,7 @@ class Answers:
         self._queried.add(cluster)
         if len(self._queried) == len(self._answers):
             self._all.set()
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(WAIT_S):
             await self._all.wait()
         answer = self._answers[cluster]
         if isinstance(answer, Exception):

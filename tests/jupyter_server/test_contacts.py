@@ -13,6 +13,7 @@ import pytest
 from rustray.errors import ClusterStartError, SessionError
 from rustray.wire.messages.queries import ClusterSamples, ListNodes
 from rustray_jupyter.clusters import THREADS, Contacts
+from tests.support import WAIT_S
 
 
 class Fake:
@@ -43,7 +44,7 @@ class Connections:
 
 async def test_queries_share_a_connection() -> None:
     opened = Connections()
-    contacts = Contacts(opened.open, timeout=5, idle=60)
+    contacts = Contacts(opened.open, timeout=WAIT_S, idle=60)
     assert not opened.made
     assert await contacts.query("a", ListNodes()) == ListNodes()
     assert await contacts.query("a", ClusterSamples(1.0)) == ClusterSamples(1.0)
@@ -54,7 +55,7 @@ async def test_queries_share_a_connection() -> None:
 
 async def test_broken_connection_is_replaced() -> None:
     opened = Connections()
-    contacts = Contacts(opened.open, timeout=5, idle=60)
+    contacts = Contacts(opened.open, timeout=WAIT_S, idle=60)
     await contacts.query("a", ListNodes())
     opened.made[0].alive = False
     await contacts.query("a", ListNodes())
@@ -64,7 +65,7 @@ async def test_broken_connection_is_replaced() -> None:
 
 async def test_idle_connection_is_closed() -> None:
     opened = Connections()
-    contacts = Contacts(opened.open, timeout=5, idle=0)
+    contacts = Contacts(opened.open, timeout=WAIT_S, idle=0)
     await contacts.query("a", ListNodes())
     time.sleep(0.001)  # the idle time must be greater than zero
     await contacts.close_idle()
@@ -73,7 +74,7 @@ async def test_idle_connection_is_closed() -> None:
 
 async def test_recently_used_connection_stays_open() -> None:
     opened = Connections()
-    contacts = Contacts(opened.open, timeout=5, idle=60)
+    contacts = Contacts(opened.open, timeout=WAIT_S, idle=60)
     await contacts.query("a", ListNodes())
     await contacts.close_idle()
     assert contacts.open == ["a"] and opened.made[0].alive
@@ -82,12 +83,12 @@ async def test_recently_used_connection_stays_open() -> None:
 
 async def test_silent_cluster_does_not_delay_others() -> None:
     released = threading.Event()
-    opened = {"hangs": Connections(lambda *_query: released.wait(20)), "answers": Connections()}
+    opened = {"hangs": Connections(lambda *_query: released.wait(2 * WAIT_S)), "answers": Connections()}
     contacts = Contacts(lambda cluster: opened[cluster].open(cluster), timeout=0.05, idle=60)
     for _ in range(5):
         with pytest.raises(SessionError, match="'hangs' did not respond within 0.05 s"):
             await contacts.query("hangs", ListNodes())
-    contacts._timeout = 10  # shorter than the hanging queries, and enough on a busy machine
+    contacts._timeout = WAIT_S  # shorter than the hanging queries
     assert await contacts.query("answers", ListNodes()) == ListNodes()
     released.set()
     await contacts.close()
@@ -102,7 +103,7 @@ async def test_next_query_retries_after_a_connection_error() -> None:
             raise answer
         return answer  # type: ignore[no-any-return]
 
-    contacts = Contacts(connect, timeout=5, idle=60)
+    contacts = Contacts(connect, timeout=WAIT_S, idle=60)
     with pytest.raises(ClusterStartError):
         await contacts.query("a", ListNodes())
     assert await contacts.query("a", ListNodes()) == ListNodes()
@@ -111,7 +112,7 @@ async def test_next_query_retries_after_a_connection_error() -> None:
 
 async def test_no_connection_is_opened_after_close() -> None:
     opened = Connections()
-    contacts = Contacts(opened.open, timeout=5, idle=60)
+    contacts = Contacts(opened.open, timeout=WAIT_S, idle=60)
     await contacts.close()
     with pytest.raises(SessionError):
         await contacts.query("a", ListNodes())
@@ -124,12 +125,12 @@ async def test_queued_query_opens_no_connection_after_close() -> None:
 
     def connect(cluster: str) -> Fake:
         started.set()
-        assert released.wait(20)
+        assert released.wait(WAIT_S)
         return opened.open(cluster)
 
-    contacts = Contacts(connect, timeout=20, idle=60)
+    contacts = Contacts(connect, timeout=WAIT_S, idle=60)
     waiting = [asyncio.create_task(contacts.query("a", ListNodes())) for _ in range(THREADS + 2)]
-    await asyncio.to_thread(started.wait, 20)
+    await asyncio.to_thread(started.wait, WAIT_S)
     closing = asyncio.create_task(contacts.close())
     while contacts.open:
         await asyncio.sleep(0)
@@ -146,13 +147,13 @@ async def test_connection_with_a_running_query_is_not_idle() -> None:
 
     def answer(*_query: Any) -> str:
         started.set()
-        assert released.wait(20)
+        assert released.wait(WAIT_S)
         return "late"
 
     opened = Connections(answer)
-    contacts = Contacts(opened.open, timeout=20, idle=0)
+    contacts = Contacts(opened.open, timeout=WAIT_S, idle=0)
     waiting = asyncio.create_task(contacts.query("a", ListNodes()))
-    await asyncio.to_thread(started.wait, 20)
+    await asyncio.to_thread(started.wait, WAIT_S)
     await contacts.close_idle()
     assert contacts.open == ["a"]
     released.set()

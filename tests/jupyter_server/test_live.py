@@ -11,6 +11,7 @@ import pytest
 
 from rustray.errors import SessionError
 from rustray_jupyter.live import Live
+from tests.support import WAIT_S
 
 LOG = logging.getLogger(__name__)
 
@@ -55,7 +56,7 @@ class Source:
 
 
 async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(WAIT_S):
         while not condition():
             await asyncio.sleep(0)
 

@@ -13,6 +13,7 @@ from tornado.httpclient import HTTPClientError
 import rustray
 from rustray.dashboard import PANELS
 from rustray_jupyter.live import CLUSTER_STOPPED
+from tests.support import WAIT_S
 
 from .conftest import NAME
 
@@ -25,7 +26,7 @@ def live(name: str) -> tuple[str, ...]:
 
 
 async def message(socket: Any) -> Any:
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(WAIT_S):
         text = await socket.read_message()
     assert text is not None, f"closed with {socket.close_code}: {socket.close_reason}"
     return json.loads(text)
@@ -38,7 +39,7 @@ async def test_live_data_is_updated(jp_ws_fetch: Connect, session: None) -> None
 
     socket = await jp_ws_fetch(*live(NAME), params={"panels": "resources"})
     seen: list[tuple[float, float]] = []
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(WAIT_S):
         while len([rate for _time, rate in seen if rate > 0]) < 2:
             rustray.get([quick.remote() for _ in range(200)])
             columns = (await message(socket))["resources"]["samples"]
@@ -57,7 +58,7 @@ async def test_all_panels_have_tables(jp_ws_fetch: Connect, session: None) -> No
 
     rustray.get([named.remote() for _ in range(20)])
     socket = await jp_ws_fetch(*live(NAME), params={"panels": ",".join(PANELS)})
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(WAIT_S):
         while True:
             tables = await message(socket)
             assert list(tables) == list(PANELS)
@@ -84,7 +85,7 @@ async def test_queries_stop_after_the_page_is_closed(jp_ws_fetch: Connect, jp_se
     await message(socket)
     assert extension.live.watched == [NAME]
     socket.close()
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(WAIT_S):
         while extension.live.watched:
             await asyncio.sleep(0.05)
 
@@ -94,7 +95,7 @@ async def test_websocket_is_closed_with_a_reason_when_the_cluster_stops(jp_ws_fe
     socket = await jp_ws_fetch(*live("brief"), params={"panels": "resources"})
     await message(socket)
     await asyncio.to_thread(cluster.stop)
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(WAIT_S):
         while await socket.read_message() is not None:
             pass
     assert socket.close_code == CLUSTER_STOPPED and "'brief'" in socket.close_reason

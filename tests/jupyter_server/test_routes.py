@@ -97,7 +97,9 @@ async def test_heads_tasks_and_objects_are_rows(jp_fetch: Fetch, cluster: Cluste
     rustray.get(seen.remote())
     (head,) = value(await jp_fetch(*API, NAME, "heads"))
     assert (head["address"], head["state"]) == (cluster.address, "leader")
-    (store,) = value(await jp_fetch(*API, NAME, "objects"))
+    while not (stores := value(await jp_fetch(*API, NAME, "objects"))):
+        pass  # the head leaves out a node that answers late
+    (store,) = stores
     assert store["used"] >= 1_000_000 and isinstance(value(await jp_fetch(*API, NAME, "tasks")), list)
     del ref
 
@@ -155,7 +157,7 @@ async def test_logs_are_text(jp_fetch: Fetch, cluster: Cluster) -> None:
 
 async def test_cluster_is_started_scaled_and_stopped(jp_fetch: Fetch) -> None:
     options = json.dumps({"name": "made", "num_cpus": 1, "heads": 1, "nodes": 1})
-    asked = [jp_fetch(*API, method="POST", body=options, request_timeout=60) for _ in range(2)]  # at once
+    asked = [jp_fetch(*API, method="POST", body=options) for _ in range(2)]  # at once
     made, refused = sorted(
         await asyncio.gather(*asked, return_exceptions=True), key=lambda answer: isinstance(answer, Exception)
     )
@@ -163,7 +165,7 @@ async def test_cluster_is_started_scaled_and_stopped(jp_fetch: Fetch) -> None:
     assert value(made)["name"] == "made"
     assert [cluster.name for cluster in clusters.list()] == [NAME, "made"]
 
-    scaled = await jp_fetch(*API, "made", "scale", method="POST", body='{"nodes": 2}', request_timeout=60)
+    scaled = await jp_fetch(*API, "made", "scale", method="POST", body='{"nodes": 2}')
     assert value(scaled)["nodes"] == 2
     assert len(value(await jp_fetch(*API, "made", "nodes"))) == 2
 
@@ -173,7 +175,7 @@ async def test_cluster_is_started_scaled_and_stopped(jp_fetch: Fetch) -> None:
     code, taken = await error_of(jp_fetch(*API, method="POST", body='{"name": "made"}'))
     assert code == 409 and taken["reason"] == "NameTakenError"
 
-    stopped = await jp_fetch(*API, "made", method="DELETE", request_timeout=60)
+    stopped = await jp_fetch(*API, "made", method="DELETE")
     assert stopped.code == 204 and not stopped.body
     assert [cluster.name for cluster in clusters.list()] == [NAME]
     code, _gone = await error_of(jp_fetch(*API, "made"))

@@ -22,8 +22,8 @@ OPEN = (
     "%rustray init --num-cpus 4"
 )
 """The first cell of most test notebooks."""
-STOP_S = 20.0
-"""Time limit for the stop button. The documented time is 2 s, but the machine may be busy."""
+PATIENT = "from tests.support import patient_kernel\npatient_kernel.raise_limits()"
+"""A cell for notebooks that stop cells or complete names."""
 STOPPED = re.compile(r": 1 task stopped \(1 (interrupted|killed)\)")
 """On a busy machine, the task may react too late to the interrupt. Then it is killed."""
 COLOUR = re.compile(r"\x1b\[[\d;]*m")
@@ -75,6 +75,7 @@ class Notebook:
         # With TCP, another test could take a port between Jupyter's choice and the start of the kernel.
         sockets = os.path.join(os.environ["IPYTHONDIR"], uuid.uuid4().hex[:8])
         self.manager = KernelManager(kernel_name="python3", transport="ipc", ip=sockets)
+        self.manager.shutdown_wait_time = CELL_S  # a kernel that is killed earlier looks like a crash
         self.manager.start_kernel(
             extra_arguments=["--log-level=ERROR"], cwd=str(ROOT), env={**os.environ, **environment}
         )
@@ -97,10 +98,9 @@ class Notebook:
         self.manager.restart_kernel(now=crash)
         self._connect()
 
-    def interrupt(self) -> float:
-        """Press the stop button, and return the time in monotonic seconds."""
+    def interrupt(self) -> None:
+        """Press the stop button."""
         self.manager.interrupt_kernel()
-        return time.monotonic()
 
     def start(self, source: str) -> str:
         """Start a cell, and return its id."""

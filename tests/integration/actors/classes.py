@@ -98,7 +98,7 @@ class Keeper:
 class Async:
     def __init__(self) -> None:
         self.log: list[str] = []
-        self.event: Any = None
+        self.barrier: asyncio.Barrier | None = None
 
     async def nap(self, seconds: float, value: Any = None, begun: Path | None = None) -> Any:
         if begun is not None:
@@ -108,6 +108,12 @@ class Async:
         except asyncio.CancelledError:
             self.log.append("cancelled")
             raise
+        return value
+
+    async def meet(self, count: int, value: Any) -> Any:
+        """Return the value when `count` calls run at the same time."""
+        self.barrier = self.barrier or asyncio.Barrier(count)
+        await self.barrier.wait()
         return value
 
     async def await_refs(self, refs: list[Any]) -> Any:

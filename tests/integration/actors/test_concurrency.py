@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,7 +13,7 @@ import pytest
 import rustray
 from rustray.errors import OptionError, TaskCancelledError
 from tests.integration.actors.classes import Async, Counter, add_ten
-from tests.support import Gate, eventually, ticks
+from tests.support import WAIT_S, Gate, eventually, ticks
 
 
 def test_calls_run_in_several_threads() -> None:
@@ -24,7 +23,7 @@ def test_calls_run_in_several_threads() -> None:
             self.barrier = threading.Barrier(4)
 
         def meet(self, x: int) -> int:
-            self.barrier.wait(10)
+            self.barrier.wait(WAIT_S)
             return x
 
         def nested(self, x: int) -> int:
@@ -41,9 +40,7 @@ def test_calls_run_in_several_threads() -> None:
 
 def test_calls_run_in_coroutines() -> None:
     actor = Async.remote()
-    start = time.monotonic()
-    assert rustray.get([actor.nap.remote(0.2, i) for i in range(1000)]) == list(range(1000))
-    assert time.monotonic() - start < 20  # one after another, the calls would take 200 s
+    assert rustray.get([actor.meet.remote(1000, i) for i in range(1000)]) == list(range(1000))
     refs = [rustray.put(1), Counter.remote().add.remote()]
     assert rustray.get(actor.await_refs.remote(refs)) == [1, [1, 1]]
     assert [rustray.get(ref) for ref in actor.count.remote(4)] == [0, 1, 2, 3]
@@ -64,7 +61,7 @@ def test_calls_run_in_the_threads_of_their_concurrency_group() -> None:
 
         @rustray.method(concurrency_group="io")
         def meet(self) -> str:
-            self.barrier.wait(10)
+            self.barrier.wait(WAIT_S)
             return threading.current_thread().name
 
         def own(self) -> str:

@@ -17,9 +17,7 @@ from rustray.actor import exit_actor
 from rustray.errors import ActorDiedError, ActorUnavailableError, TaskCancelledError
 from rustray.util import list_named_actors
 from rustray.worker.process import Worker
-from tests.support import Gate, eventually
-
-TIMEOUT = 30.0
+from tests.support import WAIT_S, Gate, eventually
 
 
 @rustray.remote(num_cpus=0)
@@ -37,18 +35,18 @@ def test_get_raises_at_the_first_failure(tmp_path: Path) -> None:
     gate = Gate(tmp_path / "gate")
     running = late.remote(gate)
     with pytest.raises(KeyError):
-        rustray.get([running, fail.remote()], timeout=TIMEOUT)
+        rustray.get([running, fail.remote()], timeout=WAIT_S)
     failed = fail.remote()
     rustray.wait([failed])
     with pytest.raises(KeyError):
-        rustray.get([running, failed], timeout=TIMEOUT)
+        rustray.get([running, failed], timeout=WAIT_S)
 
     @rustray.remote(num_cpus=0)
     def nested(refs: list[Any]) -> Any:
-        return rustray.get([*refs, fail.remote()], timeout=TIMEOUT)
+        return rustray.get([*refs, fail.remote()], timeout=WAIT_S)
 
     with pytest.raises(KeyError):
-        rustray.get(nested.remote([running]), timeout=TIMEOUT)
+        rustray.get(nested.remote([running]), timeout=WAIT_S)
     gate.open()
     assert rustray.get([running, late.remote(gate, 2)]) == [None, 2]
 
@@ -72,15 +70,15 @@ def test_calls_without_their_arguments_delay_no_concurrent_calls(cls: type, tmp_
     actor = rustray.remote(concurrency_groups={"other": 1}, max_concurrency=2)(cls).remote()
     waiting = [actor.echo.remote(late.remote(gate, 1)), actor.other.remote(late.remote(gate, 2))]
     cancelled, failed = actor.echo.remote(late.remote(gate)), actor.echo.remote(fail.remote())
-    assert rustray.get([actor.echo.remote(3), actor.other.remote(4)], timeout=TIMEOUT) == [3, 4]
+    assert rustray.get([actor.echo.remote(3), actor.other.remote(4)], timeout=WAIT_S) == [3, 4]
     rustray.cancel(cancelled)
     with pytest.raises(TaskCancelledError):
-        rustray.get(cancelled, timeout=TIMEOUT)
+        rustray.get(cancelled, timeout=WAIT_S)
     with pytest.raises(KeyError):
-        rustray.get(failed, timeout=TIMEOUT)
+        rustray.get(failed, timeout=WAIT_S)
     del actor  # the waiting calls keep the actor alive
     gate.open()
-    assert rustray.get(waiting, timeout=TIMEOUT) == [1, 2]
+    assert rustray.get(waiting, timeout=WAIT_S) == [1, 2]
 
 
 def test_calls_of_an_ordered_actor_wait_for_earlier_calls(tmp_path: Path) -> None:
@@ -88,7 +86,7 @@ def test_calls_of_an_ordered_actor_wait_for_earlier_calls(tmp_path: Path) -> Non
     cls = rustray.remote(type("Plain", (), {"echo": Echo.echo}))
     ordered, unordered = cls.remote(), cls.options(allow_out_of_order_execution=True).remote()
     refs = [actor.echo.remote(x) for actor in (ordered, unordered) for x in (late.remote(gate, 1), 2)]
-    assert rustray.get(refs[3], timeout=TIMEOUT) == 2
+    assert rustray.get(refs[3], timeout=WAIT_S) == 2
     assert rustray.wait(refs[:3], timeout=0.3)[0] == []
     gate.open()
     assert rustray.get(refs) == [1, 2, 1, 2]
@@ -108,17 +106,17 @@ def test_only_the_handles_of_the_creator_keep_a_named_actor_alive(tmp_path: Path
     made = cls.options(name="weak").remote()
     found = rustray.get_actor("weak")
     same = cls.options(name="weak", get_if_exists=True).remote()
-    assert rustray.get(call.remote([made, found, same]), timeout=TIMEOUT) == [1, 1, 1]
+    assert rustray.get(call.remote([made, found, same]), timeout=WAIT_S) == [1, 1, 1]
     del same
-    assert rustray.get([found.echo.remote(2), made.echo.remote(3)], timeout=TIMEOUT) == [2, 3]
+    assert rustray.get([found.echo.remote(2), made.echo.remote(3)], timeout=WAIT_S) == [2, 3]
     running = made.hold.remote()
     gate.wait_for_waiters()
     del made  # the running call still counts
     gate.open()
-    rustray.get(running, timeout=TIMEOUT)
+    rustray.get(running, timeout=WAIT_S)
     eventually(lambda: "weak" not in list_named_actors())
     with pytest.raises(ActorDiedError):
-        rustray.get(found.echo.remote(4), timeout=TIMEOUT)
+        rustray.get(found.echo.remote(4), timeout=WAIT_S)
 
 
 def test_a_blocked_concurrency_group_delays_no_other_group(tmp_path: Path) -> None:
@@ -142,10 +140,10 @@ def test_a_blocked_concurrency_group_delays_no_other_group(tmp_path: Path) -> No
     blocked = actor.block.remote(gate)
     gate.wait_for_waiters()
     waiting = actor.block.remote(gate)
-    rustray.get(actor.default.remote(), timeout=TIMEOUT)  # the worker has received the waiting call
+    rustray.get(actor.default.remote(), timeout=WAIT_S)  # the worker has received the waiting call
     rustray.cancel(waiting)
     # The worker receives these calls after the cancellation.
-    names = rustray.get([actor.quick.remote(), actor.default.remote()], timeout=TIMEOUT)
+    names = rustray.get([actor.quick.remote(), actor.default.remote()], timeout=WAIT_S)
     gate.open()
     assert len({*names, rustray.get(blocked)}) == 3
     with pytest.raises(TaskCancelledError):
@@ -178,9 +176,9 @@ def test_a_retried_call_runs_before_the_calls_that_need_its_result() -> None:
 
     flaky = Flaky.remote()
     call = flaky.fails_once.options(retry_exceptions=True)
-    assert rustray.get(call.remote(call.remote(call.remote("x"))), timeout=TIMEOUT) == "x"
-    assert rustray.get(list(flaky.items.remote()), timeout=TIMEOUT) == [1, 2]
-    assert rustray.get(flaky.two.remote(), timeout=TIMEOUT) == [1, 2]
+    assert rustray.get(call.remote(call.remote(call.remote("x"))), timeout=WAIT_S) == "x"
+    assert rustray.get(list(flaky.items.remote()), timeout=WAIT_S) == [1, 2]
+    assert rustray.get(flaky.two.remote(), timeout=WAIT_S) == [1, 2]
 
 
 def test_calls_of_a_restarting_actor_fail_or_wait(tmp_path: Path) -> None:
@@ -202,16 +200,16 @@ def test_calls_of_a_restarting_actor_fail_or_wait(tmp_path: Path) -> None:
     rustray.kill(actor, no_restart=False)
     for ref in sent:
         with pytest.raises(ActorUnavailableError):
-            rustray.get(ref, timeout=TIMEOUT)
+            rustray.get(ref, timeout=WAIT_S)
     gate.wait_for_waiters()
     with pytest.raises(ActorUnavailableError, match="restarting"):
-        rustray.get(actor.work.remote(), timeout=TIMEOUT)
+        rustray.get(actor.work.remote(), timeout=WAIT_S)
     waits = actor.work.options(max_task_retries=1).remote()
     rustray.kill(actor, no_restart=False)  # during the constructor
     gate.wait_for_waiters(2)
     gate.open()
-    assert rustray.get(waits, timeout=TIMEOUT) == "done"
-    assert rustray.get(actor.work.remote(), timeout=TIMEOUT) == "done"
+    assert rustray.get(waits, timeout=WAIT_S) == "done"
+    assert rustray.get(actor.work.remote(), timeout=WAIT_S) == "done"
 
 
 def test_an_actor_that_is_killed_before_it_starts_can_restart() -> None:
@@ -219,9 +217,9 @@ def test_an_actor_that_is_killed_before_it_starts_can_restart() -> None:
     actors = [cls.options(concurrency_groups={"other": 1}).remote() for cls in (one, none)]
     for actor in actors:
         rustray.kill(actor, no_restart=False)
-    assert rustray.get(actors[0].echo.options(max_task_retries=1).remote(1), timeout=TIMEOUT) == 1
+    assert rustray.get(actors[0].echo.options(max_task_retries=1).remote(1), timeout=WAIT_S) == 1
     with pytest.raises(ActorDiedError):
-        rustray.get(actors[1].echo.options(max_task_retries=1).remote(1), timeout=TIMEOUT)
+        rustray.get(actors[1].echo.options(max_task_retries=1).remote(1), timeout=WAIT_S)
 
 
 @pytest.mark.parametrize("way", ["method", "coroutine", "thread"])
@@ -249,14 +247,14 @@ def test_exit_actor_ends_the_actor_from_anywhere(way: str) -> None:
     if way == "method":
         actor.endless.remote()
         with pytest.raises(ActorDiedError, match="exit_actor"):
-            rustray.get(actor.end.remote(), timeout=TIMEOUT)
+            rustray.get(actor.end.remote(), timeout=WAIT_S)
         rustray.kill(actor)
         return
-    rustray.get(actor.start.remote(), timeout=TIMEOUT)
+    rustray.get(actor.start.remote(), timeout=WAIT_S)
 
     def is_dead() -> bool:
         try:
-            rustray.get(actor.ping.remote(), timeout=TIMEOUT)
+            rustray.get(actor.ping.remote(), timeout=WAIT_S)
         except ActorDiedError:
             return True
         return False
@@ -311,7 +309,7 @@ def test_a_call_that_is_cancelled_while_its_arguments_are_read_does_not_run(
     eventually(gate.path.exists)
     rustray.cancel(ref)
     with pytest.raises(TaskCancelledError):
-        rustray.get(ref, timeout=TIMEOUT)
+        rustray.get(ref, timeout=WAIT_S)
     assert not ran.exists()
 
 
@@ -327,9 +325,9 @@ def test_a_process_that_has_received_a_reference_can_cancel_the_task(tmp_path: P
 
     gate = Gate(tmp_path / "gate")
     for ref in (late.remote(gate), Sleeper.remote().sleep.remote()):
-        rustray.get(stop.remote([ref]), timeout=TIMEOUT)
+        rustray.get(stop.remote([ref]), timeout=WAIT_S)
         with pytest.raises(TaskCancelledError):
-            rustray.get(ref, timeout=TIMEOUT)
+            rustray.get(ref, timeout=WAIT_S)
 
 
 def test_an_actor_does_not_take_the_last_slot_of_waiting_tasks(tmp_path: Path) -> None:
@@ -349,5 +347,5 @@ def test_an_actor_does_not_take_the_last_slot_of_waiting_tasks(tmp_path: Path) -
     ]
     answers = [actor.echo.remote(1) for actor in actors]
     gate.open()
-    assert rustray.get(refs, timeout=TIMEOUT) == list(range(5))
-    assert rustray.get(answers, timeout=TIMEOUT) == [1] * cpus
+    assert rustray.get(refs, timeout=WAIT_S) == list(range(5))
+    assert rustray.get(answers, timeout=WAIT_S) == [1] * cpus

@@ -8,6 +8,7 @@ import pytest
 
 import rustray
 from tests.integration.failures.tasks import CPUS
+from tests.support import WAIT_S
 
 
 @rustray.remote
@@ -25,4 +26,4 @@ def cluster() -> Iterator[None]:
 @pytest.fixture(autouse=True)
 def cluster_still_works(cluster: None) -> Iterator[None]:
     yield
-    assert rustray.get(alive.remote(), timeout=20) == "alive"
+    assert rustray.get(alive.remote(), timeout=WAIT_S) == "alive"

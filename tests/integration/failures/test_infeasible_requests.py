@@ -12,6 +12,7 @@ import rustray
 from rustray import exceptions as errors
 from rustray.client.session import current
 from rustray.wire.messages.queries import StoreStats
+from tests.support import WAIT_S
 
 
 def test_the_error_of_an_infeasible_task_names_the_missing_resource():
@@ -58,14 +59,14 @@ def test_an_invalid_request_is_an_error_and_the_session_continues():
         vars(bad)["_options"] = dataclasses.replace(bad._options, num_gpus=1.5)
     for _again in range(2):
         with pytest.raises(errors.InfeasibleError, match="whole number"):
-            rustray.get(f_bad.remote(), timeout=20)
+            rustray.get(f_bad.remote(), timeout=WAIT_S)
     with pytest.raises(errors.SessionError, match="whole number"):
-        rustray.get(unnamed.remote().get.remote(), timeout=20)
+        rustray.get(unnamed.remote().get.remote(), timeout=WAIT_S)
     with pytest.raises(errors.SessionError, match="whole number"):
         named.remote()
     with pytest.raises(errors.SessionError):
         current().requests.query(StoreStats("no", "arguments"))
-    assert rustray.get(Counter.options(name="refused").remote().get.remote(), timeout=20) == 1
+    assert rustray.get(Counter.options(name="refused").remote().get.remote(), timeout=WAIT_S) == 1
 
 
 def test_a_refused_field_does_not_end_the_session():
@@ -76,8 +77,8 @@ def test_a_refused_field_does_not_end_the_session():
     # The name of this class is an instance of a subclass of `str`.
     unusual = type(np.str_("Counter"), (), {"get": lambda self: 1})
     with pytest.raises(errors.RayError):
-        rustray.get(rustray.remote(unusual).remote().get.remote(), timeout=20)
-    assert rustray.get(f.remote(), timeout=20) == 1
+        rustray.get(rustray.remote(unusual).remote().get.remote(), timeout=WAIT_S)
+    assert rustray.get(f.remote(), timeout=WAIT_S) == 1
 
 
 def test_folders_in_the_module_path_may_be_path_objects(monkeypatch, tmp_path):
@@ -86,4 +87,4 @@ def test_folders_in_the_module_path_may_be_path_objects(monkeypatch, tmp_path):
         return 1
 
     monkeypatch.setattr(sys, "path", [*sys.path, tmp_path])
-    assert [rustray.get(f.remote(), timeout=20) for _ in range(2)] == [1, 1]
+    assert [rustray.get(f.remote(), timeout=WAIT_S) for _ in range(2)] == [1, 1]

@@ -34,7 +34,7 @@ def test_a_worker_runs_other_tasks_while_an_old_thread_waits_in_get(tmp_path):
 
     never = Never.remote()
     pids = rustray.get([leave.remote([never.end.remote()]) for _ in range(CPUS)], timeout=60)
-    assert set(pids) & set(rustray.get([pid.remote() for _ in range(20)], timeout=60))
+    eventually(lambda: set(pids) & set(rustray.get([pid.remote() for _ in range(20)], timeout=60)))
     del never
 
 

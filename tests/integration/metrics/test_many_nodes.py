@@ -20,13 +20,14 @@ from rustray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 from rustray.wire.messages import queries
 from tests.integration.metrics import work
 from tests.integration.metrics.work import query
-from tests.support import eventually
+from tests.support import WAIT_S, eventually
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     with Cluster(heads=3, nodes=2, num_cpus=2) as cluster:
         rustray.init(cluster.address)
+        eventually(lambda: len(query(queries.NodeSamples())) == 2)
         yield cluster
         rustray.shutdown()
 
@@ -91,14 +92,15 @@ def test_round_trip_times_and_traffic_between_nodes(kept: list[Any]) -> None:
         return rows if there and any(row["bytes_per_s"] for row in rows.values()) else None
 
     rows = eventually(links)
-    assert all(0 <= row["rtt_s"] < 5 for row in rows.values())
+    assert all(0 <= row["rtt_s"] < WAIT_S for row in rows.values())
     assert sum(row["from"] == leader and ":" in row["to"] for row in rows.values()) == 2, (
         "the leader has no connections to both other heads"
     )
 
 
 def test_metrics_of_objects(kept: list[Any]) -> None:
-    rows = query(queries.ListObjects())
+    # The head leaves out a node that answers late.
+    rows = eventually(lambda: len(rows := query(queries.ListObjects())) == 2 and rows)
     assert {row["node"] for row in rows} == set(query(queries.NodeSamples()))
     ids = {at["id"] for row in rows for at in row["objects"]}
     assert kept[1].hex() in ids

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import time
 from collections.abc import Iterator
@@ -25,6 +26,11 @@ def kept() -> Iterator[list[Any]]:
     rustray.shutdown()
 
 
+def events_of(ref: rustray.ObjectRef[Any], kind: str, cursor: int = 0) -> list[Any]:
+    """Return the events of one task. Reports about earlier tasks may arrive at any time."""
+    return [event for event in query(queries.ListTaskEvents(cursor))[kind] if event[-1] == ref.task_id()]
+
+
 def test_metrics_of_functions(kept: list[Any]) -> None:
     work.check_functions(work.measured())
 
@@ -38,8 +44,8 @@ def test_task_events_have_the_time_node_and_outcome(kept: list[Any]) -> None:
     cursor = query(queries.ListTaskEvents(0))["next"]
     ref = work.slow.remote()
     rustray.get(ref)
-    ((*_rest, function, outcome, task),) = eventually(lambda: query(queries.ListTaskEvents(cursor))["events"])
-    assert (function, outcome, task) == ("slow", "ok", ref.task_id())
+    ((*_rest, function, outcome, _task),) = eventually(lambda: events_of(ref, "events", cursor))
+    assert (function, outcome) == ("slow", "ok")
 
 
 def test_running_tasks_are_reported_before_their_end(kept: list[Any], tmp_path: Path) -> None:
@@ -50,9 +56,9 @@ def test_running_tasks_are_reported_before_their_end(kept: list[Any], tmp_path: 
         gate.wait()
 
     ref = held.remote(gate)
-    ((since, node, pid, function, task),) = eventually(lambda: query(queries.ListTaskEvents(0))["running"])
+    ((since, node, pid, function, task),) = eventually(lambda: events_of(ref, "running"))
     assert abs(time.time() - since) < 60 and node == query(queries.ListNodes())[0]["name"] and pid > 0
-    assert function.endswith("held") and task == ref.task_id()
+    assert function.endswith("held")
     gate.open()
     rustray.get(ref)
     answer: dict[str, Any] = {}
@@ -113,16 +119,15 @@ def test_run_times_do_not_include_cancelled_tasks(kept: list[Any], tmp_path: Pat
 
 
 def test_samples_of_the_cluster_and_of_its_node(kept: list[Any]) -> None:
+    def count_tasks(samples: list[Any]) -> float:
+        pairs = [(one, other) for one, other in itertools.pairwise(samples) if other["time"] > began]
+        return sum(other["tasks_per_s"] * (other["time"] - one["time"]) for one, other in pairs)
+
     began = time.time()
-    refs = [work.quick.remote() for _ in range(2000)]
-    rustray.get(refs)
-    eventually(lambda: any(sample["tasks_per_s"] > 100 for sample in query(queries.ClusterSamples(began))))
+    rustray.get([work.quick.remote() for _ in range(2000)])
+    eventually(lambda: count_tasks(query(queries.ClusterSamples())) > 1000)
     (name,) = query(queries.NodeSamples())
-
-    def ran() -> bool:
-        return any(sample["tasks_per_s"] > 100 for sample in query(queries.NodeSamples(began))[name])
-
-    eventually(ran)
+    eventually(lambda: count_tasks(query(queries.NodeSamples())[name]) > 1000)
     sample = query(queries.ClusterSamples())[-1]
     assert len(sample["levels"]) == 4 and sample["suspended"] == 0 and sample["spilled"] == 0
     assert sample["leases"] >= 1, "the actor has no lease"

@@ -73,6 +73,9 @@ def measured() -> dict[str, dict[str, Any]]:
             and rows.get("slow", {}).get("finished") == SLOW
             and rows.get("Counter.add", {}).get("finished") == 10
             and rows.get("again", {}).get("failed") == 1
+            and rows.get("bad", {}).get("failed") == 1
+            and sum(rows["slow"]["run_histogram"]["counts"]) == SLOW
+            and sum(rows["quick"]["wait_histogram"]["counts"]) == QUICK
             and rows.get("slow", {}).get("wait_p50_s") is not None
         )
         return rows if is_complete else None
@@ -86,8 +89,7 @@ def check_functions(rows: dict[str, dict[str, Any]]) -> None:
     assert SLOW_S <= slow_row["mean_s"] and slow_row["p50_s"] <= slow_row["p95_s"] <= slow_row["max_s"]
     assert 0.95 * SLOW * SLOW_CPU_S < slow_row["cpu_s"] <= SLOW * slow_row["max_s"] + 0.5
     assert 5 << 20 < slow_row["peak_memory"] < 4 << 30
-    assert sum(slow_row["run_histogram"]["counts"]) == SLOW
-    assert rows["quick"]["p50_s"] < 0.05 and sum(rows["quick"]["wait_histogram"]["counts"]) == QUICK
+    assert rows["quick"]["p50_s"] < 0.05
     assert (rows["bad"]["finished"], rows["bad"]["failed"], rows["bad"]["retried"]) == (0, 1, 0)
     assert (rows["again"]["failed"], rows["again"]["retried"]) == (1, 1)
     assert rows["Counter.add"]["failed"] == 0

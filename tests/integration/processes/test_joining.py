@@ -12,7 +12,7 @@ from rustray.clusters import certificates, processes
 from rustray.errors import AuthenticationError, ClusterStartError
 from rustray.testing import Cluster
 from tests.integration.processes.functions import names, node_settings, where
-from tests.support import Gate
+from tests.support import WAIT_S, Gate
 
 
 class TestJoining:
@@ -33,7 +33,7 @@ class TestJoining:
         refs = [where.remote(gate) for _task in range(2)]
         gate.wait_for_waiters(2)
         gate.open()
-        return set(rustray.get(refs, timeout=20))
+        return set(rustray.get(refs, timeout=WAIT_S))
 
     def test_a_node_with_a_wrong_token(self, cluster: Cluster) -> None:
         with pytest.raises(AuthenticationError, match="--token-file"):

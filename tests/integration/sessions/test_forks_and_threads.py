@@ -11,7 +11,7 @@ import numpy as np
 import rustray
 from rustray.exceptions import SessionError
 from tests.integration.sessions.functions import double
-from tests.support import Gate, eventually, run_program, threads_in_get
+from tests.support import WAIT_S, Gate, eventually, run_program, threads_in_get
 
 
 class TestFork:
@@ -99,7 +99,7 @@ class TestThreads:
             gate = Gate(tmp_path / f"gate-{again}")
             ref = held.remote(gate, "value")
             with concurrent.futures.ThreadPoolExecutor(16) as pool:
-                values = pool.map(lambda _n, ref=ref: rustray.get(ref, timeout=20), range(16))
+                values = pool.map(lambda _n, ref=ref: rustray.get(ref, timeout=WAIT_S), range(16))
                 eventually(lambda: threads_in_get() == 16)
                 gate.open()
                 assert list(values) == ["value"] * 16

@@ -14,7 +14,7 @@ from rustray.clusters import registry
 from rustray.errors import ClusterStartError
 from rustray.exceptions import SessionError
 from tests.integration.sessions.functions import double
-from tests.support import run_program
+from tests.support import WAIT_S, run_program
 
 
 class TestInit:
@@ -196,6 +196,6 @@ def test_no_session_folder_is_left(tmp_path):
             [sys.executable, str(script)],
             env={**os.environ, "RUSTRAY_RUNTIME_DIR": folder, "PYTHONPATH": os.getcwd()},
             check=True,
-            timeout=30,
+            timeout=2 * WAIT_S,
         )
         assert not os.listdir(folder)

@@ -7,7 +7,7 @@ import pytest
 
 import rustray
 from tests.integration.tasks.functions import BIG, CPUS, echo, hold, lose
-from tests.support import Gate, eventually, tick, ticks
+from tests.support import WAIT_S, Gate, eventually, tick, ticks
 
 
 class TestLineage:
@@ -188,9 +188,9 @@ class TestLineage:
         ref = make.remote(tmp_path / "runs")
         rustray.wait([ref])
         lose(ref)
-        assert rustray.get(first_of.remote(ref), timeout=30) == 2
+        assert rustray.get(first_of.remote(ref), timeout=WAIT_S) == 2
         holder = Holder.remote(ref)
-        assert rustray.get(holder.get.remote(), timeout=30) == 2
+        assert rustray.get(holder.get.remote(), timeout=WAIT_S) == 2
         lose(ref)
         rustray.kill(holder, no_restart=False)
-        assert rustray.get(holder.get.remote(), timeout=30) == 3
+        assert rustray.get(holder.get.remote(), timeout=WAIT_S) == 3

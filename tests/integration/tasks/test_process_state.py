@@ -16,6 +16,7 @@ import pytest
 import rustray
 from rustray.exceptions import TaskCancelledError
 from tests.integration.tasks.functions import CPUS
+from tests.support import WAIT_S
 
 
 @rustray.remote(num_cpus=CPUS)  # all CPUs of the cluster, so that one worker runs the tasks one after another
@@ -79,7 +80,7 @@ def test_a_task_can_be_cancelled_after_another_has_replaced_the_handler(handler,
         time.sleep(0.01)
     rustray.cancel(ref)
     with pytest.raises(TaskCancelledError):
-        rustray.get(ref, timeout=30)
+        rustray.get(ref, timeout=WAIT_S)
 
 
 class TestRandomGenerators:

@@ -13,7 +13,7 @@ import pytest
 import rustray
 from rustray.client.session import current
 from tests.integration.tasks.functions import BIG, echo
-from tests.support import Gate, eventually, tick, ticks
+from tests.support import WAIT_S, Gate, eventually, tick, ticks
 
 
 class TestStreams:
@@ -68,7 +68,7 @@ class TestStreams:
                     tick(tmp_path / "taken")
                 ends.append(ticks(tmp_path / "taken"))
 
-            await asyncio.wait_for(asyncio.gather(take(), take(), take()), 30)
+            await asyncio.wait_for(asyncio.gather(take(), take(), take()), WAIT_S)
             return ends
 
         assert asyncio.run(share()) == [4, 4, 4]
@@ -109,8 +109,8 @@ class TestStreams:
     def test_cancelling_a_stream_ends_its_task(self, tmp_path, after):
         @rustray.remote(max_retries=0)
         def endless(path):
-            tick(path)
             try:
+                tick(path)
                 while True:
                     yield b"x" * 1000
             finally:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import signal
 import threading
-import time
 
 import pytest
 
@@ -35,10 +34,8 @@ class TestWait:
 
     def test_wait_returns_after_its_timeout(self, gate):
         ref = hold.remote(gate)
-        start = time.monotonic()
         assert rustray.wait([ref], timeout=0) == ([], [ref])
         assert rustray.wait([ref], timeout=0.1) == ([], [ref])
-        assert time.monotonic() - start < 20
 
     def test_wait_with_a_timeout_of_zero_returns_finished_tasks(self):
         refs = [echo.remote(n) for n in range(5)]

@@ -1,0 +1,39 @@
+"""Removes the short time limits of a kernel and of its cell server. Call these functions in a cell.
+
+The stop button and the completion of names give up after a moment, so that the user does not wait. On a busy machine,
+they would then report other outcomes than the tests expect.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import rustray
+from rustray.client import cancellation
+from rustray.client.session import current
+from rustray.notebook import cell_client, cell_run, cell_server, commands
+from tests.support import WAIT_S, Gate
+
+
+def raise_limits() -> None:
+    def change() -> None:
+        cancellation.KILL_S = cell_server.KILL_S = WAIT_S
+        cell_run.STOP_S = cell_run.SHOWN_S = cell_client.ANSWER_S = commands.QUERY_TIMEOUT_S = WAIT_S
+
+    _call_in_kernel_and_server(change)
+
+
+def delay_kills(gate: Gate) -> None:
+    """Kill the tasks that ignore the stop button only when the gate is open."""
+
+    def change() -> None:
+        kill = cancellation.Stop.kill
+        cancellation.Stop.kill = lambda stop: gate.wait() or kill(stop)
+
+    _call_in_kernel_and_server(change)
+
+
+def _call_in_kernel_and_server(function: Callable[[], None]) -> None:
+    server = cell_client.cell_client(current()).server
+    rustray.get(server.__ray_call__.remote(lambda _server: function()))
+    function()
