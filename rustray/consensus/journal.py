@@ -95,7 +95,7 @@ class Journal:
         """Return a value that `store` has stored, or None."""
         return self._meta.get(name)
 
-    def store(self, **values: Any) -> None:
+    def store(self, **values: object) -> None:
         """Store plain values permanently. They are durable when the method returns."""
         self._meta.update(values)
         self._add_record(META, payload=marshal.dumps(self._meta, 4))

@@ -9,7 +9,7 @@ import socket
 import struct
 from collections.abc import Callable
 from hashlib import sha256
-from typing import Any, Protocol
+from typing import Protocol
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
@@ -45,7 +45,7 @@ class Connection:
         link: SecureLink,
         now: float,
         on_open: Callable[[Connection], None],
-        on_message: Callable[[Connection, Any], None],
+        on_message: Callable[[Connection, object], None],
         on_closed: Callable[[Connection, str], None],
         peer: str = "",
     ) -> None:
@@ -84,7 +84,7 @@ class Connection:
         elif self.peer and now - self._sent_at > PING_S:
             self.send({"type": "ping"})
 
-    def send(self, message: Any) -> None:
+    def send(self, message: object) -> None:
         if self.closed or not self._link.established:
             return
         self._link.send(message)
@@ -196,15 +196,15 @@ class SecureLink:
         self.established = False
         self.outgoing = bytearray(MAGIC + self._nonce if dials else b"")
 
-    def send(self, message: Any) -> None:
+    def send(self, message: object) -> None:
         """Encrypt a message of plain values and add it to `outgoing`. The link must be `established`."""
         assert self._encryption is not None
-        data = self._encryption.encrypt(_COUNTER.pack(self._frames_sent), marshal.dumps(message, 4), None)
+        data = self._encryption.encrypt(_COUNTER.pack(self._frames_sent), marshal.dumps(message, 4), None)  # type: ignore[arg-type]
         self._frames_sent += 1
         self.outgoing += _LENGTH.pack(len(data))
         self.outgoing += data
 
-    def receive(self, data: bytes) -> list[Any]:
+    def receive(self, data: bytes) -> list[object]:
         """Process received bytes. Return all messages that are complete now. Raises LinkRefused."""
         self._received += data
         if not self.established and not self._continue_handshake():
@@ -223,7 +223,7 @@ class SecureLink:
         del self._received[:start]
         return messages
 
-    def _decrypt(self, data: bytes) -> Any:
+    def _decrypt(self, data: bytes) -> object:
         assert self._decryption is not None
         try:
             plain = self._decryption.decrypt(_COUNTER.pack(self._frames_received), data, None)

@@ -80,7 +80,7 @@ class Raft(SyncObj):  # type: ignore[misc]
     def set_term(self, term: int, vote: str) -> None:
         self._SyncObj__setCurrentTerm(term, vote)
 
-    def next_index(self, node: Any) -> int:
+    def next_index(self, node: object) -> int:
         return int(self._SyncObj__raftNextIndex.get(node, 0))
 
     def match_index(self, address: str) -> int:
@@ -88,7 +88,7 @@ class Raft(SyncObj):  # type: ignore[misc]
         matches = list(self._SyncObj__raftMatchIndex.items())
         return next((int(index) for node, index in matches if node.address == address), 0)
 
-    def raise_next_index(self, node: Any, index: int) -> None:
+    def raise_next_index(self, node: object, index: int) -> None:
         if self.is_leader:
             indexes = self._SyncObj__raftNextIndex
             indexes[node] = max(indexes[node], index)

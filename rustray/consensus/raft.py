@@ -73,10 +73,10 @@ class State(NamedTuple):
     """The state after the entry `last`, for a snapshot."""
 
     last: int
-    state: dict[str, Any]
+    state: dict[str, object]
 
 
-Event = tuple[Callable[..., None], tuple[Any, ...]]
+Event = tuple[Callable[..., None], tuple[object, ...]]
 
 
 class RaftThread:
@@ -135,7 +135,7 @@ class RaftThread:
             logCompactionMinEntries=compact_entries,
         )
 
-        def make_transport(raft: Raft, _own: Any, others: Any) -> RaftTransport:
+        def make_transport(raft: Raft, _own: object, others: Any) -> RaftTransport:
             on_broadcast = partial(self._emit, replica.on_broadcast)
             self._transport = RaftTransport(
                 raft, others, self._membership, self._journal, token, bind, on_broadcast
@@ -324,7 +324,7 @@ class RaftThread:
             self._emit(self._replica.on_elected, leading)
         self.leader = raft.leader_address
 
-    def _emit(self, callback: Callable[..., None], *arguments: Any) -> None:
+    def _emit(self, callback: Callable[..., None], *arguments: object) -> None:
         self._events.append((callback, arguments))
 
     def _post_events(self) -> None:

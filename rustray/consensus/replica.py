@@ -44,7 +44,7 @@ _COMMAND_OVERHEAD = 512  # bytes of memory for each unanswered command, in addit
 
 _log = logging.getLogger(__name__)
 
-Callback = Callable[[dict[str, Any]], None]
+Callback = Callable[[dict[str, object]], None]
 
 
 class ReplicatedState(Protocol):
@@ -54,17 +54,17 @@ class ReplicatedState(Protocol):
     UPKEEP: ClassVar[Mapping[str, float]]
     """The commands that are accepted while disks are full, with the space that must remain: see `journal`."""
 
-    def apply(self, op: str, payload: Mapping[str, Any]) -> dict[str, Any]: ...
-    def to_dict(self) -> dict[str, Any]: ...
+    def apply(self, op: str, payload: Mapping[str, object]) -> dict[str, object]: ...
+    def to_dict(self) -> dict[str, object]: ...
     @classmethod
-    def from_dict(cls, content: Mapping[str, Any]) -> Self: ...
+    def from_dict(cls, content: Mapping[str, object]) -> Self: ...
 
 
 class _Pending(NamedTuple):
     deadline: float
     size: int
     callbacks: list[Callback]
-    command: tuple[str, Mapping[str, Any]]
+    command: tuple[str, Mapping[str, object]]
 
 
 class Replica:
@@ -160,9 +160,9 @@ class Replica:
 
     def heads(self) -> list[HeadRow]:
         """Return a row for each head. docs/metrics.md describes the rows. Only the leader knows all values."""
-        return [{**row, "address": grpc_address(row["address"])} for row in self._thread.heads()]
+        return [{**row, "address": grpc_address(str(row["address"]))} for row in self._thread.heads()]
 
-    def submit(self, op: str, payload: Mapping[str, Any], callback: Callback) -> None:
+    def submit(self, op: str, payload: Mapping[str, object], callback: Callback) -> None:
         """Apply a command on all heads. The loop calls `callback` once with the result, after this method returns.
 
         Parameters
@@ -196,12 +196,12 @@ class Replica:
 
     # -- open commands
 
-    def _submit(self, op: str, payload: Mapping[str, Any], callback: Callback) -> dict[str, Any] | None:
+    def _submit(self, op: str, payload: Mapping[str, object], callback: Callback) -> dict[str, object] | None:
         """Submit a command. Return an error result if it is refused."""
         if not self.is_leader:
             return self._refusal("not_leader")
         self._submitted += 1
-        operation = payload.get("operation")
+        operation = str(payload.get("operation"))
         if operation is None:
             operation = f"{self._id.hex()}-{self._submitted}"
             payload = {**payload, "operation": operation}
@@ -226,7 +226,7 @@ class Replica:
         self._thread.put(Command(self._term, operation, entries, self.state.UPKEEP.get(op, STORE)))
         return None
 
-    def _refusal(self, code: str) -> dict[str, Any]:
+    def _refusal(self, code: str) -> dict[str, object]:
         if code == "read_only":
             folders = self._thread.full_disks or [f"{self._folder.path} (head {self.address})"]
             text = f"the disk of a head is full. Free some space for {' and '.join(folders)}, then try again"
@@ -237,7 +237,7 @@ class Replica:
         )
         return {**_error(code, text), "leader": leader}
 
-    def _answer(self, operation: str, result: dict[str, Any]) -> None:
+    def _answer(self, operation: str, result: dict[str, object]) -> None:
         pending = self._pending.pop(operation, None)
         if pending is None:  # another head has submitted it, or it was answered after a timeout
             return
@@ -282,9 +282,9 @@ class Replica:
         if command is None:
             return
         op, payload = command
-        self._answer(payload["operation"], self._apply(op, payload))
+        self._answer(str(payload["operation"]), self._apply(op, payload))
 
-    def _apply(self, op: str, payload: Mapping[str, Any]) -> dict[str, Any]:
+    def _apply(self, op: str, payload: Mapping[str, object]) -> dict[str, object]:
         try:
             return self.state.apply(op, payload)
         except Exception as error:  # the log must continue on all heads
@@ -298,7 +298,7 @@ class Replica:
     def on_state_requested(self, index: int) -> None:
         if not self._closed:
             state = {"state": self.state.to_dict(), "pieces": list(self._assembly.pieces)}
-            self._thread.put(State(index, state))
+            self._thread.put(State(index, dict(state)))
 
     def on_elected(self, term: int) -> None:
         if not self._closed:
@@ -330,11 +330,11 @@ class Replica:
             self._on_failed(error)
 
 
-def _error(code: str, message: str) -> dict[str, Any]:
+def _error(code: str, message: str) -> dict[str, object]:
     return {"error": code, "message": message}
 
 
-def _unknown_outcome(reason: str) -> dict[str, Any]:
+def _unknown_outcome(reason: str) -> dict[str, object]:
     return _error("unknown_outcome", f"{reason}. The command may have been applied or not")
 
 
@@ -353,7 +353,7 @@ _WHOLE, _FRAGMENT = b"w", b"f"
 _NUMBER = struct.Struct("<16sII")  # id, number of the fragment, number of fragments
 
 
-def pack_command(op: str, payload: Mapping[str, Any], fragments_id: bytes) -> list[bytes]:
+def pack_command(op: str, payload: Mapping[str, object], fragments_id: bytes) -> list[bytes]:
     """Return the entries of a command. Raises ValueError if the payload is too large or has a value that is not plain.
 
     `fragments_id` has 16 bytes that no other command uses.
@@ -379,7 +379,7 @@ class Assembly:
     def __init__(self, pieces: list[bytes] | None = None) -> None:
         self.pieces: list[bytes] = pieces or []  # the entries of the incomplete command
 
-    def take(self, entry: bytes) -> tuple[str, dict[str, Any]] | None:
+    def take(self, entry: bytes) -> tuple[str, dict[str, object]] | None:
         """Take the next entry. Return the command if it is complete now, else None."""
         if entry[:1] != _REGULAR:
             return None
@@ -401,7 +401,7 @@ class Assembly:
         return _unpack(whole)
 
 
-def _unpack(data: bytes) -> tuple[str, dict[str, Any]]:
+def _unpack(data: bytes) -> tuple[str, dict[str, object]]:
     op, payload = marshal.loads(data)
     return op, payload
 

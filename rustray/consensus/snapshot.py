@@ -111,14 +111,14 @@ class Snapshots:
         self._status = _NOT_SERIALIZING
         self._entries: tuple[Entry, Entry] | None = None
         self._id = 0
-        self._state: Any = None
+        self._state: object = None
         self._retry_at = 0.0
-        self._outgoing: dict[Any, IO[bytes]] = {}
+        self._outgoing: dict[object, IO[bytes]] = {}
         self._incoming: IO[bytes] | None = None
 
     # -- writing
 
-    def serialize(self, data: tuple[Any, Entry, Entry, Any], id: int) -> None:
+    def serialize(self, data: tuple[object, Entry, Entry, object], id: int) -> None:
         if self._status != _NOT_SERIALIZING or time.monotonic() < self._retry_at:
             return
         _nothing, last, before, _cluster = data
@@ -126,7 +126,7 @@ class Snapshots:
         self._status = _SERIALIZING
         self._request(last[1])
 
-    def provide(self, index: int, state: Any) -> None:
+    def provide(self, index: int, state: object) -> None:
         """Receive the requested state after the entry `index`."""
         if self._status == _SERIALIZING and self._entries is not None and self._entries[1][1] == index:
             self._state = state
@@ -151,14 +151,14 @@ class Snapshots:
         os.rename(new, self.path)
         sync_folder(self._folder)
 
-    def deserialize(self) -> tuple[None, Entry, Entry, list[Any]]:
+    def deserialize(self) -> tuple[None, Entry, Entry, list[object]]:
         snapshot = self._loaded or read_snapshot(self.path)
         self._loaded = None
         return None, snapshot.last, snapshot.before, []
 
     # -- sending
 
-    def getTransmissionData(self, transmissionID: Any) -> tuple[bytes, bool, bool] | None:
+    def getTransmissionData(self, transmissionID: object) -> tuple[bytes, bool, bool] | None:
         if self._backlog(transmissionID) > BACKLOG_BYTES:
             return None
         file = self._outgoing.get(transmissionID)
@@ -170,7 +170,7 @@ class Snapshots:
             self.cancelTransmisstion(transmissionID)
         return chunk, first, not chunk
 
-    def cancelTransmisstion(self, id: Any) -> None:
+    def cancelTransmisstion(self, id: object) -> None:
         file = self._outgoing.pop(id, None)
         if file is not None:
             file.close()

@@ -248,8 +248,12 @@ class Scheduler:
         self._recovering = False
 
 
-def _on_lease(change: Callable[[Ledger, Lease], None]) -> Callable[[Scheduler, Any], None]:
-    def handle(scheduler: Scheduler, event: Any) -> None:
+def _on_lease(
+    change: Callable[[Ledger, Lease], None],
+) -> Callable[[Scheduler, events.LeaseBlocked | events.LeaseUnblocked | events.LeaseSuspended], None]:
+    def handle(
+        scheduler: Scheduler, event: events.LeaseBlocked | events.LeaseUnblocked | events.LeaseSuspended
+    ) -> None:
         lease = scheduler.ledger.leases.get(event.lease)
         if lease is not None:
             change(scheduler.ledger, lease)
@@ -257,7 +261,7 @@ def _on_lease(change: Callable[[Ledger, Lease], None]) -> Callable[[Scheduler, A
     return handle
 
 
-_HANDLERS: dict[type[Any], Callable[[Scheduler, Any], Demand | None]] = {
+_HANDLERS: dict[type, Callable[[Scheduler, Any], Demand | None]] = {
     events.NodeAdded: Scheduler._on_node_added,
     events.NodeRemoved: Scheduler._on_node_removed,
     events.NodeDraining: Scheduler._on_node_draining,

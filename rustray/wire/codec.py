@@ -62,13 +62,13 @@ def from_plain(plain: object, kind: type[T]) -> T:
 
 
 class Decoder:
-    """Decodes the messages of one direction. Create it with `decoder_of`."""
+    """Decodes the messages of some directions. Create it with `decoder_of`."""
 
-    def __init__(self, direction: type[Message]) -> None:
-        kinds = messages_of(direction)
+    def __init__(self, *directions: type[Message]) -> None:
+        kinds = [kind for direction in directions for kind in messages_of(direction)]
         self._kinds = {kind.__struct_config__.tag: kind for kind in kinds}
         self._typed: msgspec.msgpack.Decoder[list[Message]]
-        self._typed = msgspec.msgpack.Decoder(GenericAlias(list, union_of(direction)))
+        self._typed = msgspec.msgpack.Decoder(GenericAlias(list, union_of(*directions)))
 
     def decode(self, body: bytes | memoryview) -> list[Message]:
         """Return the messages of a frame. Some may be `Invalid`. Raises ValueError if the bytes are not a list."""

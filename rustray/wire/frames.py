@@ -12,25 +12,20 @@ from __future__ import annotations
 import array
 import contextlib
 import errno
-import marshal
 import os
 import socket
 import struct
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any
 
 from rustray.errors import TooManyOpenFilesError
 from rustray.system.sockets import enlarge_buffers, needs_receipts
 from rustray.wire import codec
-from rustray.wire import messages as typed
-
-Message = tuple[Any, ...]
+from rustray.wire.messages import Message
 
 _LENGTH = struct.Struct("<I")
 _RECEIPT = _LENGTH.pack(0)
-_MARSHAL_VERSION = 4
 _READ_SIZE = 64 << 10
 """Bytes of one read. From 128 KiB on, glibc may map and unmap memory for each read, which costs 20 us a message."""
 SHORTAGE_PAUSE_S = 0.02
@@ -54,10 +49,9 @@ class InvalidFrame(ConnectionClosed):
     """The peer sent invalid data or a frame that is too long. The connection must be closed."""
 
 
-def encode_parts(messages: Sequence[Any]) -> tuple[bytes, bytes]:
+def encode_parts(messages: Sequence[Message]) -> tuple[bytes, bytes]:
     """Encode messages as one frame in two parts, for callers that join many frames."""
-    is_untyped = bool(messages) and type(messages[0]) is tuple
-    body = marshal.dumps(messages, _MARSHAL_VERSION) if is_untyped else codec.encode(messages)  # type: ignore[arg-type]
+    body = codec.encode(messages)
     return _LENGTH.pack(len(body)), body
 
 
@@ -69,13 +63,13 @@ class FrameReader:
 
     __slots__ = ("_buffer", "_decode", "_needed", "receipts")
 
-    def __init__(self, accepts: type[typed.Message] | None = None) -> None:
-        self._decode = marshal.loads if accepts is None else codec.decoder_of(accepts).decode
+    def __init__(self, accepts: type[Message]) -> None:
+        self._decode = codec.decoder_of(accepts).decode
         self.receipts = 0  # how many have arrived
         self._buffer = bytearray()
         self._needed = 0  # length of the buffer that completes the current frame
 
-    def feed(self, piece: bytes | bytearray | memoryview) -> list[Any]:
+    def feed(self, piece: bytes | bytearray | memoryview) -> list[Message]:
         """Return the messages of all frames that `piece` completes. Raises InvalidFrame."""
         if self._buffer:
             self._buffer += piece
@@ -83,7 +77,7 @@ class FrameReader:
                 return []
             piece, self._buffer = self._buffer, bytearray()
         view = memoryview(piece)
-        messages: list[Any] = []
+        messages: list[Message] = []
         start, end = 0, len(view)
         needed = 4
         while end - start >= 4:
@@ -97,7 +91,7 @@ class FrameReader:
                 break
             try:
                 messages += self._decode(view[start + 4 : start + needed])
-            except (ValueError, EOFError, TypeError, MemoryError) as error:
+            except ValueError as error:
                 if size or not needs_receipts():
                     raise InvalidFrame(f"the peer sent bytes that are not a frame: {error}") from error
                 self.receipts += 1
@@ -116,7 +110,7 @@ class Connection:
     connection keeps the data that the socket does not accept. It then calls `on_backlog(connection)`, and the event
     loop calls `flush` when the socket is writable.
 
-    `accepts` is the direction of the received messages: see `wire.messages`. Without it, they are plain tuples.
+    `accepts` is the direction of the received messages: see `wire.messages`.
 
     Attributes
     ----------
@@ -142,9 +136,7 @@ class Connection:
         "sock",
     )
 
-    def __init__(
-        self, sock: socket.socket, accepts: type[typed.Message] | None = None, takes_fds: bool = False
-    ) -> None:
+    def __init__(self, sock: socket.socket, accepts: type[Message], takes_fds: bool = False) -> None:
         sock.setblocking(False)
         enlarge_buffers(sock)
         self.sock = sock
@@ -161,7 +153,7 @@ class Connection:
         self._reader = FrameReader(accepts)
         self._passed: deque[int] = deque()  # duplicates of sent descriptors without a receipt
 
-    def send(self, messages: Sequence[Any], fds: Sequence[int] = ()) -> None:
+    def send(self, messages: Sequence[Message], fds: Sequence[int] = ()) -> None:
         """Send messages as one frame. The peer receives duplicates of `fds`, and the caller closes its own.
 
         A closed connection discards the frame. `receive` reports the end.
@@ -169,7 +161,7 @@ class Connection:
         length, body = encode_parts(messages)
         self._send(length + body, fds)
 
-    def send_to_any_build(self, message: typed.Message) -> None:
+    def send_to_any_build(self, message: Message) -> None:
         """Send a message that the peer can read even if it has another build."""
         body = codec.encode_for_all_builds(message)
         self._send(_LENGTH.pack(len(body)) + body, ())
@@ -245,7 +237,7 @@ class Connection:
                 self._backlog.popleft()
         return True
 
-    def receive(self) -> list[Any]:
+    def receive(self) -> list[Message]:
         """Read once, and return the messages that are complete now. Raises ConnectionClosed at the end of the stream.
 
         A long frame takes many calls, so the caller can serve other connections between them. The list may be empty
@@ -257,9 +249,9 @@ class Connection:
             self._close_received()
         return messages
 
-    def receive_rest(self) -> list[Any]:
+    def receive_rest(self) -> list[Message]:
         """Return all messages that have arrived. The peer may have closed the connection after them."""
-        messages: list[Any] = []
+        messages: list[Message] = []
         with contextlib.suppress(ConnectionClosed):
             while data := self._read():
                 messages += self._reader.feed(data)

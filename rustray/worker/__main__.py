@@ -16,13 +16,14 @@ from rustray.system.processes import set_process_title
 from rustray.wire.builds import BUILD, FOLDER
 from rustray.wire.frames import Connection
 from rustray.wire.messages.client_node import SetupFailed
+from rustray.wire.messages.directions import NodeToClient
 from rustray.worker import process
 
 if __name__ == "__main__":
     settings = json.loads(sys.stdin.buffer.readline())
     if settings.pop("build") != BUILD:
         reason = f"the files in {FOLDER} are another build of RustRay than the node has loaded. Restart the cluster."
-        Connection(socket.socket(fileno=settings["fd"])).send_to_any_build(SetupFailed(reason))
+        Connection(socket.socket(fileno=settings["fd"]), NodeToClient).send_to_any_build(SetupFailed(reason))
         sys.exit(reason)
     null = os.open(os.devnull, os.O_RDONLY)
     os.dup2(null, 0)

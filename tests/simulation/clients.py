@@ -11,15 +11,13 @@ import threading
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
-from rustray.wire.messages.tables import NODE_TO_CLIENT, NODE_TO_WORKER
-from rustray.wire.schema import check_message
-
 from rustray.client.actors import ActorChannel, Actors
 from rustray.client.functions import Code
 from rustray.client.leases import LeaseManager
 from rustray.client.records import FAILED, FINISHED, Entry, Task, WorkerHooks
 from rustray.errors import RustRayError, SessionError, error_packing
-from rustray.wire.frames import ConnectionClosed, Message
+from rustray.wire.frames import ConnectionClosed
+from rustray.wire.messages import Dispatcher, Message, client_node
 from rustray.wire.messages.tasks import Failure, TaskAnswer
 from tests.simulation.clock import VirtualLoop
 from tests.simulation.machine import Connection
@@ -30,8 +28,6 @@ if TYPE_CHECKING:
 
 TICK_S = 0.1
 Done = Callable[[bool, Any], None]
-_FOR_PEOPLE = ("head_lost", "head_found", "actor_log")
-"""Messages that only change the output for the user."""
 
 
 class _Reactor:
@@ -158,23 +154,33 @@ class Session:
             lambda entry, handle: ActorChannel(self.actors, entry, handle),
         )
         self._requests: dict[int, Done] = {}
-        self.handlers: dict[str, Callable[..., None]] = {
-            "welcome": self._on_welcome,
-            "answer": self._on_answer,
-            "ended": self._on_ended,
-            "lease": lambda key, lease, worker: self.leases.on_lease(
-                key, lease, worker, self.fd(), self.fd()
-            ),
-            "revoke": self.leases.on_revoke,
-            "infeasible": self.leases.on_infeasible,
-            "lease_lost": self.leases.on_lease_lost,
-            "suspended": self.leases.on_suspended,
-            "actor_channel": lambda actor, worker: self.actors.on_channel(
-                actor, worker, self.fd(), self.fd()
-            ),
-            "actor_restarting": self.actors.on_restarting,
-            "actor_dead": self.actors.on_dead,
-        }
+        self.handlers = Dispatcher[[]]()
+        on, leases, actors = self.handlers.on, self.leases, self.actors
+        on(client_node.Welcome, lambda message: self._on_welcome(message.client, dict(message.info)))
+        on(
+            client_node.Answer,
+            lambda answer: self._on_answer(answer.request, not answer.error, answer.error or answer.value),
+        )
+        on(client_node.SessionEnded, lambda message: self._on_ended(message.error))
+        on(
+            client_node.NewLease,
+            lambda new: leases.on_lease(new.key, new.lease, new.worker, self.fd(), self.fd()),
+        )
+        on(client_node.Revoke, lambda message: leases.on_revoke(message.lease))
+        on(client_node.ClassInfeasible, lambda message: leases.on_infeasible(message.key, message.reason))
+        on(
+            client_node.LeaseLost,
+            lambda message: leases.on_lease_lost(message.lease, message.kind, message.reason),
+        )
+        on(client_node.LeasePaused, lambda message: leases.on_suspended(message.lease, message.suspended))
+        on(
+            client_node.ActorConnected,
+            lambda new: actors.on_channel(new.actor, new.worker, self.fd(), self.fd()),
+        )
+        on(client_node.ActorRestarting, lambda message: actors.on_restarting(message.actor, message.reason))
+        on(client_node.ActorDead, actors.on_dead)
+        for kind in (client_node.HeadLost, client_node.HeadFound, client_node.ActorLog):
+            on(kind, lambda _message: None)  # they only change the output for the user
         self.on_welcome: Callable[[], None] = lambda: None
         self.on_end: Callable[[], None] = lambda: None
         self.reactor.add(connection, self._on_messages, self._on_closed)
@@ -204,9 +210,7 @@ class Session:
             if self.ended:
                 return
             self.cluster.trace("client", self.loop.name, message)
-            check_message({**NODE_TO_CLIENT, **NODE_TO_WORKER}, message)
-            if message[0] not in _FOR_PEOPLE:
-                self.handlers[message[0]](*message[1:])
+            self.handlers(message)
 
     def _on_welcome(self, client: int, info: dict[str, Any]) -> None:
         self.client, self.info = client, info
@@ -227,11 +231,12 @@ class Session:
 
     # -- for drivers and tasks
 
-    def request(self, op: str, *fields: Any, done: Done) -> None:
+    def request(self, request: client_node.Request, done: Done) -> None:
         """Send a request to the node. The answer is passed to `done(ok, value)`."""
         self._number += 1
         self._requests[self._number] = done
-        self.send((op, self._number, *fields))
+        request.request = self._number
+        self.send(request)
 
     def next_number(self) -> int:
         self._number += 1

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
-from rustray.head.metrics import NODE_COLUMNS
+from rustray.wire.messages.node_head import SAMPLED, UsageSample
 from tests.simulation.checks import Checks
 from tests.simulation.clock import START, Clock, VirtualLoop
 from tests.simulation.drivers import SimulatedDriver
@@ -182,7 +182,7 @@ class Cluster:
         self.fail(f"{context.get('message')}: {details}")
 
     async def _dial(
-        self, address: str, hello: Any, security: Any, timeout: float, bulk: bool = False
+        self, address: str, hello: Any, security: Any, timeout: float, **_options: object
     ) -> Channel:
         host = asyncio_events.get_running_loop().host  # type: ignore[attr-defined]
         return await self.network.dial(host, address, hello, timeout)
@@ -198,20 +198,8 @@ class _Monitor:
     def tick(self, now: float) -> None:
         if now >= self._next:
             self._next = now + 1.0
-            sample = {
-                **dict.fromkeys((*NODE_COLUMNS, "ran_per_s", "ran_failed_per_s"), 0),
-                "gpus": [],
-                "links": [],
-            }
-            sample |= {
-                "time": now,
-                "machine": self._node._loop.host.name,
-                "cpu": 0.0,
-                "cpus": 1,
-                "memory": 0,
-                "memory_total": 1 << 34,
-            }
-            self._node.head(("sample", sample))
+            values = dict.fromkeys(SAMPLED, 0.0) | {"time": now, "cpus": 1, "memory_total": 1 << 34}
+            self._node.head(UsageSample(self._node._loop.host.name, values, [], []))
 
     def stop(self) -> None:
         """Do nothing, because no thread runs."""

@@ -9,9 +9,13 @@ from typing import TYPE_CHECKING, Any
 from rustray.client.actors import ActorChannel
 from rustray.model import ids
 from rustray.wire.builds import VERSIONS
+from rustray.wire.messages.client_node import ActorArguments, Ask, CreateActor, Hello
+from rustray.wire.messages.directions import NodeToClient
+from rustray.wire.messages.queries import FindActor, KvPut
 from tests.simulation.clients import Session
 from tests.simulation.clock import VirtualLoop
 from tests.simulation.machine import Connection
+from tests.support.head import job_spec
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import Cluster
@@ -72,17 +76,18 @@ class SimulatedDriver:
             theirs.close()
             self.loop.call_later(0.2, self._connect)
             return
-        session = self.session = Session(self.cluster, self.loop, Connection(ours, takes_fds=True))
+        session = self.session = Session(
+            self.cluster, self.loop, Connection(ours, NodeToClient, takes_fds=True)
+        )
         session.on_welcome = self._on_welcome
         session.on_end = lambda: self.die("its node has closed the connection")
-        info = {"env": {}, "cwd": "/", "sys_path": [], "prestart": self.random.random() < 0.3}
+        info = {"prestart": self.random.random() < 0.3}
         options = {"weight": self.random.choice((1.0, 1.0, 2.0))}
         session.send(
-            (
-                "hello",
+            Hello(
                 VERSIONS,
                 "driver",
-                {**info, "namespace": NAMESPACE, "name": self.name, "options": options},
+                job_spec({**info, "namespace": NAMESPACE, "name": self.name, "options": options}),
             )
         )
 
@@ -202,24 +207,24 @@ class SimulatedDriver:
             "env_key": b"",
             "handle": HANDLE,
             "code": b"",
-            "args": args if complete else None,
-            "deps": None,
-            "complete": complete,
+            "concurrency": 1,
+            "groups": {},
+            "asynchronous": False,
+            "surroundings": ("", "", False, (), ""),
+            **({"arguments": args} if complete else {}),
         }
         self.cluster.checks.on_actor_created(self, actor, spec)
         if name:
             self.session.request(
-                "create_actor",
-                actor,
-                spec,
+                CreateActor(0, actor, spec),
                 done=lambda ok, made: self._on_actor_created(actor, spec, ok, made),
             )
         else:
-            self.session.send(("create_actor", 0, actor, spec))
+            self.session.send(CreateActor(0, actor, spec))
             self._own(actor, spec)
         if not complete:
             delay = random.uniform(0.0, 3.0)
-            self.loop.call_later(delay, self.session.send, ("actor_arguments", actor, args, None))
+            self.loop.call_later(delay, self.session.send, ActorArguments(actor, args))
 
     def _on_actor_created(self, actor: bytes, spec: dict[str, Any], ok: bool, made: Any) -> None:
         if ok and made[0] == actor:
@@ -270,7 +275,7 @@ class SimulatedDriver:
             if ok:
                 self.call(*value)
 
-        self.session.request("query", "actor_named", (name, NAMESPACE), done=found)
+        self.session.request(Ask(0, FindActor(name, NAMESPACE)), done=found)
 
     def _kill(self) -> None:
         if self.actors and self.session is not None:
@@ -301,7 +306,7 @@ class SimulatedDriver:
         def done(ok: bool, added: Any) -> None:
             self.cluster.checks.on_written(self, key, ok, added)
 
-        self.session.request("query", "kv_put", ("sim", key, b"v", False), done=done)
+        self.session.request(Ask(0, KvPut("sim", key, b"v", False)), done=done)
 
 
 def _constructor(seconds: float, fails: bool) -> bytes:

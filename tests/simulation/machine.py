@@ -14,7 +14,9 @@ from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
-from rustray.wire.frames import ConnectionClosed, FrameReader, Message, encode_parts
+from rustray.wire.frames import ConnectionClosed, FrameReader, encode_parts
+from rustray.wire.messages import Message
+from rustray.wire.messages.client_node import Hold, HoldFor, Publish, Release, Retract
 from tests.simulation.clock import Clock, VirtualLoop
 
 _LENGTH = struct.Struct("<I")
@@ -120,6 +122,9 @@ class Connection:
         self.error = None
         self.on_backlog: Any = None
         self._reader = FrameReader(accepts)
+
+    def send_to_any_build(self, message: Message) -> None:
+        self.send([message])
 
     def send(self, messages: Sequence[Message], fds: Sequence[int] = ()) -> None:
         if self.closed:
@@ -246,8 +251,6 @@ class Store:
     """Replaces the object store. The simulation has no objects."""
 
     def __init__(self, *_arguments: Any) -> None:
-        nothing = ("retract", "hold", "hold_for", "release", "publish")
-        self.handlers: dict[str, Callable[..., None]] = dict.fromkeys(nothing, lambda *_fields: None)
         self.ledger = SimpleNamespace(
             is_missing=lambda _client, _oids: False,
             lost=lambda _oids: [],
@@ -256,6 +259,10 @@ class Store:
             describe_clients=lambda _describe: None,
             stats=lambda: {"capacity": 0},
         )
+
+    def serve(self, handlers: Any) -> None:
+        for kind in (Retract, Hold, HoldFor, Release, Publish):
+            handlers.on(kind, lambda _message, _client: None)
 
     def sent_to(self, _node: int) -> int:
         return 0

@@ -6,17 +6,19 @@ connection by then.
 
 from __future__ import annotations
 
-import marshal
 from collections import deque
 from collections.abc import Callable
 from typing import Any
 
 from rustray.wire.channels import ChannelUnavailable
-from rustray.wire.frames import Message
+from rustray.wire.codec import decoder_of, encode
+from rustray.wire.messages import Message
+from rustray.wire.messages.directions import HeadToNode, NodeToHead, NodeToNode
 from tests.simulation.clock import Clock, VirtualLoop
 
 _CLOSE, _RESET = b"close", b"reset"
 """Sent instead of messages when a connection ends."""
+_DECODER = decoder_of(NodeToHead, HeadToNode, NodeToNode)
 
 
 class Host:
@@ -50,7 +52,7 @@ class Channel:
 
     def send(self, *messages: Message) -> None:
         if not self.closed:
-            self._network.put(self, marshal.dumps(messages, 4))  # type: ignore[arg-type]
+            self._network.put(self, encode(messages))
 
     def close(self, reason: str = "") -> None:
         if not self.closed:
@@ -187,7 +189,7 @@ class Network:
         if item in (_CLOSE, _RESET):
             channel.end("the other side has closed it" if item == _CLOSE else "the other side is gone")
             return
-        messages = list(marshal.loads(item))
+        messages = _DECODER.decode(item)
         self.trace("net", channel.other.host.name, channel.host.name, messages)
         channel.on_messages(messages)
 

@@ -5,14 +5,13 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
-from rustray.wire.messages.tables import HEAD_TO_NODE
-from rustray.wire.schema import check_message
-
 from rustray.node.agent import NodeAgent
 from rustray.node.head_link import HeadLink
 from rustray.node.neighbours import Neighbours
 from rustray.node.server import DRAIN_S, NodeProcess
-from rustray.wire.frames import Message
+from rustray.wire.messages import Invalid, Message
+from rustray.wire.messages.node_head import Epoch, Joined, Leaving
+from rustray.wire.messages.node_zygote import Fork
 from tests.simulation.clock import VirtualLoop
 from tests.simulation.heads import VirtualDaemon
 from tests.simulation.network import Channel, Host
@@ -37,8 +36,8 @@ class _Link(HeadLink):
 
     def _on_messages(self, messages: list[Message]) -> None:
         for message in messages:
-            if message[0] == "epoch":
-                self.batch_epoch = message[1]
+            if isinstance(message, Epoch):
+                self.batch_epoch = message.epoch
         super()._on_messages(messages)
 
 
@@ -112,13 +111,11 @@ class SimulatedNode(NodeProcess, VirtualDaemon, Host):
 
     # -- the link
 
-    def join_message(self, number: int, epoch: int) -> Message:
-        return super().join_message(number, epoch)
-
-    def on_joined(self, number: int, epoch: int, nodes: Any, heads: Any) -> None:
+    def on_joined(self, joined: Joined) -> None:
+        number, epoch = joined.number, joined.epoch
         self.cluster.trace("node", self._name, f"joined as {number}, epoch {epoch}")
         self.highest_epoch = max(self.highest_epoch, epoch)
-        super().on_joined(number, epoch, nodes, heads)
+        super().on_joined(joined)
 
     def from_head(self, message: Message) -> None:
         epoch = self._link.batch_epoch
@@ -127,7 +124,7 @@ class SimulatedNode(NodeProcess, VirtualDaemon, Host):
                 f"{self._name} accepted a message of epoch {epoch} after epoch {self.highest_epoch}: {message}"
             )
         self.highest_epoch = epoch
-        check_message(HEAD_TO_NODE, message)
+        assert not isinstance(message, Invalid), message
         super().from_head(message)
 
     def on_head_lost(self, reason: str) -> None:
@@ -146,11 +143,11 @@ class SimulatedNode(NodeProcess, VirtualDaemon, Host):
 
     # -- workers
 
-    def fork(self, client: int, place: dict[str, Any], fd: int) -> None:
+    def fork(self, fork: Fork, fd: int) -> None:
         """Start a worker after a short delay."""
         end = self.cluster.kernel.share(fd)
         delay = FORK_S * self.cluster.clock.random.uniform(0.2, 2.0)
-        self.loop.call_later(delay, self._forked, client, place, end)
+        self.loop.call_later(delay, self._forked, fork.worker, end)
 
     def on_started(self, worker: int) -> None:
         """Simulated workers always start."""
@@ -158,8 +155,8 @@ class SimulatedNode(NodeProcess, VirtualDaemon, Host):
     def end_job(self, job: str) -> None:
         """Simulated tasks leave no processes behind."""
 
-    def _forked(self, client: int, place: dict[str, Any], end: Any) -> None:
-        worker = self.workers[client] = SimulatedWorker(self, client, place, end)
+    def _forked(self, client: int, end: Any) -> None:
+        worker = self.workers[client] = SimulatedWorker(self, client, end)
         if self.agent is not None:
             self.agent.pool.on_forked(client, worker.pid)
 
@@ -211,7 +208,7 @@ class SimulatedNode(NodeProcess, VirtualDaemon, Host):
             return
         self.stopping = True
         self.cluster.trace("node", self._name, "leaves")
-        self._link.send(("leaving",))
+        self._link.send(Leaving())
         self.loop.create_task(self._leave())
 
     async def _leave(self) -> None:

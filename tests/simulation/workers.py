@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 from rustray.errors import TaskCancelledError
 from rustray.errors.error_packing import pack_system_error
+from rustray.wire.messages import client_node
+from rustray.wire.messages.directions import NodeToClient
 from rustray.wire.messages.tasks import (
     Call,
     CancelTask,
@@ -45,7 +47,7 @@ class SimulatedWorker:
     The argument of a task describes its work: (kind, seconds, more). See `_end`.
     """
 
-    def __init__(self, node: SimulatedNode, client: int, place: dict[str, Any], end: Any) -> None:
+    def __init__(self, node: SimulatedNode, client: int, end: Any) -> None:
         cluster = node.cluster
         self.cluster = cluster
         self.node = node
@@ -57,18 +59,17 @@ class SimulatedWorker:
         self.pid = cluster.kernel.new_pid(self)
         kernel = cluster.kernel
         self.session = Session(
-            cluster, self.loop, Connection(kernel.socket(kernel.open(end)), takes_fds=True)
+            cluster, self.loop, Connection(kernel.socket(kernel.open(end)), NodeToClient, takes_fds=True)
         )
         self.session.client = client
         self.session.on_end = lambda: self.die(1)
-        self.session.handlers.update(
-            serve=self._on_serve,
-            host=self._on_host,
-            terminate=self._on_terminate,
-            forget=lambda _keys: None,
-            retire=self._on_retire,
-            exit_when_idle=self._on_exit_when_idle,
-        )
+        on = self.session.handlers.on
+        on(client_node.Serve, lambda message: self._on_serve(message.lease, message.client))
+        on(client_node.HostActor, lambda message: self._on_host(message.actor, message.spec))
+        on(client_node.Terminate, lambda _message: self._on_terminate())
+        on(client_node.ClassesUnused, lambda _message: None)
+        on(client_node.RetireWorker, lambda _message: self._on_retire())
+        on(client_node.ExitWhenIdle, lambda _message: self._on_exit_when_idle())
         self.session.on_welcome = self._on_welcome
         self.leases: dict[int, _Lease] = {}
         self.queue: deque[tuple[_Lease, Call]] = deque()
@@ -98,7 +99,7 @@ class SimulatedWorker:
     def _on_welcome(self) -> None:
         self.job = self.session.info["job"]
 
-    def _on_serve(self, lease: int, client: int, *_resources: Any) -> None:
+    def _on_serve(self, lease: int, client: int) -> None:
         kernel = self.cluster.kernel
         connection = Connection(kernel.socket(self.session.fd()), FromSubmitter)
         at = _Lease(lease, client, connection, LeasePage.received(self.session.fd(), writable=True))
@@ -111,27 +112,27 @@ class SimulatedWorker:
         assert self.actor is None
         self.actor, self.incarnation = actor, spec["incarnation"]
         self.cluster.checks.on_hosted(self)
-        seconds, fails = marshal.loads(spec["args"])
+        seconds, fails = marshal.loads(spec["arguments"])
         self.loop.call_later(seconds, self._on_constructed, fails)
 
     def _on_constructed(self, fails: bool) -> None:
         if fails:
             self.session.send(
-                ("actor_failed", self.actor, pack_system_error(TaskCancelledError("its constructor")))
+                client_node.ActorFailed(self.actor, pack_system_error(TaskCancelledError("its constructor")))
             )
             return
         self._constructed = True
-        self.session.send(("actor_ready", self.actor, []))
+        self.session.send(client_node.ActorConstructed(self.actor, []))
         self._next()
 
     def _on_terminate(self) -> None:
         if self.current is None:  # a busy worker is killed later
-            self.session.send(("terminating",))
+            self.session.send(client_node.Terminating())
             self.die(0)
 
     def _on_retire(self) -> None:
         if self.leases or self.queue or self.current or self.session.tasks.waiting:
-            self.session.send(("still_busy",))
+            self.session.send(client_node.StillBusy())
         else:
             self.die(0)
 
@@ -204,7 +205,7 @@ class SimulatedWorker:
         if kind == "crash":
             self.die(1)
         elif kind == "exit":
-            self.session.send(("actor_ended", self.actor, "it called exit_actor()"))
+            self.session.send(client_node.ActorEnded(self.actor, "it called exit_actor()"))
             self._answer(self.current, TaskAnswer(number, marshal.dumps(self._me())), seconds)
             self.die(0)
         elif kind == "error":
@@ -234,7 +235,7 @@ class SimulatedWorker:
             self._give_back(None)
             for lease in self.leases.values():
                 lease.connection.send([TaskWaits(True)])
-        self.session.send(("blocked",))
+        self.session.send(client_node.SlotLent(True))
 
     def _unblock(self, seconds: float) -> None:
         # The task must not continue while the answer is still being handled.
@@ -244,7 +245,7 @@ class SimulatedWorker:
         if self.session.ended:
             return
         self.blocked = False
-        self.session.send(("unblocked",))
+        self.session.send(client_node.SlotLent(False))
         if self.actor is None:
             for lease in self.leases.values():
                 lease.connection.send([TaskWaits(False)])

@@ -15,6 +15,8 @@ from rustray.client.session import Session
 from rustray.client.task_queue import SchedulingClass
 from rustray.errors import error_packing
 from rustray.wire.frames import Connection
+from rustray.wire.messages.client_node import NeedLeases
+from rustray.wire.messages.directions import ClientToNode
 from rustray.wire.messages.tasks import FromSubmitter, RunTasks, TaskAnswer, TasksDone, ToSubmitter
 from rustray.wire.page import LeasePage, new_page
 
@@ -74,7 +76,7 @@ class Bench:
         self.session = Session(self.backend)
         self.leases = self.backend.leases
         self.session.reactor._next_tick = NEVER  # tests call `tick` themselves
-        self.to_node = Connection(self.node)
+        self.to_node = Connection(self.node, ClientToNode)
         spec = {"name": "f", "resources": {"CPU": 1.0}, "runtime_env": None, "env_key": b""}
         self.target = self.leases.scheduling_class(KEY, Code(CODE, b"", "f"), spec)
         self.workers: list[Worker] = []
@@ -96,7 +98,7 @@ class Bench:
         self.session.reactor.poll_now()
 
     def demands(self) -> list[int]:
-        return [message[2] for message in self.to_node.receive() if message[0] == "demand"]
+        return [message.count for message in self.to_node.receive() if isinstance(message, NeedLeases)]
 
     def close(self) -> None:
         self.session.close()

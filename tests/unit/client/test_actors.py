@@ -13,6 +13,7 @@ import pytest
 from rustray.client.actors import ActorChannel
 from rustray.client.records import Task
 from rustray.wire.frames import Connection, ConnectionClosed, Message
+from rustray.wire.messages.client_node import ConnectActor
 from rustray.wire.messages.tasks import FromSubmitter, TaskAnswer, TasksDone, ToSubmitter
 from rustray.wire.page import LeasePage, new_page
 
@@ -67,12 +68,12 @@ def received(connection: Connection) -> list[int]:
 def test_calls_wait_for_the_actor_and_for_the_restarted_one() -> None:
     bench = Bench()
     bench.call(1)
-    assert bench.sent == [("connect_actor", ACTOR, 0)]
+    assert bench.sent == [ConnectActor(ACTOR, 0)]
     first = bench.up(FIRST)
     assert received(first) == [1]
     first.close()
     bench.reactor.closed[0]()
-    assert bench.sent[1:] == [("connect_actor", ACTOR, FIRST)]
+    assert bench.sent[1:] == [ConnectActor(ACTOR, FIRST)]
     [waiting] = bench.channel.queue
     assert bench.channel.describe(waiting)["state"] == "waiting for its actor"
     assert received(bench.up(SECOND)) == [1]

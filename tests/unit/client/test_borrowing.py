@@ -10,6 +10,7 @@ import pytest
 from rustray.client.borrowing import Sharing
 from rustray.client.objects import ObjectTable
 from rustray.client.records import BLOCK, VALUE, Entry
+from rustray.wire.messages.client_node import Declare, Hold, Publish, Release, Unread, Want
 
 
 @pytest.fixture
@@ -32,11 +33,11 @@ def test_an_object_is_held_before_it_is_declared(sharing: Sharing, messages: lis
     valued.settle(VALUE, b"1")
     sharing.share([table.new_ref(pending), table.new_ref(valued)])
     assert messages == [
-        ("hold", [b"pending"]),
-        ("declare", b"pending"),
-        ("hold", [b"valued"]),
-        ("declare", b"valued"),
-        ("publish", b"valued", VALUE, b"1", []),
+        Hold([b"pending"]),
+        Declare(b"pending"),
+        Hold([b"valued"]),
+        Declare(b"valued"),
+        Publish(b"valued", VALUE, b"1", []),
     ]
 
 
@@ -46,7 +47,7 @@ def test_a_new_value_is_held_before_it_is_published(
     entry = Entry(b"new", owned=True)
     entry.settle(VALUE, b"1")
     sharing.publish_new(entry, ())
-    assert [message[0] for message in messages] == ["hold", "declare", "publish"]
+    assert list(map(type, messages)) == [Hold, Declare, Publish]
 
 
 def test_references_in_one_value_are_held_together(sharing: Sharing, messages: list[tuple[Any, ...]]) -> None:
@@ -54,12 +55,12 @@ def test_references_in_one_value_are_held_together(sharing: Sharing, messages: l
         refs = [sharing.ref_of(b"%d" % at) for at in range(3)]
         with sharing.reading():  # unpickling a value can read another value
             refs.append(sharing.ref_of(b"inner"))
-        assert messages == [("hold", [b"inner"])]
+        assert messages == [Hold([b"inner"])]
         with sharing.lending(lent := []):
             refs.append(sharing.ref_of(b"lent"))
-    assert messages[1:] == [("hold", [b"0", b"1", b"2"])] and [entry.id for entry in lent] == [b"lent"]
+    assert messages[1:] == [Hold([b"0", b"1", b"2"])] and [entry.id for entry in lent] == [b"lent"]
     refs.append(sharing.ref_of(b"alone"))
-    assert messages[2:] == [("hold", [b"alone"])] and len(refs) == 6
+    assert messages[2:] == [Hold([b"alone"])] and len(refs) == 6
 
 
 def test_an_argument_of_several_tasks_is_kept_between_them(
@@ -78,11 +79,11 @@ def test_an_argument_of_several_tasks_is_kept_between_them(
         return sharing.borrowed(lent)
 
     assert [run_task() for _ in range(4)] == [[], [b"array"], [], []]
-    assert messages == [("want", b"array"), ("unread", b"array"), ("want", b"array")]
+    assert messages == [Want(b"array"), Unread(b"array"), Want(b"array")]
     for _ in range(3):
         table.tick()
         table.settle_drops()
-    assert messages[3:] == [("unread", b"array"), ("release", [b"array"])] and not len(table)
+    assert messages[3:] == [Unread(b"array"), Release([b"array"])] and not len(table)
 
 
 def test_the_next_get_releases_many_arrays(sharing: Sharing, messages: list[tuple[Any, ...]]) -> None:
@@ -96,4 +97,4 @@ def test_the_next_get_releases_many_arrays(sharing: Sharing, messages: list[tupl
     assert messages == [], "the next tick releases them"
     table.view_dropped.extend(entries[3:])
     table.settle_drops()
-    assert messages[-1] == ("release", [entry.id for entry in entries])
+    assert messages[-1] == Release([entry.id for entry in entries])

@@ -16,6 +16,7 @@ from rustray.client.functions import Code
 from rustray.client.leases import UNUSED_S
 from rustray.metrics.functions import Owned
 from rustray.serialization import serialize_code
+from rustray.wire.messages.client_node import AddClass, ClassesUnused, NeedLeases, ReturnLease, TasksOwned
 from rustray.wire.messages.tasks import RunTasks, UseFunction
 from rustray.worker import function_cache
 from tests.support.leases import KEY, Bench, numbers
@@ -40,7 +41,7 @@ def test_reports_include_all_classes(bench: Bench) -> None:
         bench.to_node.receive()
         reporter.report()
         bench.backend.connection.flush()
-        ((rows,),) = (fields for op, *fields in bench.to_node.receive() if op == "tasks_owned")
+        (rows,) = (message.rows for message in bench.to_node.receive() if isinstance(message, TasksOwned))
         reports = [Owned._make(row) for row in rows]
         assert sum(row.waiting for row in reports if row.name == "f") == 1
         retried.update({row.name: row.retried for row in reports if row.retried})
@@ -54,7 +55,11 @@ def classes(bench: Bench, count: int) -> list[Any]:
 
 def class_messages(bench: Bench) -> list[tuple[Any, ...]]:
     """Return the messages to the node about classes."""
-    return [message for message in bench.to_node.receive() if message[0] in ("class", "demand", "unused")]
+    return [
+        message
+        for message in bench.to_node.receive()
+        if isinstance(message, AddClass | NeedLeases | ClassesUnused)
+    ]
 
 
 def look(bench: Bench, seconds: float = UNUSED_S + 1.0) -> None:
@@ -81,9 +86,9 @@ class TestUnusedClasses:
         look(bench, 0.0)
         assert class_messages(bench) == []
         look(bench)
-        ((op, keys),) = class_messages(bench)
+        (unused,) = class_messages(bench)
         # The unused classes include the class of the bench, but not the kept class.
-        assert op == "unused" and len(keys) == len(made)
+        assert len(unused.keys) == len(made)
 
     @pytest.mark.usefixtures("few")
     def test_are_described_again_before_they_need_workers(self, bench: Bench) -> None:
@@ -91,8 +96,8 @@ class TestUnusedClasses:
         look(bench)
         bench.to_node.receive()
         bench.submit()
-        (first, spec), (second, count) = ((op, rest[-1]) for op, *rest in class_messages(bench))
-        assert (first, second, count) == ("class", "demand", 1) and spec["name"] == "f"
+        added, demand = class_messages(bench)
+        assert demand.count == 1 and added.spec["name"] == "f"
 
     @pytest.mark.usefixtures("few")
     def test_with_tasks_or_leases_are_never_forgotten(self, bench: Bench) -> None:
@@ -125,7 +130,7 @@ class TestUnusedClasses:
         bench.leases.on_revoke(worker.lease)
         classes(bench, 2)
         look(bench)
-        assert KEY in class_messages(bench)[-1][1]
+        assert KEY in class_messages(bench)[-1].keys
         bench.submit()
         assert [op for op, *_ in bench.worker().connection.receive()] == ["function", "run"]
 
@@ -135,7 +140,7 @@ class TestUnusedClasses:
         look(bench)
         bench.to_node.receive()
         worker = bench.worker()
-        assert ("return", worker.lease) in bench.to_node.receive()
+        assert ReturnLease(worker.lease) in bench.to_node.receive()
 
     @pytest.mark.usefixtures("few")
     def test_are_deleted_with_their_captured_values(self, bench: Bench) -> None:
@@ -156,7 +161,7 @@ def test_a_class_with_large_code_is_forgotten_when_its_function_is_gone(bench: B
     assert class_messages(bench) == []
     del target
     look(bench, 30.0)
-    assert class_messages(bench) == [("unused", [b"large"])]
+    assert class_messages(bench) == [ClassesUnused([b"large"])]
 
 
 def test_a_worker_keeps_the_latest_functions(monkeypatch: pytest.MonkeyPatch) -> None:

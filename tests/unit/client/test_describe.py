@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from rustray.api.explain import Explanation, explain
+from rustray.wire.messages.client_node import Ask, Welcome
 from tests.support.head import DRIVER
 from tests.support.leases import Bench
 
@@ -16,7 +17,7 @@ from tests.support.leases import Bench
 @pytest.fixture
 def bench() -> Iterator[Bench]:
     made = Bench()
-    made.session.link.welcome(DRIVER, {})
+    made.session.link.welcome(Welcome(DRIVER, {}))
     yield made
     made.close()
 
@@ -74,8 +75,8 @@ def test_a_task_is_found_by_its_number(bench: Bench) -> None:
     assert find(10**6)["state"] == "unknown"
     bench.to_node.receive()
     bench.session.describer.on_explain(5, second)
-    ((op, token, description),) = bench.to_node.receive()
-    assert (op, token, description["function"]) == ("explained", 5, "f")
+    (described,) = bench.to_node.receive()
+    assert (described.token, described.description["function"]) == (5, "f")
 
 
 def test_a_cancelled_task_has_its_own_state(bench: Bench) -> None:
@@ -96,4 +97,4 @@ def test_without_a_head_the_local_details_are_shown(bench: Bench, monkeypatch: p
     assert "on node number " in explain(bench.refs[0]).text
     worker.answer(bench.refs[0]._entry.task.number)
     assert explain(bench.refs[0]).text == "The object is done."
-    assert not [message for message in bench.to_node.receive() if message[0] == "query"]
+    assert not [message for message in bench.to_node.receive() if isinstance(message, Ask)]

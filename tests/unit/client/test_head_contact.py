@@ -11,6 +11,7 @@ from rustray.client import node_link
 from rustray.client.node_link import GIVE_UP_AFTER_S, HeadContact
 from rustray.errors import OutcomeUnknownError, SessionError
 from rustray.node.agent import NodeAgent
+from rustray.wire.messages.client_node import HeadLost, Hello
 from tests.unit.client.test_leases import Bench
 from tests.unit.client.test_leases import bench as bench  # the fixture
 from tests.unit.node.test_agent import Sent, driver
@@ -84,7 +85,7 @@ def test_a_slow_head_has_no_deadline(contact: Contact) -> None:
 
 
 def test_init_names_the_missing_head(bench: Bench) -> None:
-    bench.to_node.send([("head_lost", 70.0, "nobody listens there", HEADS)])
+    bench.to_node.send([HeadLost(70.0, "nobody listens there", HEADS)])
     with pytest.raises(SessionError, match=r"no leading head for 7\d s .*nobody listens"):
         bench.session.start(0.2)
 
@@ -95,12 +96,12 @@ def test_a_node_notifies_present_and_new_clients(agent: NodeAgent) -> None:
     agent.outage.on_lost("it was cut", HEADS)
     agent.outage.on_lost("it was cut", HEADS)
     agent.outage.on_lost("nobody listens", HEADS)
-    assert [message[2] for message in early.messages] == ["it was cut", "nobody listens"]
+    assert [message.reason for message in early.messages] == ["it was cut", "nobody listens"]
     late = Sent()
     time.sleep(0.01)  # the outage must have a duration above 0
-    agent.messages.on_hello(late, "driver", {"prestart": False})  # type: ignore[arg-type]
-    ((op, for_s, reason, heads),) = late.messages
-    assert (op, reason, heads) == ("head_lost", "nobody listens", HEADS) and for_s > 0
+    agent.messages.on_hello(late, Hello(("", ""), "driver", {"prestart": False}))  # type: ignore[arg-type]
+    (lost,) = late.messages
+    assert (lost.reason, lost.heads) == ("nobody listens", HEADS) and lost.seconds > 0
     early.ops()
     agent.outage.on_found()
     agent.outage.on_found()

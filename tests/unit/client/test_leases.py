@@ -18,6 +18,7 @@ from rustray.errors import (
     TaskCancelledError,
     error_packing,
 )
+from rustray.wire.messages.client_node import KillWorker, MeasuredRunTimes, NeedLeases, ReturnLease
 from rustray.wire.messages.tasks import (
     CancelTask,
     Failure,
@@ -122,7 +123,7 @@ def test_cancelled_tasks_do_not_count_for_the_run_time(bench: Bench) -> None:
 
 def test_run_times_are_reported_twice_a_second_and_at_the_end(bench: Bench) -> None:
     def reports() -> list[Any]:
-        return [message[1] for message in bench.to_node.receive() if message[0] == "run_times"]
+        return [message.rows for message in bench.to_node.receive() if isinstance(message, MeasuredRunTimes)]
 
     worker, now = bench.worker(), time.monotonic()
     for _ in range(3):
@@ -175,9 +176,9 @@ def test_a_revoked_lease_is_returned_when_it_is_empty(bench: Bench) -> None:
     entries = bench.submit()
     worker = bench.worker()
     bench.leases.on_revoke(worker.lease)
-    assert ("return", worker.lease) not in bench.to_node.receive()
+    assert ReturnLease(worker.lease) not in bench.to_node.receive()
     worker.answer(*numbers(entries))
-    assert ("return", worker.lease) in bench.to_node.receive()
+    assert ReturnLease(worker.lease) in bench.to_node.receive()
 
 
 class TestBusyWorkers:
@@ -245,7 +246,9 @@ class TestCancel:
         assert CancelTask(task.number, True) in worker.connection.receive()
         worker.start(task.number)
         bench.session.tasks.cancel(task, True, True)
-        assert any(message[:2] == ("kill_worker", 1001) for message in bench.to_node.receive())
+        assert any(
+            isinstance(message, KillWorker) and message.worker == 1001 for message in bench.to_node.receive()
+        )
         worker.die("cancelled")
         assert "cancelled" in str(error_of(entries[0]))
 
@@ -259,7 +262,7 @@ class TestIdleLeases:
         bench.leases.on_alarm(now + OFFER_AFTER_S + 0.01)
         assert bench.demands() == [1, 0]
         bench.leases.tick(now + RETURN_AFTER_S + 0.01)
-        assert ("return", worker.lease) in bench.to_node.receive()
+        assert ReturnLease(worker.lease) in bench.to_node.receive()
         assert bench.target.leases == [] and bench.target.idle == 0
 
     def test_are_offered_at_once_when_another_class_asks(self, bench: Bench) -> None:
@@ -267,7 +270,11 @@ class TestIdleLeases:
         bench.worker().answer(*numbers(entries))
         other = bench.leases.scheduling_class(b"other", Code(b"g", b"", "g"), {})
         bench.session.tasks.submit(other, "", (), {}, 1, 0, None, nothing)
-        asked = [message[1:] for message in bench.to_node.receive() if message[0] == "demand"]
+        asked = [
+            (message.key, message.count)
+            for message in bench.to_node.receive()
+            if isinstance(message, NeedLeases)
+        ]
         assert asked == [(KEY, 1), (KEY, 0), (b"other", 1)]
 
     def test_are_counted_if_a_result_starts_another_task(self, bench: Bench) -> None:
@@ -346,7 +353,7 @@ def test_a_suspended_worker_is_killed_to_cancel_its_task(bench: Bench) -> None:
     bench.leases.on_suspended(worker.lease, True)
     bench.to_node.receive()
     bench.session.tasks.cancel(entry.task, False, True)
-    assert [message[:2] for message in bench.to_node.receive()] == [("kill_worker", 1000 + worker.lease)]
+    assert [(type(one), one.worker) for one in bench.to_node.receive()] == [(KillWorker, 1000 + worker.lease)]
     bench.leases.on_suspended(worker.lease, False)
     bench.leases.on_suspended(99, True)  # the lease was returned in the meantime
 
@@ -359,7 +366,7 @@ def test_a_worker_is_killed_if_it_was_suspended_before_it_received_a_cancellatio
     bench.session.tasks.cancel(entry.task, False, True)
     bench.to_node.receive()
     bench.leases.on_suspended(worker.lease, True)
-    assert [message[:2] for message in bench.to_node.receive()] == [("kill_worker", 1000 + worker.lease)]
+    assert [(type(one), one.worker) for one in bench.to_node.receive()] == [(KillWorker, 1000 + worker.lease)]
 
 
 def test_an_idle_lease_is_returned_if_a_busy_one_is_revoked(bench: Bench) -> None:

@@ -12,6 +12,8 @@ import pytest
 from rustray.client import values
 from rustray.serialization import Packed
 from rustray.store.shared_memory import block_parts, create_segment, size_of
+from rustray.wire.messages.client_node import Abandon, Allocate, Allocated, MapSegment, Seal, SegmentOpened
+from rustray.wire.messages.specs import Location
 
 
 def test_a_client_closes_its_oldest_mappings(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -19,11 +21,12 @@ def test_a_client_closes_its_oldest_mappings(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(values, "MAX_OPEN_SEGMENTS", 2)
     opened: list[int] = []
 
-    def ask(_name: str, segment: int) -> Any:
+    def ask(request: MapSegment) -> Any:
+        segment = request.segment
         fd = create_segment(None, 4096)
         os.pwrite(fd, b"".join(block_parts(b"value %d" % segment, [])), 0)
         opened.append(fd)
-        return SimpleNamespace(fds=[fd], fields=[4096])
+        return SimpleNamespace(fd=fd, response=SegmentOpened(0, 4096))
 
     blocks = values.Blocks(lambda *_: None, SimpleNamespace(ask=ask), lambda *_: True)  # type: ignore[arg-type]
     views = [blocks.read((segment, 0, 100), lambda _: None)[0] for segment in range(4)]
@@ -38,10 +41,10 @@ def test_a_client_closes_its_oldest_mappings(monkeypatch: pytest.MonkeyPatch) ->
 def test_memory_written_in_an_array_is_freed_with_the_array() -> None:
     size = 64 << 20
 
-    def ask(_name: str, _segment: int) -> Any:
+    def ask(_request: MapSegment) -> Any:
         fd = create_segment(None, size)
         os.pwrite(fd, b"".join(block_parts(b"", [bytes(size - 4096)])), 0)
-        return SimpleNamespace(fds=[fd], fields=[size])
+        return SimpleNamespace(fd=fd, response=SegmentOpened(0, size))
 
     def private_bytes() -> int:
         with open("/proc/self/status") as status:
@@ -60,21 +63,24 @@ def test_memory_written_in_an_array_is_freed_with_the_array() -> None:
 def test_the_blocks_of_several_values_are_requested_in_one_message(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(values, "KEEP_AHEAD_S", 0)
     sent: list[tuple[Any, ...]] = []
-    replies = [SimpleNamespace(ready=True, fields=(1, 4096 * number, 4096, 1)) for number in range(3)]
+    replies = [
+        SimpleNamespace(ready=True, response=Allocated(0, 1, 4096 * number, 4096, 1)) for number in range(3)
+    ]
     numbered = enumerate(replies)
     fd = create_segment(None, 3 * 4096)
     requests: Any = SimpleNamespace(
-        begin=lambda: next(numbered), ask=lambda *_: SimpleNamespace(fds=[fd], fields=[3 * 4096])
+        begin=lambda: next(numbered),
+        ask=lambda *_: SimpleNamespace(fd=fd, response=SegmentOpened(0, 3 * 4096)),
     )
     blocks = values.Blocks(lambda *messages: sent.append(messages), requests, lambda *_: True)
     packed = [Packed(b"value %d" % number, [], []) for number in range(3)]
     locations = blocks.write_results(packed)
     size = size_of(packed[0].pickle, [])
-    assert sent == [tuple(("alloc", number, size, 1) for number in range(3))]
+    assert sent == [tuple(Allocate(number, size, 1) for number in range(3))]
     assert locations[:2] == [(1, 0, size), (1, 4096, size)]
     blocks.tick()
     blocks.tick()
-    assert sent[1:] == [(("abandon", 1, 8192),)], "the unused block is returned once"
+    assert sent[1:] == [(Abandon(1, 8192),)], "the unused block is returned once"
     blocks.close()
 
 
@@ -84,14 +90,14 @@ def test_results_are_reported_in_one_message_with_the_request_for_the_next_block
     replies: list[Any] = []
 
     def begin() -> tuple[int, Any]:
-        replies.append(SimpleNamespace(ready=True, fields=(1, 4096 * 10, 4096, 2)))
+        replies.append(SimpleNamespace(ready=True, response=Allocated(0, 1, 4096 * 10, 4096, 2)))
         return len(replies), replies[-1]
 
-    def ask(op: str, *_fields: Any) -> Any:
-        if op == "map":
-            return SimpleNamespace(fds=[create_segment(None, 20 * 4096)], fields=[20 * 4096])
+    def ask(request: Any) -> Any:
+        if isinstance(request, MapSegment):
+            return SimpleNamespace(fd=create_segment(None, 20 * 4096), response=SegmentOpened(0, 20 * 4096))
         offsets.append(4096 * len(offsets))
-        return SimpleNamespace(fields=(1, offsets[-1], 4096, 1))
+        return SimpleNamespace(response=Allocated(0, 1, offsets[-1], 4096, 1))
 
     offsets: list[int] = []
     blocks = values.Blocks(
@@ -104,8 +110,8 @@ def test_results_are_reported_in_one_message_with_the_request_for_the_next_block
         blocks.seal(bytes([number]), location, (), 7, "f()", is_result=True)
     assert sent == []
     blocks.flush()
-    seals = [("seal", bytes([number]), 1, 4096 * number, size, [], 7, "f()") for number in range(2)]
-    assert sent == [(*seals, ("alloc", 1, size, values.BLOCKS_AHEAD))]
+    seals = [Seal(bytes([number]), Location(1, 4096 * number, size), [], 7, "f()") for number in range(2)]
+    assert sent == [(*seals, Allocate(1, size, values.BLOCKS_AHEAD))]
     places = [blocks.write(Packed(b"value", [], [])) for _ in range(3)]
     assert [place[1] // 4096 for place in places] == [10, 11, 2], (
         "the node has granted only two blocks in advance"

@@ -9,6 +9,7 @@ from rustray.client.objects import ObjectTable
 from rustray.client.records import BLOCK, Entry
 from rustray.client.values import Reader
 from rustray.errors import ObjectStoreFullError, error_packing
+from rustray.wire.messages.client_node import Unread, Want
 
 
 def test_an_object_without_room_can_be_requested_again() -> None:
@@ -21,7 +22,7 @@ def test_an_object_without_room_can_be_requested_again() -> None:
     table.want([entry])
     table.on_object(b"1", BLOCK, (1, 0, 100))
     assert entry.reading and entry.no_room is None and entry.payload == (1, 0, 100)
-    assert sent == [("want", b"1"), ("want", b"1")]
+    assert sent == [Want(b"1"), Want(b"1")]
 
 
 def test_a_reading_that_ends_before_the_reader_waits_is_requested_again() -> None:
@@ -39,4 +40,4 @@ def test_a_reading_that_ends_before_the_reader_waits_is_requested_again() -> Non
     waits: Any = SimpleNamespace(wait=wait, check_open=lambda: None)
     reader = Reader(table, *[None] * 2, waits, lambda *_: "")  # type: ignore[arg-type]
     reader.wait_for([entry], None)
-    assert not entry.reading and sent == [("want", b"1"), ("unread", b"1")] * 2
+    assert not entry.reading and sent == [Want(b"1"), Unread(b"1")] * 2

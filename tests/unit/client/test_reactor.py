@@ -10,40 +10,42 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Iterator
+from typing import Any
 
 import pytest
 
 from rustray.client.reactor import Reactor
 from rustray.client.records import VALUE, Entry
 from rustray.wire.frames import Connection
+from rustray.wire.messages.client_node import Abandon, StillBusy
+from rustray.wire.messages.directions import ClientToNode
 from tests.support import eventually
 from tests.unit.wire.test_frames import FailingSocket
 
 
 class Echo:
-    """A reactor with one connection. A message ("settle", n) settles entry n."""
+    """A reactor with one connection. A message `Abandon(n, 0)` settles entry n."""
 
     def __init__(self, on_tick: Callable[[], None] = lambda: None) -> None:
         ours, theirs = socket.socketpair()
-        self.peer = Connection(theirs)
+        self.peer = Connection(theirs, ClientToNode)
         self.entries: dict[int, Entry] = {}
         self.threads: set[str] = set()
         self.closed = threading.Event()
         self.defects: list[Exception] = []
         self.reactor = Reactor(on_tick, lambda now: None, self.defects.append, lambda: None)
-        self.reactor.add(Connection(ours), self.on_messages, self.closed.set)
+        self.reactor.add(Connection(ours, ClientToNode), self.on_messages, self.closed.set)
 
     def entry(self, number: int) -> Entry:
         return self.entries.setdefault(number, Entry(number.to_bytes(16, "big"), owned=True))
 
-    def on_messages(self, messages: list[tuple[object, ...]]) -> None:
+    def on_messages(self, messages: list[Any]) -> None:
         self.threads.add(threading.current_thread().name)
-        for _op, number in messages:
-            assert isinstance(number, int)
-            self.entry(number).settle(VALUE, b"")
+        for message in messages:
+            self.entry(message.segment).settle(VALUE, b"")
 
     def send_settle(self, number: int) -> None:
-        self.peer.send([("settle", number)])
+        self.peer.send([Abandon(number, 0)])
 
     def during_a_wait(self, act: Callable[..., object], *arguments: object) -> None:
         """Call `act` in another thread once a thread is in `wait`."""
@@ -147,7 +149,7 @@ def test_background_thread_continues_after_a_failed_handler(echo: Echo) -> None:
     def broken() -> None:
         raise RuntimeError("a defect")
 
-    echo.reactor.add(Connection(ours), lambda _messages: None, broken)
+    echo.reactor.add(Connection(ours, ClientToNode), lambda _messages: None, broken)
     theirs.close()
     eventually(lambda: [str(error) for error in echo.defects] == ["a defect"])
     settled = threading.Event()
@@ -165,17 +167,17 @@ def test_closed_connection_is_reported_once(echo: Echo) -> None:
 
 def test_message_that_the_system_refused_is_sent_at_a_later_tick(echo: Echo) -> None:
     ours, theirs = socket.socketpair()
-    sender, receiver = Connection(ours), Connection(theirs)
+    sender, receiver = Connection(ours, ClientToNode), Connection(theirs, ClientToNode)
     sock, sick = sender.sock, FailingSocket(sender.sock, errno.ETOOMANYREFS)
     sender.sock = sick  # type: ignore[assignment]
     echo.reactor.add(sender, lambda _messages: None, lambda: None)
-    sender.send([("lease",)])
+    sender.send([StillBusy()])
     eventually(lambda: sick.tries > 2)
     assert sick.tries < 50
     sender.sock = sock
-    got: list[tuple[object, ...]] = []
+    got: list[Any] = []
     eventually(lambda: got.extend(receiver.receive()) or got)
-    assert got == [("lease",)] and not sender.backlog
+    assert got == [StillBusy()] and not sender.backlog
     echo.reactor.remove(sender)
     receiver.close()
 

@@ -10,6 +10,7 @@ from rustray.client.borrowing import Sharing
 from rustray.client.objects import ObjectRef, ObjectTable
 from rustray.client.records import BLOCK
 from rustray.client.values import AHEAD, MAX_AHEAD_BYTES, ReadAhead
+from rustray.wire.messages.client_node import Hold, Release, Unread, Want
 
 
 def test_a_group_of_objects_is_requested_when_one_of_them_is_read() -> None:
@@ -29,7 +30,7 @@ def test_a_group_of_objects_is_requested_when_one_of_them_is_read() -> None:
     oids = [bytes([number]) * 16 for number in range(AHEAD + 2)]
     large, group = oids[1], [oids[0], *oids[2 : AHEAD + 1]]
     ahead.add({oid: MAX_AHEAD_BYTES + (oid == large) for oid in oids})
-    requested = [("hold", group), *[("want", oid) for oid in group]]
+    requested = [Hold(group), *[Want(oid) for oid in group]]
 
     ahead.request(large)
     assert sent == []
@@ -44,11 +45,11 @@ def test_a_group_of_objects_is_requested_when_one_of_them_is_read() -> None:
 
     table.tick()
     table.tick()
-    assert set(sent[len(requested) :]) == {("unread", oid) for oid in group}
+    assert sorted(sent[len(requested) :], key=repr) == sorted(map(Unread, group), key=repr)
     sent.clear()
     ahead.fetch()
     ahead.request(oids[2])
-    assert sent[0][0] == "release" and sorted(sent[0][1]) == group
+    assert isinstance(sent[0], Release) and sorted(sent[0].objects) == group
     assert sent[1:] == requested, "a later read needs the objects again"
     sent.clear()
     ahead.clear()

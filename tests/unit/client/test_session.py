@@ -19,6 +19,8 @@ from rustray.client.records import BLOCK, ERROR, VALUE, Entry
 from rustray.client.session import Session
 from rustray.errors import SessionError
 from rustray.wire.frames import Connection
+from rustray.wire.messages.client_node import Abandon, Allocate, Allocated, ObjectInBlock, Want
+from rustray.wire.messages.directions import ClientToNode
 from tests.support import eventually
 
 
@@ -26,15 +28,15 @@ class Bench:
     def __init__(self) -> None:
         ours, theirs = socket.socketpair()
         self.session = Session(NodeBackend(ours))
-        self.node = Connection(theirs)
+        self.node = Connection(theirs, ClientToNode)
         self._received: list[tuple[Any, ...]] = []
 
-    def receive(self, op: str) -> tuple[Any, ...]:
+    def receive(self, kind: type) -> Any:
         """Return the next message of this kind."""
 
         def found() -> tuple[Any, ...] | None:
             self._received += self.node.receive()
-            return next((message for message in self._received if message[0] == op), None)
+            return next((message for message in self._received if isinstance(message, kind)), None)
 
         message = eventually(found)
         self._received.remove(message)
@@ -54,27 +56,27 @@ def test_block_is_returned_after_an_interrupted_request(bench: Bench) -> None:
     asked: list[int] = []
 
     def interrupt() -> None:
-        asked.append(bench.receive("alloc")[1])
+        asked.append(bench.receive(Allocate).request)
         os.kill(os.getpid(), signal.SIGINT)
 
     thread = threading.Thread(target=interrupt)
     thread.start()
     with pytest.raises(KeyboardInterrupt):
-        bench.session.requests.ask("alloc", 10)
+        bench.session.requests.ask(Allocate(0, 10))
     thread.join()
-    bench.node.send([("block", asked[0], 1, 4096, 10, 1)])
-    assert bench.receive("abandon") == ("abandon", 1, 4096)
+    bench.node.send([Allocated(asked[0], 1, 4096, 10, 1)])
+    assert bench.receive(Abandon) == Abandon(1, 4096)
 
 
 def test_block_is_returned_if_it_arrives_with_the_interrupt(bench: Bench) -> None:
     def wait(_awaited: Awaited, _timeout: float | None) -> bool:
-        requests.on_answer(bench.receive("alloc")[1], 1, 4096, 10, 1)
+        requests.on_response(Allocated(bench.receive(Allocate).request, 1, 4096, 10, 1))
         raise KeyboardInterrupt
 
     requests = Requests(bench.session.link, wait, bench.session.head)
     with pytest.raises(KeyboardInterrupt):
-        requests.ask("alloc", 10)
-    assert bench.receive("abandon") == ("abandon", 1, 4096)
+        requests.ask(Allocate(0, 10))
+    assert bench.receive(Abandon) == Abandon(1, 4096)
 
 
 def test_request_after_the_end_of_the_session_gets_an_empty_reply(bench: Bench) -> None:
@@ -82,7 +84,7 @@ def test_request_after_the_end_of_the_session_gets_an_empty_reply(bench: Bench) 
     bench.node.close()
     eventually(lambda: session.ended is not None)
     _number, reply = session.requests.begin()
-    assert reply.ready and reply.fields == ()
+    assert reply.ready and reply.response is None
     assert not session.reactor.wait(Reply(), 30), "waits end at once"
 
 
@@ -154,7 +156,7 @@ def test_interrupted_wait_removes_its_waiter(bench: Bench) -> None:
 
 def test_block_that_was_released_during_the_wait_is_requested_again(bench: Bench) -> None:
     table = bench.session.objects
-    first, second = Entry(b"first", owned=True), Entry(b"second", owned=True)
+    first, second = Entry(b"1" * 16, owned=True), Entry(b"2" * 16, owned=True)
     refs = [table.new_ref(first), table.new_ref(second)]
 
     def answer() -> None:
@@ -162,8 +164,8 @@ def test_block_that_was_released_during_the_wait_is_requested_again(bench: Bench
         table.entries[second.id] = second
         second.settle(BLOCK, (1, 0, 10))  # the block no longer counts as being read
         first.settle(VALUE, b"")
-        assert bench.receive("want") == ("want", second.id)
-        bench.node.send([("object", second.id, BLOCK, (1, 0, 10))])
+        assert bench.receive(Want) == Want(second.id)
+        bench.node.send([ObjectInBlock(second.id, (1, 0, 10))])
 
     threading.Thread(target=answer).start()
     bench.session.reader.wait_for([ref._entry for ref in refs], 20)

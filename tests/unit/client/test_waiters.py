@@ -13,7 +13,7 @@ from rustray.worker.channel import Inbox
 
 
 def a_stream() -> Stream:
-    return Stream(Mock(), Mock(), Mock(), Mock(), Mock())
+    return Stream(*(Mock() for _argument in range(7)))
 
 
 @pytest.mark.parametrize("make", [Inbox, a_stream])

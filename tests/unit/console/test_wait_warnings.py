@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from rustray.console.wait_warnings import HEAD_LOST_S, HELD_S, INFEASIBLE_S, WaitWarnings, needs_warning
+from rustray.wire.messages.client_node import Answer, Ask
 from tests.support.explained_facts import COUNTER, JOB, LEASE, OTHERS, WAITING, WAITING_CALL
 from tests.support.head import DRIVER
 from tests.support.leases import Bench
@@ -27,11 +28,11 @@ def waiting(monkeypatch: pytest.MonkeyPatch) -> Iterator[Bench]:
 
 def answer(bench: Bench, **lease: Any) -> None:
     """Answer the questions that the session has sent to the head."""
-    queries = [message for message in bench.to_node.receive() if message[0] == "query"]
-    for _op, number, what, (details,) in queries:
-        assert what == "explained"
+    queries = [message for message in bench.to_node.receive() if isinstance(message, Ask)]
+    for ask in queries:
+        number, details = ask.request, ask.query.description
         lease = {**LEASE, "holders": [COUNTER], **lease}
-        bench.session.requests.on_answer(number, True, {**details, "lease": lease})
+        bench.session.requests.on_response(Answer(number, {**details, "lease": lease}))
 
 
 def test_one_warning_names_the_holders_after_ten_seconds(waiting: Bench) -> None:
@@ -103,7 +104,7 @@ def test_a_timeout_error_has_the_reason(waiting: Bench) -> None:
     ):
         number = session.requests.begin()[0] + 1
         facts = {**WAITING, "lease": {**LEASE, **lease}}
-        waiting.to_node.send([("answer", number, True, facts)])
+        waiting.to_node.send([Answer(number, facts)])
         assert text in why_not_started(entries, 1.0)
     session.head.on_lost(9.0, "it was cut", ["10.0.0.1:6380"])
     assert "f() has no worker yet, and the cluster has had no leading head" in why_not_started(entries, 0.1)

@@ -9,6 +9,7 @@ from rustray.api.status import cluster_status
 from rustray.dashboard.feed import Feed
 from rustray.engines.activity import Activity
 from rustray.util.state import FUNCTIONS
+from rustray.wire.messages import queries
 
 NODE = {"name": "node", "resources": {"CPU": 4.0}, "available": {"CPU": 1.0}, "labels": {}}
 
@@ -23,9 +24,12 @@ def activity() -> Activity:
 
 
 def test_the_panels_show_tasks_nodes_and_resources() -> None:
-    queries = activity().queries() | {"nodes": lambda: [NODE], "gone_nodes": list}
+    answer = activity().answer
     feed = Feed(lambda: 1000.0)
-    tables = feed.fetch(lambda name, *args: queries[name](*args), ("resources", "tasks", "progress", "nodes"))
+    tables = feed.fetch(
+        lambda query: [NODE] if isinstance(query, queries.ListNodes) else answer(query),
+        ("resources", "tasks", "progress", "nodes"),
+    )
     assert tables["nodes"]["tiles"]["workers"] == ["3 of 4 workers busy"]
     assert tables["resources"]["values"]["text"][0] == "75 %"
     assert tables["tasks"]["bars"]["function"].count("load") == 3  # finished, failed and running
@@ -33,7 +37,7 @@ def test_the_panels_show_tasks_nodes_and_resources() -> None:
 
 
 def test_the_progress_of_a_function() -> None:
-    (row,) = activity().queries()["function_metrics"]()
+    (row,) = activity().answer(queries.ListFunctionMetrics())
     assert FUNCTIONS.keys() <= row.keys()  # `%rustray tasks` shows these columns
     assert (row["finished"], row["failed"], row["running"], row["waiting"], row["mean_s"]) == (
         1,
@@ -45,8 +49,10 @@ def test_the_progress_of_a_function() -> None:
 
 
 def test_the_status_of_the_cluster() -> None:
-    queries = activity().queries()
-    answers = [queries[name]() for name in ("workers", "store", "metrics", "functions")]
+    answers = map(
+        activity().answer,
+        (queries.ListWorkers(), queries.StoreStats(), queries.ClusterSamples(), queries.ListEstimates()),
+    )
     status = cluster_status([NODE], *answers)
     assert (status.busy, status.workers, status.tasks_per_s) == (3.0, 4.0, 0.4)
     assert status.nodes[0].resources == {"CPU": (3.0, 4.0)}

@@ -121,7 +121,7 @@ def test_replication_transfers_all_functions() -> None:
     changed = leader.changes(everything=False)
     assert len(changed) == FUNCTIONS + 1, "the earlier reports have the time of the previous call"
     leader.ran([ran("f3")], NOW + 2)
-    assert {name for name, _metrics in leader.changes(everything=False)} == {"f3", OTHER}
+    assert set(leader.changes(everything=False)) == {"f3", OTHER}
     late.apply(leader.changes())
 
     def plain(functions: Functions) -> dict[str, Any]:

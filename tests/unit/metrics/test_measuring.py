@@ -123,9 +123,9 @@ def test_node_reports_all_runs_and_the_longest_events() -> None:
     metrics.on_tasks_ran(TasksRan([ran(count=300, errors=2)], events, 40, []), 1)
     message = metrics.take()
     assert message is not None
-    op, runs, own, kept, skipped, _running = message
-    assert (op, own, skipped) == ("task_metrics", [], 50) and [Ran._make(row).errors for row in runs] == [2]
-    assert len(kept) == BUDGET and kept[0] == (10.0, 0.01, 77, "f", "ok", "aa")
+    runs, own, kept, skipped = message.ran, message.owned, message.ended, message.skipped
+    assert (own, skipped) == ([], 50) and [row.errors for row in runs] == [2]
+    assert len(kept) == BUDGET and kept[0] == (10.0, 0.01, "", 77, "f", "ok", "aa")
     assert (metrics.ran, metrics.errors) == (300, 2)
     assert metrics.take() is None
 
@@ -185,7 +185,7 @@ class Node:
         (report,) = self.sent
         rows, events, skipped = report.rows, report.events, report.skipped
         self.sent.clear()
-        return {row[0]: Ran._make(row) for row in rows}, events, skipped
+        return {row[0]: row for row in rows}, events, skipped
 
 
 def test_worker_reports_runs_since_its_previous_report() -> None:
@@ -298,9 +298,11 @@ def test_long_running_task_is_reported_until_it_ends() -> None:
     short = [Running(long.channel, number, "s") for number in (8, 9)]
     at(1.0, long, short[0])
     at(1.25, long, short[1])
-    ((since, name, task),) = at(1.5, long)[0]
+    ((since, _node, _pid, name, task),) = at(1.5, long)[0]
     assert abs(since - time.time()) < 60 and (name, task[-16:]) == ("f", f"{7:016x}")
-    assert all(report == [(since, name, task)] for report in at(1.75, long)), "a repeated report is equal"
+    assert all(report == [(since, "", 0, name, task)] for report in at(1.75, long)), (
+        "a repeated report is equal"
+    )
     metrics.end("f", 1.0, False, False, 1, 7)
     assert at(2.0, long) == [[]], "the finished task is no longer reported as running"
     assert at(2.25) == []

@@ -28,11 +28,17 @@ from rustray.wire.frames import (
     ConnectionClosed,
     FrameReader,
     InvalidFrame,
-    Message,
     encode_parts,
 )
+from rustray.wire.messages import Message
+from rustray.wire.messages.directions import NodeToClient
 
 Pair = tuple[Connection, Connection]
+
+
+class Note(Message):
+    name: str
+    values: list[object]
 
 
 def encode(messages: list[Message]) -> bytes:
@@ -42,7 +48,7 @@ def encode(messages: list[Message]) -> bytes:
 @pytest.fixture
 def pair() -> Iterator[Pair]:
     one, two = socket.socketpair()
-    ends = Connection(one, takes_fds=True), Connection(two, takes_fds=True)
+    ends = Connection(one, Note, takes_fds=True), Connection(two, Note, takes_fds=True)
     yield ends
     for end in ends:
         end.close()
@@ -51,9 +57,9 @@ def pair() -> Iterator[Pair]:
 @pytest.mark.parametrize(
     "message",
     [
-        ("op",),
-        ("op", 1, -(2**70), 1.5, "text", b"bytes", None, True),
-        ("op", [(1, 2), {"k": [b"v"]}], (), "\ud800"),
+        Note("op", []),
+        Note("op", [1, -(2**70), 1.5, "text", b"bytes", None, True]),
+        Note("op", [[[1, 2], {"k": [b"v"]}], [], "\ud800"]),
     ],
 )
 def test_plain_values_arrive_unchanged(pair: Pair, message: tuple[object, ...]) -> None:
@@ -62,28 +68,28 @@ def test_plain_values_arrive_unchanged(pair: Pair, message: tuple[object, ...]) 
 
 
 def test_frames_may_arrive_together_or_in_pieces(pair: Pair) -> None:
-    data = encode([("a", 1)]) + encode([("b", 2), ("c", 3)]) + encode([("d", 4)])
+    data = encode([Note("a", [1])]) + encode([Note("b", [2]), Note("c", [3])]) + encode([Note("d", [4])])
     got = []
     for at in range(0, len(data), 7):
         pair[0].sock.sendall(data[at : at + 7])
         got += pair[1].receive()
-    assert got == [("a", 1), ("b", 2), ("c", 3), ("d", 4)]
+    assert got == [Note("a", [1]), Note("b", [2]), Note("c", [3]), Note("d", [4])]
 
 
 def test_time_to_decode_is_linear_in_the_size() -> None:
-    data = encode([("big", bytes(64 << 20))])
-    reader = FrameReader()
+    data = encode([Note("big", [bytes(64 << 20)])])
+    reader = FrameReader(Note)
     start = time.thread_time()
     messages = [
         message for at in range(0, len(data), 1 << 14) for message in reader.feed(data[at : at + (1 << 14)])
     ]
     spent = time.thread_time() - start
-    assert [(op, len(payload)) for op, payload in messages] == [("big", 64 << 20)]
+    assert [len(note.values[0]) for note in messages] == [64 << 20]
     assert spent < 5.0  # 0.1 s; copying the buffer for each of the 4,096 pieces would take 30 s
 
 
 def test_announced_size_allocates_no_memory() -> None:
-    reader = FrameReader()
+    reader = FrameReader(Note)
     tracemalloc.start()
     try:
         assert reader.feed(struct.pack("<I", MAX_FRAME_BYTES) + b"x" * 1000) == []
@@ -95,21 +101,21 @@ def test_announced_size_allocates_no_memory() -> None:
 def test_long_frame_takes_many_reads(pair: Pair) -> None:
     ours, theirs = pair
     payload = bytes(5_000_000)
-    ours.send([("big", payload)])
+    ours.send([Note("big", [payload])])
     steps = 0
     while not (messages := theirs.receive()):
         ours.flush()
         steps += 1
-    assert messages == [("big", payload)]
+    assert messages == [Note("big", [payload])]
     assert steps > 20  # the caller can serve other connections between them
 
 
 def test_receive_rest_reads_everything(pair: Pair) -> None:
     ours, theirs = pair
-    ours.send([("first", 1)])
-    ours.send([("long", bytes(150_000))])  # several reads, but it fits into the buffer of the socket
+    ours.send([Note("first", [1])])
+    ours.send([Note("long", [bytes(150_000)])])  # several reads, but it fits into the buffer of the socket
     ours.close()
-    assert theirs.receive_rest() == [("first", 1), ("long", bytes(150_000))]
+    assert theirs.receive_rest() == [Note("first", [1]), Note("long", [bytes(150_000)])]
 
 
 def test_long_frame_does_not_delay_other_clients() -> None:
@@ -119,11 +125,11 @@ def test_long_frame_does_not_delay_other_clients() -> None:
     for _ in range(2):
         one, two = socket.socketpair()
         receiver = Peer(
-            loop, Connection(two), lambda messages: order.extend(m[0] for m in messages), loop.stop
+            loop, Connection(two, Note), lambda messages: order.extend(m.name for m in messages), loop.stop
         )
-        peers += [Peer(loop, Connection(one), lambda _messages: None, lambda: None), receiver]
-    peers[0].send(("long", bytes(5_000_000)))
-    peers[2].send(("short",))
+        peers += [Peer(loop, Connection(one, Note), lambda _messages: None, lambda: None), receiver]
+    peers[0].send(Note("long", [bytes(5_000_000)]))
+    peers[2].send(Note("short", []))
     while len(order) < 2:
         loop.run_until_complete(asyncio.sleep(0))
     assert order == ["short", "long"]
@@ -140,9 +146,9 @@ def test_client_receives_the_reason_of_a_close(pair: Pair, caplog: pytest.LogCap
     theirs.sock.sendall(struct.pack("<I", MAX_FRAME_BYTES + 1))
     while not ended:
         loop.run_until_complete(asyncio.sleep(0))
-    ((op, packed),) = theirs.receive()
-    error = unpack_error(packed)
-    assert op == "ended" and isinstance(error, SessionError) and str(MAX_FRAME_BYTES) in str(error)
+    (ended_message,) = FrameReader(NodeToClient).feed(theirs.sock.recv(1 << 16))
+    error = unpack_error(ended_message.error)
+    assert isinstance(error, SessionError) and str(MAX_FRAME_BYTES) in str(error)
     assert str(MAX_FRAME_BYTES) in caplog.text
     with pytest.raises(ConnectionClosed):
         theirs.receive()
@@ -157,22 +163,22 @@ def test_backlog_keeps_the_order(pair: Pair) -> None:
     reported = []
     pair[0].on_backlog = reported.append
     payload = bytes(3_000_000)
-    pair[0].send([("big", payload)])
-    pair[0].send([("small", 1)])
+    pair[0].send([Note("big", [payload])])
+    pair[0].send([Note("small", [1])])
     assert pair[0].backlog and reported == [pair[0]]
     got = []
     while len(got) < 2:
         got += pair[1].receive()
         pair[0].flush()
-    assert got == [("big", payload), ("small", 1)] and not pair[0].backlog
+    assert got == [Note("big", [payload]), Note("small", [1])] and not pair[0].backlog
 
 
 def test_descriptors_arrive_in_order_as_duplicates(pair: Pair) -> None:
     pipes = [os.pipe() for _ in range(3)]
     for number, (reader, writer) in enumerate(pipes):
-        pair[0].send([("take", number)], fds=[writer])
+        pair[0].send([Note("take", [number])], fds=[writer])
         os.close(writer)
-        assert pair[1].receive() == [("take", number)]
+        assert pair[1].receive() == [Note("take", [number])]
         got = pair[1].fds.popleft()
         assert not os.get_inheritable(got)
         os.write(got, b"x")
@@ -190,15 +196,15 @@ def test_passed_socket_stays_open_on_macos_until_it_has_arrived(
     ours, passed = socket.socketpair()
     ours.setblocking(False)
     with ours:
-        pair[0].send([("take",)], fds=[passed.fileno()])
+        pair[0].send([Note("take", [])], fds=[passed.fileno()])
         passed.close()
-        assert pair[0].receive() == [] and pair[1].receive() == [("take",)]
+        assert pair[0].receive() == [] and pair[1].receive() == [Note("take", [])]
         os.close(pair[1].fds.popleft())
         with pytest.raises(BlockingIOError):
             ours.recv(1)
         if end == "receipt":
-            pair[1].send([("next",)])
-            assert pair[0].receive() == [("next",)]
+            pair[1].send([Note("next", [])])
+            assert pair[0].receive() == [Note("next", [])]
         else:
             pair[0].close()
         assert ours.recv(1) == b""
@@ -206,8 +212,8 @@ def test_passed_socket_stays_open_on_macos_until_it_has_arrived(
 
 def test_descriptors_wait_in_the_backlog(pair: Pair) -> None:
     reader, writer = os.pipe()
-    pair[0].send([("big", bytes(2_000_000))])
-    pair[0].send([("take",)], fds=[writer])
+    pair[0].send([Note("big", [bytes(2_000_000)])])
+    pair[0].send([Note("take", [])], fds=[writer])
     os.close(writer)
     got = []
     while len(got) < 2:
@@ -220,7 +226,7 @@ def test_descriptors_wait_in_the_backlog(pair: Pair) -> None:
 
 def test_process_with_too_many_open_files_receives_a_typed_error(pair: Pair) -> None:
     ours, theirs = pair
-    ours.send([("lease",)], fds=[ours.fd])
+    ours.send([Note("lease", [])], fds=[ours.fd])
     free = os.dup(ours.fd)
     os.close(free)
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -239,10 +245,12 @@ import os, resource, socket
 from rustray.client.node_backend import NodeBackend
 from rustray.client.session import Session
 from rustray.wire.frames import Connection
+from rustray.wire.messages.client_node import NewLease
+from rustray.wire.messages.directions import ClientToNode
 
 ours, theirs = socket.socketpair()
 session = Session(NodeBackend(ours))
-Connection(theirs).send([("lease", b"key", 1, 2)], fds=[0, 1])
+Connection(theirs, ClientToNode).send([NewLease(b"key", 1, 2)], fds=[0, 1])
 resource.setrlimit(resource.RLIMIT_NOFILE, (100, 100))
 try:
     while True:
@@ -288,13 +296,13 @@ def test_message_waits_while_the_system_has_no_memory(pair: Pair, number: int) -
     reader, writer = os.pipe()
     sock = ours.sock
     ours.sock = FailingSocket(sock, number)  # type: ignore[assignment]
-    ours.send([("lease",)], fds=[writer])
-    ours.send([("next",)])
+    ours.send([Note("lease", [])], fds=[writer])
+    ours.send([Note("next", [])])
     os.close(writer)
     assert reported == [ours] and not ours.flush() and ours.short and ours.backlog
     ours.sock = sock
     assert ours.flush() and not ours.short
-    assert theirs.receive() + theirs.receive() == [("lease",), ("next",)]
+    assert theirs.receive() + theirs.receive() == [Note("lease", []), Note("next", [])]
     os.write(theirs.fds.popleft(), b"x")
     assert os.read(reader, 2) == b"x"
     os.close(reader)
@@ -303,7 +311,7 @@ def test_message_waits_while_the_system_has_no_memory(pair: Pair, number: int) -
 def test_frame_that_cannot_be_sent_ends_the_connection(pair: Pair) -> None:
     ours, theirs = pair
     ours.sock = FailingSocket(ours.sock, errno.EMSGSIZE)  # type: ignore[assignment]
-    ours.send([("lost",)])
+    ours.send([Note("lost", [])])
     for end in pair:
         with pytest.raises(ConnectionClosed):
             end.receive()
@@ -316,13 +324,13 @@ def test_node_pauses_while_the_system_has_no_memory(pair: Pair) -> None:
     sock, failing = ours.sock, FailingSocket(ours.sock, errno.ETOOMANYREFS)
     ours.sock = failing  # type: ignore[assignment]
     started = loop.time()
-    peer.send(("lease",))
+    peer.send(Note("lease", []))
     while failing.tries < 6:
         loop.run_until_complete(asyncio.sleep(0.001))
     assert loop.time() - started >= 3 * SHORTAGE_PAUSE_S
     ours.sock = sock
     loop.run_until_complete(asyncio.sleep(2 * SHORTAGE_PAUSE_S))
-    assert theirs.receive() == [("lease",)]
+    assert theirs.receive() == [Note("lease", [])]
     peer.close()
     loop.close()
 
@@ -341,10 +349,10 @@ def test_connection_is_congested_until_the_peer_reads(pair: Pair) -> None:
 
 
 def test_end_is_reported_after_the_last_message(pair: Pair) -> None:
-    pair[0].send([("last", 1)])
+    pair[0].send([Note("last", [1])])
     pair[0].close()
-    pair[0].send([("discarded",)])
-    assert pair[1].receive() == [("last", 1)]
+    pair[0].send([Note("discarded", [])])
+    assert pair[1].receive() == [Note("last", [1])]
     with pytest.raises(ConnectionClosed):
         pair[1].receive()
 
@@ -358,8 +366,8 @@ def test_invalid_frame_ends_the_connection(pair: Pair, data: bytes) -> None:
 
 def test_close_frees_the_backlog(pair: Pair) -> None:
     reader, writer = os.pipe()
-    pair[0].send([("big", bytes(2_000_000))])
-    pair[0].send([("take",)], fds=[writer])
+    pair[0].send([Note("big", [bytes(2_000_000)])])
+    pair[0].send([Note("take", [])], fds=[writer])
     os.close(writer)
     pair[0].close()
     pair[0].close()

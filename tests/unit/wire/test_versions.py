@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import marshal
 import socket
 from types import SimpleNamespace
 from typing import Any
@@ -20,13 +21,14 @@ from rustray.node.server import NodeProcess
 from rustray.notebook import connect as notebook_connect
 from rustray.wire import builds
 from rustray.wire.builds import BUILD, PYTHON, VERSIONS, version_mismatch
+from rustray.wire.messages.client_node import Hello
 from rustray.wire.messages.node_head import Join, JoinRefused, NodeReport
-from tests.support.head import node_spec
+from tests.support.head import job_spec, node_spec
 from tests.unit.node.test_agent import agent, head  # noqa: F401  fixtures
 
 OTHER_PYTHON = (BUILD, "3.99")
 OTHER_BUILD = ("0badc0de", PYTHON)
-INFO = {"env": {}, "cwd": "/", "sys_path": [], "prestart": False}
+INFO = job_spec({"prestart": False})
 
 
 def test_error_names_both_versions() -> None:
@@ -42,10 +44,10 @@ def test_error_names_both_versions() -> None:
     assert version_mismatch(OTHER_BUILD, "program", pickles=False)
 
 
-def connect(agent: NodeAgent, *hello: Any) -> Session:  # noqa: F811
+def connect(agent: NodeAgent, kind: Any, spec: Any) -> Session:  # noqa: F811
     """Return a session after the node has received its first message."""
     ours, theirs = socket.socketpair()
-    session = Session(NodeBackend(ours, hello))
+    session = Session(NodeBackend(ours, Hello(builds.VERSIONS, kind, spec)))
     agent.messages.on_accept(theirs)
     loop = agent.messages._loop
     for _ in range(3):
@@ -82,11 +84,24 @@ def test_program_without_a_job_may_use_another_python(
     session.close()
 
 
-def test_program_without_versions_is_refused(agent: NodeAgent) -> None:  # noqa: F811
-    session = connect(agent, "driver")  # early versions of RustRay sent three fields
-    with pytest.raises(VersionMismatchError, match="build unknown"):
-        session.start(20)
-    session.close()
+@pytest.mark.parametrize(
+    ("hello", "build"),
+    [
+        (("hello", "driver", {}), "unknown"),
+        (("hello", OTHER_BUILD, "driver", {"env": {}}), "0badc0de"),
+        (("hello", OTHER_BUILD, "a new kind", 7, "a new field"), "0badc0de"),
+    ],
+)
+def test_builds_with_other_messages_can_read_their_refusal(agent: NodeAgent, hello: Any, build: str) -> None:  # noqa: F811
+    ours, theirs = socket.socketpair()
+    with ours:
+        body = marshal.dumps([hello])
+        ours.sendall(len(body).to_bytes(4, "little") + body)
+        agent.messages.on_accept(theirs)
+        for _ in range(3):
+            agent.messages._loop.run_until_complete(asyncio.sleep(0))
+        ((name, reason),) = marshal.loads(ours.recv(10_000)[4:])
+    assert name == "refused" and f"build {build} of" in reason
 
 
 class FakeChannel:
@@ -108,10 +123,10 @@ def test_node_is_refused(theirs: object) -> None:
     loop = asyncio.new_event_loop()
     connections = NodeConnections(loop, LocalLog(), 1, ["a:1"])
     channel = FakeChannel()
-    connections.on_channel(channel, Join(theirs, node_spec("n", {}), NodeReport()))  # type: ignore[arg-type]
+    connections.on_channel(channel, Join(theirs, node_spec("n9", {}), NodeReport()))  # type: ignore[arg-type]
     assert channel.sent == [JoinRefused("version", version_mismatch(theirs, "node"))] and channel.closed
     assert "n9" not in connections.head.state.nodes
-    connections.on_channel(FakeChannel(), Join(VERSIONS, node_spec("n", {}), NodeReport()))  # type: ignore[arg-type]
+    connections.on_channel(FakeChannel(), Join(VERSIONS, node_spec("n9", {}), NodeReport()))  # type: ignore[arg-type]
     assert "n9" in connections.head.state.nodes
     connections.close()
     loop.close()

@@ -43,7 +43,7 @@ def shield() -> Interrupts:
 def lending(sent: list[str], shield: Interrupts) -> SlotLending:
     channel: Any = SimpleNamespace(send=lambda *messages: sent.extend(f"to 1: {m.waits}" for m in messages))
     return SlotLending(
-        lambda *messages: sent.extend(m[0] for m in messages),
+        lambda *messages: sent.extend("blocked" if m.lent else "unblocked" for m in messages),
         shield,
         Inbox(),
         {1: channel},
