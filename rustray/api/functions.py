@@ -31,7 +31,7 @@ from rustray.wire.security import TOKEN_VARIABLE
 KEY_BYTES = 16
 
 
-class _Pickled(NamedTuple):
+class _PickledFunction(NamedTuple):
     """The code that a function shares with its copies from `options()`."""
 
     session: Session
@@ -74,7 +74,7 @@ class RemoteFunction:
         self._target: tuple[call_settings.Watch, Target | None] = call_settings.EXPIRED, None
         """The settings of libraries and their class. Threads have their own settings, so this is one value."""
         self._origin: RemoteFunction | None = None  # the function whose `options()` has created this one
-        self._pickled: _Pickled | None = None  # only the origin has it
+        self._pickled: _PickledFunction | None = None  # only the origin has it
         self._bindings: Bindings | None = None
         self._surroundings = -1  # their revision in `_target`
         self._signature, self._least, self._most = signature_of(function)
@@ -163,7 +163,7 @@ class RemoteFunction:
             function = TimedCalls(self._function) if self._options.cache else self._function
             function = LimitedCalls(function, calls) if calls else function
             code = session.code.pack(function, f"function {self._name}", stacklevel=3)
-            pickled = origin._pickled = _Pickled(*purpose, code, Bindings(self._function))
+            pickled = origin._pickled = _PickledFunction(*purpose, code, Bindings(self._function))
             session.code.on_expiry(origin)
         watch = call_settings.watch()
         target = scheduling_class(session, pickled.code, self._name, self._options, code_hash(self._function))

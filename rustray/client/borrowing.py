@@ -115,7 +115,7 @@ class Sharing:
         """
         return _Lending(self._local, lent, renamed)
 
-    def keep(self, refs: Iterable[ObjectRef]) -> None:
+    def hold_now(self, refs: Iterable[ObjectRef]) -> None:
         """Hold lent references now, and not at the end of the task. Then they survive the end of its submitter."""
         with self._table.lock, self.reading() as holds:
             for ref in refs:

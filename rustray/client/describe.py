@@ -150,7 +150,7 @@ COUNTED_ONE_BY_ONE = 10_000
 
 
 @dataclass
-class _Present:
+class _UnfinishedTasks:
     """The unfinished tasks of one function: waiting, and running or suspended by node."""
 
     waiting: int = 0
@@ -177,7 +177,7 @@ class MetricsReporter:
         """Send the unfinished tasks, and the counters since the last report. Send nothing if nothing has changed."""
         with self._lock:
             classes, channels = self._leases.cache.classes(), self._channels()
-            present: dict[str, _Present] = {}
+            present: dict[str, _UnfinishedTasks] = {}
             for target in classes:
                 _add_class(present, target)
                 if not target.idle:
@@ -199,25 +199,25 @@ class MetricsReporter:
             )
             for name, metrics in (*of_classes, *of_methods):
                 if (counters := metrics.take()) is not None:
-                    rows.append(_row(name, _Present(), counters))
+                    rows.append(_row(name, _UnfinishedTasks(), counters))
         if rows or self._had_tasks:
             self._send(TasksOwned(rows))
         self._had_tasks = has_tasks
 
-    def _add_waiting(self, present: dict[str, _Present]) -> None:
+    def _add_waiting(self, present: dict[str, _UnfinishedTasks]) -> None:
         waiting = self._tasks.arguments.waiting
         if not waiting:
             return
         counted = Counter(task.target.name for task in islice(waiting.values(), COUNTED_ONE_BY_ONE))
         scale = len(waiting) / counted.total()
         for name, count in counted.items():
-            present.setdefault(name, _Present()).waiting += round(count * scale)
+            present.setdefault(name, _UnfinishedTasks()).waiting += round(count * scale)
 
 
-def _add_class(present: dict[str, _Present], target: SchedulingClass) -> None:
+def _add_class(present: dict[str, _UnfinishedTasks], target: SchedulingClass) -> None:
     if not (target.queue or target.leases):
         return
-    function = present.setdefault(target.name, _Present())
+    function = present.setdefault(target.name, _UnfinishedTasks())
     function.waiting += target.queued
     for lease in target.leases:
         if lease.in_flight:
@@ -225,19 +225,19 @@ def _add_class(present: dict[str, _Present], target: SchedulingClass) -> None:
             (function.suspended if lease.suspended else function.running)[lease.node] += 1
 
 
-def _add_calls(present: dict[str, _Present], channel: ActorChannel) -> None:
+def _add_calls(present: dict[str, _UnfinishedTasks], channel: ActorChannel) -> None:
     unanswered = channel.unanswered
     # Only the actor knows which of its calls are running. So all calls are counted under the method of the oldest call.
     oldest = next(chain(channel.in_flight.values(), channel.queue, channel.incomplete.values()), None)
     if oldest is None:
         return
-    function = present.setdefault(channel.name_of(oldest), _Present())
+    function = present.setdefault(channel.name_of(oldest), _UnfinishedTasks())
     running = len(channel.in_flight) if channel.concurrent else min(1, len(channel.in_flight))
     if running:
         function.running[ids.node_of(channel.worker)] += running
     function.waiting += unanswered - running
 
 
-def _row(name: str, function: _Present, counters: tuple[Any, ...]) -> Owned:
+def _row(name: str, function: _UnfinishedTasks, counters: tuple[Any, ...]) -> Owned:
     running, suspended = list(function.running.items()), list(function.suspended.items())
     return Owned(name, function.waiting, running, suspended, *counters)

@@ -64,7 +64,7 @@ RETURN_AFTER_S = 0.5
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class Lease:
+class ClientLease:
     """The permission to run tasks of one scheduling class on one worker."""
 
     id: LeaseNumber
@@ -188,7 +188,7 @@ class LeaseManager:
         self._reactor = reactor
         self._on_output = on_output
         self._classes: WeakValueDictionary[bytes, SchedulingClass] = WeakValueDictionary()
-        self._leases: dict[int, Lease] = {}
+        self._leases: dict[int, ClientLease] = {}
         self.waiting: set[SchedulingClass] = set()  # classes that have tasks and no lease
         self.cache = ClassCache(link.send)
         self.error: bytes | None = None  # the packed error of new tasks after the end of the session
@@ -230,7 +230,7 @@ class LeaseManager:
             return
         connection = Connection(socket.socket(fileno=socket_fd), ToSubmitter)
         page = LeasePage.received(page_fd)
-        lease = Lease(number, target, worker, connection, page, self._link.next_number(), self.send)
+        lease = ClientLease(number, target, worker, connection, page, self._link.next_number(), self.send)
         with self.lock:
             self._leases[number] = lease
             target.leases.append(lease)
@@ -320,7 +320,7 @@ class LeaseManager:
 
     # -- messages from a worker ------------------------------------------------------------------------
 
-    def _on_messages(self, lease: Lease, messages: Sequence[object]) -> None:
+    def _on_messages(self, lease: ClientLease, messages: Sequence[object]) -> None:
         with self.lock:
             for message in messages:
                 match message:
@@ -346,7 +346,7 @@ class LeaseManager:
                 target.lower_demand()
             target.stop_collecting()
 
-    def _on_done(self, lease: Lease, done: TasksDone) -> None:
+    def _on_done(self, lease: ClientLease, done: TasksDone) -> None:
         """Publish the results of some tasks. The caller has the lock."""
         now = time.monotonic()
         # Mark the lease as idle first: the results wake threads, which may submit more tasks to it.
@@ -377,17 +377,17 @@ class LeaseManager:
 
     # -- the end of a lease ----------------------------------------------------------------------------
 
-    def _return(self, lease: Lease) -> None:
+    def _return(self, lease: ClientLease) -> None:
         if lease.state is not CLOSED:
             self._remove(lease)
             report_run_times([lease.target], self.send, time.monotonic())
             self.send(ReturnLease(lease.id))
 
-    def _on_closed(self, lease: Lease) -> None:
+    def _on_closed(self, lease: ClientLease) -> None:
         with self.lock:
             lease.state = CLOSED  # the node will report how the worker ended
 
-    def _remove(self, lease: Lease) -> None:
+    def _remove(self, lease: ClientLease) -> None:
         target = lease.target
         lease.state = CLOSED
         del self._leases[lease.id]
@@ -398,7 +398,7 @@ class LeaseManager:
         self._reactor.remove(lease.connection)
         lease.page.close()
 
-    def _on_worker_died(self, lease: Lease, kind: str, text: str) -> None:
+    def _on_worker_died(self, lease: ClientLease, kind: str, text: str) -> None:
         """Retry or fail the tasks of a dead worker, after all its results were read. The caller has the lock."""
         target, in_flight, started = lease.target, lease.in_flight, lease.page.started
         again, failed = losses.of_lease(in_flight, started, kind, text)

@@ -31,7 +31,7 @@ from rustray.wire.messages.specs import ClassSpec, Description
 from rustray.wire.messages.tasks import Stored
 
 if TYPE_CHECKING:
-    from rustray.client.leases import Lease, LeaseManager
+    from rustray.client.leases import ClientLease, LeaseManager
 
 WORK_AHEAD_S = 0.005
 """Seconds of expected work that a worker may have."""
@@ -68,7 +68,7 @@ class SchedulingClass:
         self.run_times = RunTimes()
         self.metrics = TaskMetrics()
         # Only `client.leases` changes the following attributes.
-        self.leases: list[Lease] = []
+        self.leases: list[ClientLease] = []
         self.idle = 0  # leases without a task
         self.has_remote_leases = False  # whether another node has granted a lease
         self.false_starts = 0  # workers in a row that have died before they started a task
@@ -202,7 +202,7 @@ class SchedulingClass:
         self._may_collect = 0
         share = -(-len(queue) // max(1, len(self.leases)))
         while True:
-            best: Lease | None = None
+            best: ClientLease | None = None
             for lease in self.leases:
                 if lease.state is OPEN and (best is None or len(lease.in_flight) < len(best.in_flight)):
                     best = lease
@@ -221,7 +221,7 @@ class SchedulingClass:
             else:
                 self._send_to(best, min(room, max(1, share)))
 
-    def _send_to(self, lease: Lease, count: int) -> None:
+    def _send_to(self, lease: ClientLease, count: int) -> None:
         queue = self.queue
         tasks: list[Task] = []
         prefetch: list[bytes] = []

@@ -151,11 +151,11 @@ class Journal:
         self._unwritten.clear()
 
     def _add_record(self, kind: int, index: int = 0, term: int = 0, payload: bytes = b"") -> None:
-        record = pack_record(Record(kind, self._durable, index, term, payload), self._segment.seed)
+        record = pack_record(JournalRecord(kind, self._durable, index, term, payload), self._segment.seed)
         if self._written + len(self._unwritten) + len(record) > self.segment_bytes:
             self.sync()
             self._begin_segment(self._segment.sequence + 1, self._durable)
-            record = pack_record(Record(kind, self._durable, index, term, payload), self._segment.seed)
+            record = pack_record(JournalRecord(kind, self._durable, index, term, payload), self._segment.seed)
         self._unwritten += record
         if kind == ENTRY:
             self._highest[self._segment.sequence] = index
@@ -237,7 +237,7 @@ class Journal:
         sync_file(file)  # data from a killed process may be only in memory
         self._durable = self._segment.position + end - SEGMENT_HEADER
 
-    def _replay_record(self, record: Record, sequence: int) -> None:
+    def _replay_record(self, record: JournalRecord, sequence: int) -> None:
         if record.kind == ENTRY:
             if self._entries and record.entry != self.last_index + 1:
                 raise self._damaged(f"entry {record.entry} follows entry {self.last_index}")
@@ -338,7 +338,7 @@ META = 4  # the payload contains the values from `Journal.store`, such as term a
 MARK = 5  # contains only a newer `durable`
 
 
-class Record(NamedTuple):
+class JournalRecord(NamedTuple):
     kind: int
     durable: int
     entry: int = 0  # its index
@@ -371,13 +371,13 @@ def read_header(data: bytes) -> SegmentHeader | None:
     return SegmentHeader(*fields)
 
 
-def pack_record(record: Record, seed: int) -> bytes:
+def pack_record(record: JournalRecord, seed: int) -> bytes:
     kind, durable, entry, term, payload = record
     fields = _RECORD.pack(len(payload), kind, durable, entry, term)
     return b"".join((RECORD_MAGIC, _CRC.pack(crc32(payload, crc32(fields, seed))), fields, payload))
 
 
-def read_record(data: bytes, offset: int, seed: int) -> tuple[Record, int] | None:
+def read_record(data: bytes, offset: int, seed: int) -> tuple[JournalRecord, int] | None:
     """Read the record at `offset`. Return it with the offset of the next one, or None if it is not complete."""
     fields_at = offset + len(RECORD_MAGIC) + _CRC.size
     payload_at = offset + _OVERHEAD
@@ -391,10 +391,10 @@ def read_record(data: bytes, offset: int, seed: int) -> tuple[Record, int] | Non
     payload = data[payload_at:end]
     if crc != crc32(payload, crc32(data[fields_at:payload_at], seed)):
         return None
-    return Record(kind, durable, entry, term, payload), end
+    return JournalRecord(kind, durable, entry, term, payload), end
 
 
-def read_records(data: bytes, seed: int) -> tuple[list[Record], int]:
+def read_records(data: bytes, seed: int) -> tuple[list[JournalRecord], int]:
     """Read the records of a segment up to the first unreadable one. Return them with the offset of their end."""
     records = []
     offset = SEGMENT_HEADER

@@ -31,7 +31,7 @@ class Poller(Protocol):
     def unsubscribe(self, descr: int) -> None: ...
 
 
-class Connection:
+class PeerConnection:
     """A socket with its `SecureLink`. `peer` is the address of the other head; "" until it is known.
 
     `now` is the time of the current tick. `on_open` is called when the peer is authenticated, and `on_closed` exactly
@@ -44,9 +44,9 @@ class Connection:
         sock: socket.socket,
         link: SecureLink,
         now: float,
-        on_open: Callable[[Connection], None],
-        on_message: Callable[[Connection, object], None],
-        on_closed: Callable[[Connection, str], None],
+        on_open: Callable[[PeerConnection], None],
+        on_message: Callable[[PeerConnection, object], None],
+        on_closed: Callable[[PeerConnection, str], None],
         peer: str = "",
     ) -> None:
         self._poller = poller

@@ -54,7 +54,7 @@ SINGLE_HEAD = Timing(heartbeat=0.002, election=(0.01, 0.02), fallback=1.5, tick=
 SEVERAL_HEADS = Timing(heartbeat=0.1, election=(0.5, 1.0), fallback=1.5, tick=0.025)
 
 
-class Command(NamedTuple):
+class Proposal(NamedTuple):
     """A command for the log, or a query if it has no entries. A query reads the state after all present commits."""
 
     term: int  # the leader's term when the command was submitted
@@ -69,7 +69,7 @@ class _OpenRead(NamedTuple):
     applied: int  # this entry must be applied
 
 
-class State(NamedTuple):
+class AppliedState(NamedTuple):
     """The state after the entry `last`, for a snapshot."""
 
     last: int
@@ -101,8 +101,8 @@ class RaftThread:
         self._replica = replica
         self._post = post
         self._events: list[Event] = []
-        self._inbox: deque[Command | State | bytes] = deque()
-        self._commands: deque[Command] = deque()
+        self._inbox: deque[Proposal | AppliedState | bytes] = deque()
+        self._commands: deque[Proposal] = deque()
         self._appended = 0  # the number of entries of `_commands[0]` that are in the log
         self._uncommitted: deque[tuple[int, int]] = deque()  # index and size of entries
         self._uncommitted_bytes = 0
@@ -153,7 +153,7 @@ class RaftThread:
 
     # -- called in the replica's thread
 
-    def put(self, item: Command | State | bytes) -> None:
+    def put(self, item: Proposal | AppliedState | bytes) -> None:
         """Process a command, the state for a snapshot, or data that the leader sends to the other heads."""
         self._inbox.append(item)
         self._wake()
@@ -241,8 +241,8 @@ class RaftThread:
             self._check_disks(now)
         self._post_events()
 
-    def _take(self, item: Command | State | bytes) -> None:
-        if isinstance(item, State):
+    def _take(self, item: Proposal | AppliedState | bytes) -> None:
+        if isinstance(item, AppliedState):
             self._snapshots.provide(*item)
         elif isinstance(item, bytes):
             if self._leading is not None:
@@ -270,7 +270,7 @@ class RaftThread:
                 self._commands.popleft()
                 self._appended = 0
 
-    def _append_next_entry(self, command: Command) -> str:
+    def _append_next_entry(self, command: Proposal) -> str:
         """Add the next entry of a command. Return the error code if the command is refused, or "".
 
         An incomplete command has no effect.

@@ -26,10 +26,10 @@ from rustray.consensus.raft import (
     COMPACT_ENTRIES,
     SEVERAL_HEADS,
     SINGLE_HEAD,
-    Command,
+    AppliedState,
     Event,
+    Proposal,
     RaftThread,
-    State,
     Timing,
 )
 from rustray.consensus.snapshot import HeadFolder
@@ -60,7 +60,7 @@ class ReplicatedState(Protocol):
     def from_dict(cls, content: Mapping[str, object]) -> Self: ...
 
 
-class _Pending(NamedTuple):
+class _PendingCommand(NamedTuple):
     deadline: float
     size: int
     callbacks: list[Callback]
@@ -121,7 +121,7 @@ class Replica:
         self._on_broadcast = on_broadcast
         self._on_failed = on_failed
         self._assembly = Assembly()
-        self._pending: dict[str, _Pending] = {}
+        self._pending: dict[str, _PendingCommand] = {}
         self._pending_bytes = 0
         self._expiry: asyncio.TimerHandle | None = None
         self._id = os.urandom(8)
@@ -217,13 +217,13 @@ class Replica:
         size = _COMMAND_OVERHEAD + sum(map(len, entries))
         if self._pending_bytes + size > PENDING_BYTES:
             return _error("busy", f"the head has {len(self._pending)} open commands; try again later")
-        self._pending[operation] = _Pending(
+        self._pending[operation] = _PendingCommand(
             time.monotonic() + COMMIT_TIMEOUT_S, size, [callback], (op, payload)
         )
         self._pending_bytes += size
         if self._expiry is None:
             self._expiry = self._loop.call_later(COMMIT_TIMEOUT_S / 10, self._expire)
-        self._thread.put(Command(self._term, operation, entries, self.state.UPKEEP.get(op, STORE)))
+        self._thread.put(Proposal(self._term, operation, entries, self.state.UPKEEP.get(op, STORE)))
         return None
 
     def _refusal(self, code: str) -> dict[str, object]:
@@ -298,7 +298,7 @@ class Replica:
     def on_state_requested(self, index: int) -> None:
         if not self._closed:
             state = {"state": self.state.to_dict(), "pieces": list(self._assembly.pieces)}
-            self._thread.put(State(index, dict(state)))
+            self._thread.put(AppliedState(index, dict(state)))
 
     def on_elected(self, term: int) -> None:
         if not self._closed:

@@ -47,7 +47,7 @@ _NOT_SERIALIZING, _SERIALIZING, _SUCCESS, _FAILED = 0, 1, 2, 3  # PySyncObj's SE
 _log = logging.getLogger(__name__)
 
 
-class Snapshot(NamedTuple):
+class LogSnapshot(NamedTuple):
     """The `state` after the entry `last`. `before` is the entry before `last`."""
 
     before: Entry
@@ -55,19 +55,19 @@ class Snapshot(NamedTuple):
     state: Any
 
 
-def pack_snapshot(snapshot: Snapshot) -> bytes:
+def pack_snapshot(snapshot: LogSnapshot) -> bytes:
     data = marshal.dumps(tuple(snapshot), 4)
     return MAGIC + blake2b(data, digest_size=_DIGEST).digest() + data
 
 
-def read_snapshot(path: Path) -> Snapshot:
+def read_snapshot(path: Path) -> LogSnapshot:
     """Read a snapshot. Raises ClusterStateError if the file is damaged."""
     data = path.read_bytes()
     start = len(MAGIC) + _DIGEST
     digest = blake2b(memoryview(data)[start:], digest_size=_DIGEST).digest()
     if data[:start] != MAGIC + digest:
         raise ClusterStateError.damaged(str(path), "its checksum does not match")
-    return Snapshot(*marshal.loads(memoryview(data)[start:]))
+    return LogSnapshot(*marshal.loads(memoryview(data)[start:]))
 
 
 def _open_private(path: str, flags: int) -> int:
@@ -96,7 +96,7 @@ class Snapshots:
         self,
         folder: Path,
         journal: Journal,
-        loaded: Snapshot | None,
+        loaded: LogSnapshot | None,
         request: Callable[[int], None],
         installed: Callable[[Any], None],
         backlog: Callable[[Any], int],
@@ -134,7 +134,7 @@ class Snapshots:
     def checkSerializing(self) -> tuple[int, int | None]:
         if self._status == _SERIALIZING and self._state is not None:
             assert self._entries is not None
-            snapshot = Snapshot(*self._entries, self._state)
+            snapshot = LogSnapshot(*self._entries, self._state)
             self._state, self._status = None, _NOT_SERIALIZING
             new = self._folder / "snapshot.new"
             try:
@@ -256,7 +256,7 @@ class HeadFolder:
         self.journal.close()
         os.close(self._lock)
 
-    def _read_snapshot(self) -> Snapshot | None:
+    def _read_snapshot(self) -> LogSnapshot | None:
         journal, path = self.journal, self.path / SNAPSHOT
         if path.exists():
             snapshot = read_snapshot(path)

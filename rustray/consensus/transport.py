@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from rustray.consensus.journal import VOTES, Disk, Entry, Journal
-from rustray.consensus.links import ERROR, READ, REFUSED, Connection, SecureLink
+from rustray.consensus.links import ERROR, READ, REFUSED, PeerConnection, SecureLink
 from rustray.consensus.membership import BLANK, HelloRefused, Membership
 from rustray.consensus.pysyncobj import Raft, TCPNode, Transport
 from rustray.errors import ClusterStartError
@@ -47,7 +47,7 @@ class _Peer:
     """Another head and its connection."""
 
     node: TCPNode
-    connection: Connection | None = None  # only an authenticated one
+    connection: PeerConnection | None = None  # only an authenticated one
     joined: bool = False  # whether PySyncObj treats the head as connected
     dial_at: float = -math.inf  # the time of the next attempt to connect
     asked_at: float | None = None  # the send time of the oldest message without an answer
@@ -81,7 +81,7 @@ class RaftTransport(Transport):  # type: ignore[misc]
         self._token = token
         self._take_broadcast = on_broadcast
         self._now = 0.0
-        self._unauthenticated: set[Connection] = set()
+        self._unauthenticated: set[PeerConnection] = set()
         self._logged: dict[str, str] = {}  # for each peer, the last logged problem
         self.round = 0
         self._leaders_round = 0  # the `round` of the message that PySyncObj is processing
@@ -118,7 +118,7 @@ class RaftTransport(Transport):  # type: ignore[misc]
                     peer.dial_at = now + RETRY_DIAL_S
                     self._dial(address)
 
-    def _connections(self) -> list[Connection]:
+    def _connections(self) -> list[PeerConnection]:
         connected = (peer.connection for peer in self._peers.values() if peer.connection is not None)
         return [*self._unauthenticated, *connected]
 
@@ -152,16 +152,16 @@ class RaftTransport(Transport):  # type: ignore[misc]
 
     def _add(self, sock: socket.socket, link: SecureLink, peer: str) -> None:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        connection = Connection(
+        connection = PeerConnection(
             self._raft.poller, sock, link, self._now, self._on_open, self._on_message, self._on_closed, peer
         )
         self._unauthenticated.add(connection)
 
-    def _on_open(self, connection: Connection) -> None:
+    def _on_open(self, connection: PeerConnection) -> None:
         if connection.peer:  # the dialer introduces itself first
             self._greet(connection)
 
-    def _greet(self, connection: Connection) -> None:
+    def _greet(self, connection: PeerConnection) -> None:
         connection.send(self._membership.hello(connection.peer, self._raft.raftCurrentTerm))
 
     def _greet_all(self) -> None:
@@ -169,7 +169,7 @@ class RaftTransport(Transport):  # type: ignore[misc]
             if peer.connection is not None:
                 self._greet(peer.connection)
 
-    def _on_closed(self, connection: Connection, reason: str) -> None:
+    def _on_closed(self, connection: PeerConnection, reason: str) -> None:
         self._unauthenticated.discard(connection)
         address = connection.peer
         self._log_problem(address or UNAUTHENTICATED, reason)
@@ -193,7 +193,7 @@ class RaftTransport(Transport):  # type: ignore[misc]
 
     # -- received messages
 
-    def _on_message(self, connection: Connection, message: Any) -> None:
+    def _on_message(self, connection: PeerConnection, message: Any) -> None:
         kind = message["type"]
         if kind == "hello":
             self._on_hello(connection, message)
@@ -202,7 +202,7 @@ class RaftTransport(Transport):  # type: ignore[misc]
         if peer is not None and peer.joined and kind in self._HANDLERS:
             self._HANDLERS[kind](self, peer, message)
 
-    def _on_hello(self, connection: Connection, hello: Message) -> None:
+    def _on_hello(self, connection: PeerConnection, hello: Message) -> None:
         membership = self._membership
         address = hello["address"]
         if connection.peer not in ("", address):

@@ -67,7 +67,7 @@ def _links(rows: list[LinkRow]) -> list[LinkRow]:
     ]
 
 
-def _lines(metric: Metric, rows: Iterable[Row]) -> list[str]:
+def _lines(metric: ExportedMetric, rows: Iterable[Row]) -> list[str]:
     lines = [f"# HELP {metric.name} {metric.help}", f"# TYPE {metric.name} {metric.kind}"]
     for row in rows:
         labels = {label: row[key] for label, key in metric.labels.items()}
@@ -130,7 +130,7 @@ def _number(value: float) -> str:
 
 
 @dataclass(frozen=True)
-class Metric:
+class ExportedMetric:
     """One metric. `source` is the query whose rows contain it, or "gpus" for the GPUs in "node_metrics".
 
     `value` returns the value from a row, or None. `labels` maps the names of labels to keys of the row.
@@ -258,7 +258,7 @@ _ROWS: dict[str, tuple[tuple[str, str | Callable[[Row], float | None], str], ...
 """(name, key in a row or function of the row, help) by source."""
 
 METRICS = tuple(
-    Metric(
+    ExportedMetric(
         f"rustray_{name}",
         "counter"
         if name.endswith("_total")

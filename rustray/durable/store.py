@@ -37,7 +37,7 @@ from urllib.parse import quote
 
 from rustray.durable import FOLDER_VARIABLE
 from rustray.errors import DurableStoreError, OutcomeUnknownError
-from rustray.model.durable import Record, Write
+from rustray.model.durable import DurableRecord, Write
 from rustray.system.files import allocate, sync_file, sync_folder
 
 APPLICATION_ID = int.from_bytes(b"RRay")
@@ -95,7 +95,7 @@ class _Index(NamedTuple):
     def checksum(self) -> int:
         return self.total + zlib.crc32(b"%s %d" % (self.id, self.revision))
 
-    def after(self, revision: int, rows: Iterable[tuple[Record, int]]) -> _Index:
+    def after(self, revision: int, rows: Iterable[tuple[DurableRecord, int]]) -> _Index:
         """Return the index with these records and their checksums."""
         total, records = self.total, dict(self.records)
         for record, checksum in rows:
@@ -114,21 +114,21 @@ class DurableStore:
     def __init__(self, folder: str) -> None:
         self.folder = folder
         self._index = _Index(b"", 0, 0, {})
-        self._unreported: dict[tuple[str, str], Record] = {}
+        self._unreported: dict[tuple[str, str], DurableRecord] = {}
 
     @property
     def id(self) -> str:
         """Identifies the store, as of the last call of `changes` or `commit`. "" if it does not exist."""
         return self._index.id.hex()
 
-    def has(self, records: Iterable[Record]) -> bool:
+    def has(self, records: Iterable[DurableRecord]) -> bool:
         """Return whether the store had exactly these records at the last call of `changes`."""
         found = [(self._index.records.get((each["namespace"], each["name"])), each) for each in records]
         return all(version is not None and version.time == each["time"] for version, each in found)
 
     # -- reading
 
-    def changes(self) -> list[Record]:
+    def changes(self) -> list[DurableRecord]:
         """Return the records that others have written since the last call. The first call returns all records."""
         if not os.path.lexists(self.folder):
             self._index, self._unreported = _Index(b"", 0, 0, {}), {}
@@ -415,14 +415,14 @@ def _row_name(namespace: str, name: str) -> bytes:
     return json.dumps([namespace, name]).encode()
 
 
-def _unpack(data: bytes, checksum: int) -> Record:
+def _unpack(data: bytes, checksum: int) -> DurableRecord:
     if zlib.crc32(data) != checksum:
         raise ValueError("the checksum of a record is wrong")
-    record: Record = marshal.loads(data)
+    record: DurableRecord = marshal.loads(data)
     return record
 
 
-def _own_keys(record: Record) -> set[bytes]:
+def _own_keys(record: DurableRecord) -> set[bytes]:
     return {entry["key"] for entry in record["entries"] if not entry["store"]}
 
 

@@ -122,7 +122,7 @@ class DriverSession:
                 "GetActor to find a named actor."
             ) from None
 
-    def _keep(self, refs: Sequence[ObjectRef]) -> list[bytes]:
+    def _hold(self, refs: Sequence[ObjectRef]) -> list[bytes]:
         for ref in refs:
             self._refs[ref.binary()] = ref
         return [ref.binary() for ref in refs]
@@ -151,7 +151,7 @@ class DriverSession:
         `digest` identifies the function together with its options.
         """
         self._check_limit()
-        return self._keep(self._submit(digest, code, arguments, TaskOptions.build(options)))
+        return self._hold(self._submit(digest, code, arguments, TaskOptions.build(options)))
 
     def _submit(
         self, digest: bytes, code: object, arguments: Arguments, options: TaskOptions
@@ -250,7 +250,7 @@ class DriverSession:
             raise OptionError(
                 f"{method}() is a generator. Set num_returns to the number of values that it yields."
             )
-        return self._keep(
+        return self._hold(
             _as_list(ActorMethod(handle, method, details).remote(*arguments[0], **arguments[1]))
         )
 
@@ -262,12 +262,12 @@ class DriverSession:
     def put(self, pickle: bytes, buffers: Sequence[memoryview]) -> bytes:
         """Store a pickled value and return its id. Raises ObjectStoreFullError."""
         self._check_limit()
-        return self._keep([self._session.writer.put_pickled(serialization.Packed(pickle, buffers, ()))])[0]
+        return self._hold([self._session.writer.put_pickled(serialization.Packed(pickle, buffers, ()))])[0]
 
     def put_json(self, text: bytes) -> bytes:
         """Store the value of a JSON text. A worker parses the text. If it is invalid, the object is an error."""
         self._check_limit()
-        return self._keep([self._run_helper(plain_call.read_json, text)])[0]
+        return self._hold([self._run_helper(plain_call.read_json, text)])[0]
 
     def write_json(self, oid: bytes) -> ObjectRef:
         """Convert a value to JSON in a worker. The text is the only buffer of the result (`parts`)."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from rustray.head import commands, records
-from rustray.head.commits import NodeLink, Part, Shared, Then
+from rustray.head.commits import ConnectedNode, Part, Shared, Then
 from rustray.head.jobs import Jobs
 from rustray.head.records import Result
 from rustray.model.ids import NO_CLIENT, NO_JOB, JobNumber
@@ -119,7 +119,7 @@ class ActorStarts(Part):
 
     # -- starting --------------------------------------------------------------------------------------
 
-    def start(self, grant: events.Grant, link: NodeLink) -> bool:
+    def start(self, grant: events.Grant, link: ConnectedNode) -> bool:
         """Start an actor on its new lease, or postpone the start. Return False if the lease is not for an actor."""
         actor = grant.key
         if grant.client != HEAD_CLIENT or actor not in self.specs:

@@ -8,7 +8,7 @@ import marshal
 from rustray.errors import ActorAlreadyExistsError, InfeasibleError, RustRayError, error_packing
 from rustray.head import commands, records
 from rustray.head.actor_starts import ActorStarts, actor_event
-from rustray.head.commits import NodeLink, Part, Responder, Shared, refusal
+from rustray.head.commits import ConnectedNode, Part, Responder, Shared, refusal
 from rustray.head.jobs import Jobs
 from rustray.head.records import Result
 from rustray.model import ids
@@ -31,7 +31,7 @@ ERRORS_KEPT = 1_000
 """Maximum number of dead actors whose errors are kept. Callers of other dead actors only receive the cause."""
 
 
-class Actors(Part):
+class ActorRegistry(Part):
     """The actors of one cluster."""
 
     def __init__(self, shared: Shared, jobs: Jobs, starts: ActorStarts, callers: ActorCallers) -> None:
@@ -109,7 +109,7 @@ class Actors(Part):
         if message.request:
             Responder(self._nodes, message.client, message.request).fail(error)
         else:
-            self._callers.keep_error(
+            self._callers.record_error(
                 client_node.ActorDead(message.actor, error=error_packing.pack_system_error(error))
             )
             self._callers.on_refused(message.actor, message.client)
@@ -126,7 +126,7 @@ class Actors(Part):
 
     def refuse_arguments(self, actor: bytes, error: RustRayError) -> None:
         """The arguments cannot be stored, so the actor cannot start."""
-        self._callers.keep_error(client_node.ActorDead(actor, error=error_packing.pack_system_error(error)))
+        self._callers.record_error(client_node.ActorDead(actor, error=error_packing.pack_system_error(error)))
         self.fail(actor, str(error), restart=False)
 
     def on_infeasible(self, actor: bytes, text: str) -> None:
@@ -138,7 +138,7 @@ class Actors(Part):
             self.fail(actor, f"{record.cause}, and it cannot be started again: {text}", restart=False)
             return
         error = InfeasibleError(f"Actor {self.specs[actor]['name']} can never be placed: {text}")
-        self._callers.keep_error(client_node.ActorDead(actor, error=error_packing.pack_system_error(error)))
+        self._callers.record_error(client_node.ActorDead(actor, error=error_packing.pack_system_error(error)))
         self.fail(actor, f"it cannot be placed: {text}", restart=False)
 
     # -- life ------------------------------------------------------------------------------------------
@@ -166,7 +166,7 @@ class Actors(Part):
                 self.on_creator_ended(self._state.actors[actor])
         self._callers.on_client_gone(client)
 
-    def on_creator_ended(self, record: records.Actor) -> None:
+    def on_creator_ended(self, record: records.ActorRecord) -> None:
         """End an actor whose creator has ended.
 
         Detached actors continue. If the constructor's arguments are not known yet, they may still arrive.
@@ -190,7 +190,7 @@ class Actors(Part):
 
     def on_actor_failed(self, message: client_node.ActorFailed, _node: str) -> None:
         """The constructor raised, or one of its arguments is an error. Another start would fail again."""
-        self._callers.keep_error(
+        self._callers.record_error(
             client_node.ActorDead(message.actor, error=message.error, in_constructor=True)
         )
         self.fail(message.actor, "its constructor failed", restart=False)
@@ -314,7 +314,9 @@ class Actors(Part):
             else:
                 self._starts.wait_for_report(record.id)
 
-    def on_report(self, link: NodeLink, report: node_head.NodeReport, clients: set[ClientNumber]) -> None:
+    def on_report(
+        self, link: ConnectedNode, report: node_head.NodeReport, clients: set[ClientNumber]
+    ) -> None:
         """A node has joined and reports its actors, including actors that are starting."""
         workers = {}
         for actor, worker, incarnation in report.actors:
@@ -402,7 +404,7 @@ class ActorCallers(Part):
             if record.state == records.RESTARTING:
                 self._send_restarting(client, record)
 
-    def _connect(self, client: ClientNumber, record: records.Actor) -> None:
+    def _connect(self, client: ClientNumber, record: records.ActorRecord) -> None:
         link = self._nodes.by_name.get(record.node)
         if link is None:
             self._waiting[record.id].add(client)  # until the node joins again, or the actor restarts
@@ -411,7 +413,7 @@ class ActorCallers(Part):
         self._connected[record.id].add(client)
         link.send(node_head.ConnectCaller(client, record.id))
 
-    def connect_waiting(self, record: records.Actor) -> None:
+    def connect_waiting(self, record: records.ActorRecord) -> None:
         for client in sorted(self._waiting.get(record.id, ())):
             self._connect(client, record)
 
@@ -431,7 +433,7 @@ class ActorCallers(Part):
 
     # -- restarts and deaths ---------------------------------------------------------------------------
 
-    def on_restarting(self, record: records.Actor) -> None:
+    def on_restarting(self, record: records.ActorRecord) -> None:
         """The process of the actor has ended. Its callers wait for the next one."""
         clients, self._connected[record.id] = self._connected.get(record.id, set()), set()
         self._waiting.setdefault(record.id, set()).update(clients)
@@ -450,13 +452,13 @@ class ActorCallers(Part):
         for client in {creator, *clients}:
             self._send_dead(client, actor)
 
-    def keep_error(self, message: client_node.ActorDead) -> None:
+    def record_error(self, message: client_node.ActorDead) -> None:
         """Keep the error that calls of a dead actor raise."""
         self._errors[message.actor] = message
         if len(self._errors) > ERRORS_KEPT:
             del self._errors[next(iter(self._errors))]
 
-    def _send_restarting(self, client: ClientNumber, record: records.Actor) -> None:
+    def _send_restarting(self, client: ClientNumber, record: records.ActorRecord) -> None:
         self._nodes.to_client(client, client_node.ActorRestarting(record.id, record.cause))
 
     def _send_dead(self, client: ClientNumber, actor: bytes) -> None:

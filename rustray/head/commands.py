@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Concatenate, NamedTuple, ParamSpec, TypeVar
 
 from rustray.head import records
-from rustray.head.records import Actor, Job, Node, PlacementGroup, Refused, Result
+from rustray.head.records import ActorRecord, GroupRecord, JobRecord, NodeRecord, Refused, Result
 from rustray.model.ids import NO_CLIENT, NO_NODE, ClientNumber, JobNumber, NodeNumber
 from rustray.wire.messages.specs import JobOptions
 
@@ -84,7 +84,7 @@ def command(
     return define
 
 
-def _keep_latest(table: dict[K, V], over: dict[K, None], key: K, maximum: int) -> None:
+def _mark_finished(table: dict[K, V], over: dict[K, None], key: K, maximum: int) -> None:
     """Mark a record as finished. Delete the oldest finished record if there are more than the maximum."""
     over[key] = None
     while len(over) > maximum:
@@ -128,7 +128,9 @@ def add_node(
         raise Refused("node_exists", f"the cluster already has a node {node!r}")
     state.removed_nodes.pop(node, None)
     state.last_node += 1
-    state.nodes[node] = Node(node, NodeNumber(state.last_node), address, dict(total), dict(labels), time)
+    state.nodes[node] = NodeRecord(
+        node, NodeNumber(state.last_node), address, dict(total), dict(labels), time
+    )
     return {"number": state.last_node}
 
 
@@ -151,12 +153,12 @@ def remove_node(state: ClusterState, node: str, time: float, cause: str = "") ->
     for group in map(state.groups.__getitem__, result["rescheduling"]):
         group.state, group.cause = records.RESCHEDULING, reason
         group.nodes = ["" if name == node else name for name in group.nodes]
-    _keep_latest(state.nodes, state.removed_nodes, node, REMOVED_NODES_KEPT)
+    _mark_finished(state.nodes, state.removed_nodes, node, REMOVED_NODES_KEPT)
     state.on_node_removed(record.number)
     return result
 
 
-def _member_node(state: ClusterState, name: str) -> Node:
+def _member_node(state: ClusterState, name: str) -> NodeRecord:
     """Return the record of a node that belongs to the cluster."""
     node = state.nodes.get(name)
     if node is None:
@@ -181,13 +183,15 @@ def start_job(
 ) -> Result:
     """A driver has connected. Submit the command with an id (`Command.once`), so that a repetition has no effect.
 
-    Without a namespace, the job gets its own: "job-N". For the other fields see `records.Job`.
+    Without a namespace, the job gets its own: "job-N". For the other fields see `records.JobRecord`.
 
     -> {"job": its number, "namespace": its namespace}.
     """
     state.last_job += 1
     number = JobNumber(state.last_job)
-    job = Job(number, client, name, namespace or _own_namespace(number), options.copy(), driver_info, time)
+    job = JobRecord(
+        number, client, name, namespace or _own_namespace(number), options.copy(), driver_info, time
+    )
     state.jobs[number] = job
     return {"job": number, "namespace": job.namespace}
 
@@ -222,7 +226,7 @@ def _own_namespace(job: JobNumber) -> str:
     return f"job-{job}"
 
 
-def _active_job(state: ClusterState, number: JobNumber) -> Job:
+def _active_job(state: ClusterState, number: JobNumber) -> JobRecord:
     """Return the record of a job that has a driver or a detached actor."""
     job = state.jobs.get(number)
     if job is None:
@@ -232,11 +236,11 @@ def _active_job(state: ClusterState, number: JobNumber) -> Job:
     return job
 
 
-def _finish_job(state: ClusterState, job: Job) -> None:
+def _finish_job(state: ClusterState, job: JobRecord) -> None:
     """The driver has ended and no detached actor is left. Delete the data that only this job used."""
     job.driver_info = b""
     state.kv.pop(_own_namespace(job.id), None)
-    _keep_latest(state.jobs, state.ended_jobs, job.id, ENDED_JOBS_KEPT)
+    _mark_finished(state.jobs, state.ended_jobs, job.id, ENDED_JOBS_KEPT)
 
 
 # -- actors --------------------------------------------------------------------------------------------
@@ -273,7 +277,7 @@ def register_actor(
     if name and (namespace, name) in state.names:
         text = f"namespace {namespace!r} already has an actor named {name!r}"
         raise Refused("name_taken", text, actor=state.names[namespace, name])
-    state.actors[actor] = Actor(
+    state.actors[actor] = ActorRecord(
         id=actor,
         job=job,
         name=name,
@@ -337,7 +341,7 @@ def kill_actor(state: ClusterState, actor: bytes, cause: str, time: float, no_re
     return {"state": record.state, "incarnation": record.incarnation}
 
 
-def _find_actor(state: ClusterState, actor: bytes, new_state: str, incarnation: int | None) -> Actor:
+def _find_actor(state: ClusterState, actor: bytes, new_state: str, incarnation: int | None) -> ActorRecord:
     """Return the record of an actor that may change to the new state. The incarnation must be the current one."""
     record = state.actors.get(actor)
     if record is None:
@@ -351,7 +355,9 @@ def _find_actor(state: ClusterState, actor: bytes, new_state: str, incarnation: 
     return record
 
 
-def _restart_or_end(state: ClusterState, actor: Actor, cause: str, time: float, restart: bool = True) -> None:
+def _restart_or_end(
+    state: ClusterState, actor: ActorRecord, cause: str, time: float, restart: bool = True
+) -> None:
     """The process of the actor has ended."""
     may_restart = restart and (actor.max_restarts < 0 or actor.restarts < actor.max_restarts)
     if not may_restart:
@@ -363,7 +369,7 @@ def _restart_or_end(state: ClusterState, actor: Actor, cause: str, time: float, 
     actor.node, actor.worker, actor.pid = "", NO_CLIENT, 0
 
 
-def _end_actor(state: ClusterState, actor: Actor, cause: str, time: float) -> None:
+def _end_actor(state: ClusterState, actor: ActorRecord, cause: str, time: float) -> None:
     """The actor is dead. Its placement groups end, and so does its job if this was the last detached actor."""
     actor.state, actor.cause, actor.died = records.DEAD, cause, time
     actor.node, actor.worker, actor.pid = "", NO_CLIENT, 0
@@ -371,7 +377,7 @@ def _end_actor(state: ClusterState, actor: Actor, cause: str, time: float) -> No
     if actor.name:
         del state.names[actor.namespace, actor.name]
     _remove_groups_of(state, actor.job, actor.id, f"the actor that created it is dead: {cause}", time)
-    _keep_latest(state.actors, state.dead_actors, actor.id, DEAD_ACTORS_KEPT)
+    _mark_finished(state.actors, state.dead_actors, actor.id, DEAD_ACTORS_KEPT)
     if actor.detached:
         job = state.jobs[actor.job]
         job.detached -= 1
@@ -398,7 +404,7 @@ def create_group(
     namespace: str = "",
     detached: bool = False,
 ) -> Result:
-    """Create a placement group in the state PENDING. For the fields see `records.PlacementGroup`.
+    """Create a placement group in the state PENDING. For the fields see `records.GroupRecord`.
 
     Parameters
     ----------
@@ -418,7 +424,7 @@ def create_group(
     if name and (namespace, name) in state.group_names:
         text = f"namespace {namespace!r} already has a placement group named {name!r}"
         raise Refused("name_taken", text, group=state.group_names[namespace, name])
-    state.groups[group] = PlacementGroup(
+    state.groups[group] = GroupRecord(
         id=group,
         job=job,
         actor=actor,
@@ -458,19 +464,19 @@ def remove_group(state: ClusterState, group: bytes, cause: str, time: float) -> 
     return {"removed": True}
 
 
-def _find_group(state: ClusterState, group: bytes) -> PlacementGroup:
+def _find_group(state: ClusterState, group: bytes) -> GroupRecord:
     record = state.groups.get(group)
     if record is None:
         raise Refused("unknown_group", f"there is no placement group {group.hex()}")
     return record
 
 
-def _remove_group(state: ClusterState, group: PlacementGroup, cause: str, time: float) -> None:
+def _remove_group(state: ClusterState, group: GroupRecord, cause: str, time: float) -> None:
     group.state, group.cause, group.removed = records.REMOVED, cause, time
     group.nodes = [""] * len(group.bundles)
     if group.name:
         del state.group_names[group.namespace, group.name]
-    _keep_latest(state.groups, state.removed_groups, group.id, REMOVED_GROUPS_KEPT)
+    _mark_finished(state.groups, state.removed_groups, group.id, REMOVED_GROUPS_KEPT)
 
 
 def _remove_groups_of(state: ClusterState, job: JobNumber, actor: bytes, cause: str, time: float) -> None:

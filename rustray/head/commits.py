@@ -63,7 +63,7 @@ Done = Callable[[], None]
 
 
 @dataclass(eq=False, repr=False, slots=True)
-class NodeLink:
+class ConnectedNode:
     """A connected node, with the jobs, scheduling classes and clients that it knows.
 
     Attributes
@@ -94,20 +94,20 @@ class NodeLinks:
     Attributes
     ----------
     by_name, by_number: the connected nodes. Only `add` and `remove` change them.
-    info: `NodeLink.info` by node name. It includes nodes that left recently.
+    info: `ConnectedNode.info` by node name. It includes nodes that left recently.
     """
 
     def __init__(self) -> None:
-        self.by_name: dict[str, NodeLink] = {}
-        self.by_number: dict[NodeNumber, NodeLink] = {}
+        self.by_name: dict[str, ConnectedNode] = {}
+        self.by_number: dict[NodeNumber, ConnectedNode] = {}
         self.info: dict[str, NodeSpec] = {}
 
-    def add(self, link: NodeLink) -> None:
+    def add(self, link: ConnectedNode) -> None:
         """Add a node that has joined. A new link replaces the old one of the same node."""
         self.by_name[link.name] = self.by_number[link.number] = link
         self.info[link.name] = link.info
 
-    def remove(self, name: str) -> NodeLink | None:
+    def remove(self, name: str) -> ConnectedNode | None:
         link = self.by_name.pop(name, None)
         if link is not None:
             self.by_number.pop(link.number, None)
@@ -155,7 +155,7 @@ class Responder(NamedTuple):
 class _Handling:
     """A message that is being handled. `submitted` and `pending` count its commands."""
 
-    link: NodeLink
+    link: ConnectedNode
     message: Message
     operation: str
     done: Done | None
@@ -325,7 +325,7 @@ class Commits:
     # -- messages --------------------------------------------------------------------------------------
 
     def receive(
-        self, link: NodeLink, message: Message, operation: str = "", done: Done | None = None
+        self, link: ConnectedNode, message: Message, operation: str = "", done: Done | None = None
     ) -> None:
         """Handle a message from a node, now or after its previous messages.
 
@@ -343,14 +343,14 @@ class Commits:
         else:
             self._handle(link, message, operation, done)
 
-    def handle_waiting(self, link: NodeLink) -> None:
+    def handle_waiting(self, link: ConnectedNode) -> None:
         """Handle the messages of a node that no longer have to wait."""
         if self._nodes.by_name.get(link.name) is not link:
             link.waiting.clear()  # the node was lost, or has joined again and sends these messages again
         while link.waiting and not (link.open_reports if _reads_names(link.waiting[0][0]) else link.busy):
             self._handle(link, *link.waiting.popleft())
 
-    def _handle(self, link: NodeLink, message: Message, operation: str, done: Done | None) -> None:
+    def _handle(self, link: ConnectedNode, message: Message, operation: str, done: Done | None) -> None:
         handling = self._handling = _Handling(link, message, operation, done)
         try:
             self._handle_message(message, link.name)

@@ -55,7 +55,7 @@ async def accepts_connections(address: str) -> bool:
 
 
 @dataclass(eq=False, slots=True)
-class _Connection:
+class _NodeConnection:
     """The connection of one node. `received` and `closed` are times."""
 
     name: str
@@ -84,7 +84,7 @@ class NodeConnections:
     ) -> None:
         self._loop = loop
         self._heads = heads
-        self._connections: dict[str, _Connection] = {}
+        self._connections: dict[str, _NodeConnection] = {}
         self._joining: set[Channel] = set()
         self._last_beat = 0.0
         self._last_tick = loop.time()
@@ -117,7 +117,7 @@ class NodeConnections:
             self._refuse(channel, node_head.JoinRefused("version", problem))
             return
         name = hello.spec["name"]
-        connection = _Connection(name, hello.spec["address"], channel, self._loop.time())
+        connection = _NodeConnection(name, hello.spec["address"], channel, self._loop.time())
 
         def joined(number: NodeNumber) -> None:
             self._joining.discard(channel)
@@ -154,28 +154,28 @@ class NodeConnections:
 
     # -- messages --------------------------------------------------------------------------------------
 
-    def _send(self, connection: _Connection, message: HeadToNode) -> None:
+    def _send(self, connection: _NodeConnection, message: HeadToNode) -> None:
         if not connection.out:
             self._loop.call_soon(self._flush, connection)
         connection.out.append(message)
 
-    def _send_order(self, connection: _Connection, message: HeadToNode) -> None:
+    def _send_order(self, connection: _NodeConnection, message: HeadToNode) -> None:
         self._ticks.on_event()
         self._send(connection, message)
 
-    def _flush(self, connection: _Connection) -> None:
+    def _flush(self, connection: _NodeConnection) -> None:
         messages, connection.out = connection.out, []
         if not self.head.commits.closed:
             connection.channel.send(node_head.Epoch(self.head.epoch), *messages)
 
-    def _on_messages(self, connection: _Connection, messages: list[Message]) -> None:
+    def _on_messages(self, connection: _NodeConnection, messages: list[Message]) -> None:
         connection.received = self._loop.time()
         for message in messages:
             if self.head.commits.closed or self._connections.get(connection.name) is not connection:
                 return
             self._on_message(connection, message)
 
-    def _on_message(self, connection: _Connection, message: Message) -> None:
+    def _on_message(self, connection: _NodeConnection, message: Message) -> None:
         match message:
             case node_head.Numbered(number, inner):
                 operation = f"node{connection.number}.{number}"
@@ -199,12 +199,12 @@ class NodeConnections:
 
     # -- timeouts --------------------------------------------------------------------------------------
 
-    def _on_closed(self, connection: _Connection, reason: str) -> None:
+    def _on_closed(self, connection: _NodeConnection, reason: str) -> None:
         if connection.closed is None:
             log.info("the connection to %s has closed: %s", connection.name, reason)
             connection.closed = self._loop.time()
 
-    def _remove(self, connection: _Connection, cause: str) -> None:
+    def _remove(self, connection: _NodeConnection, cause: str) -> None:
         if self._connections.pop(connection.name, None) is connection:
             log.warning("removed %s: %s", connection.name, cause)
             connection.channel.close()
@@ -241,7 +241,7 @@ class NodeConnections:
                 self._send(connection, node_head.Ping(now))
         self.head.tick()
 
-    def _is_lost(self, connection: _Connection, silence: float) -> bool:
+    def _is_lost(self, connection: _NodeConnection, silence: float) -> bool:
         if silence <= nodes.NODE_TIMEOUT_S - PROBE_S:
             return False
         is_listening = self._probes.answer(connection.address)  # starts the probe before the timeout

@@ -14,7 +14,7 @@ from typing import assert_never
 from rustray.errors.error_packing import pack_system_error
 from rustray.head import commands
 from rustray.head.actor_starts import ActorStarts
-from rustray.head.actors import ActorCallers, Actors
+from rustray.head.actors import ActorCallers, ActorRegistry
 from rustray.head.commits import Commits, Done, Log, NodeLinks, Responder, Shared
 from rustray.head.durable_stores import DurableStores
 from rustray.head.jobs import Jobs, RunTimes, TaskClasses
@@ -24,7 +24,7 @@ from rustray.head.nodes import NodeMembership
 from rustray.head.placement_groups import PlacementGroups
 from rustray.head.queries import Queries, RemoteQueries
 from rustray.head.records import Result
-from rustray.head.version_queries import NamedObjects, VersionQueries
+from rustray.head.version_queries import NamedObjectPlacement, VersionQueries
 from rustray.scheduler import events
 from rustray.scheduler.core import Scheduler
 from rustray.wire.boundary import ErrorBoundary
@@ -80,13 +80,13 @@ class Head:
         jobs = Jobs(shared, classes, lambda actor: self.actors.on_dead(actor))
         starts = self.starts = ActorStarts(shared, jobs, lambda actor: self._leases.check_actor(actor))
         callers = self.callers = ActorCallers(shared)
-        actors = self.actors = Actors(shared, jobs, starts, callers)
+        actors = self.actors = ActorRegistry(shared, jobs, starts, callers)
         leases = self._leases = Leases(shared, classes, run_times, jobs, starts, actors, may_grow)
         members = self.members = NodeMembership(
             shared, metrics, jobs, leases, actors, starts, accepts_connections, disconnect
         )
         remote = self._remote = RemoteQueries(shared, classes, actors, run_times)
-        named = self._named_objects = NamedObjects(shared)
+        named = self._named_objects = NamedObjectPlacement(shared)
         durable = self._durable = DurableStores(shared)
         self._versions = VersionQueries(shared, named, durable)
         self.queries = Queries(shared, log, classes, actors, metrics, run_times)

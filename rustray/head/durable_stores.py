@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from rustray.errors import ObjectLostError, VersionGoneError
 from rustray.head import version_commands
-from rustray.head.commits import NodeLink, Part, Responder, Shared, Then
+from rustray.head.commits import ConnectedNode, Part, Responder, Shared, Then
 from rustray.head.records import Result
 from rustray.head.versions import Change, Name, new_change
 from rustray.model.ids import node_of
@@ -20,11 +20,11 @@ class DurableStores(Part):
 
     def __init__(self, shared: Shared) -> None:
         super().__init__(shared)
-        self._deferred: list[tuple[int, NodeLink, Then]] = []
+        self._deferred: list[tuple[int, ConnectedNode, Then]] = []
         """The reports that wait for the outcome of a write: its number, the reporting node, and what to call then."""
         self._waiting: dict[int, list[Then]] = {}
         """The functions that wait for the result of each ticket."""
-        self._sent: tuple[int, NodeLink] | None = None
+        self._sent: tuple[int, ConnectedNode] | None = None
         """The number of the last write that was sent, and the connection that it took."""
         self._loading: dict[bytes, list[Responder]] = {}
         self._rewritten: set[tuple[bytes, str]] = set()

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from rustray.head import commands, records
-from rustray.head.commits import NodeLink, Part, Shared, refusal
+from rustray.head.commits import ConnectedNode, Part, Shared, refusal
 from rustray.head.records import Result
 from rustray.model.ids import JobNumber
 from rustray.model.options import job_options
@@ -85,7 +85,7 @@ class Jobs(Part):
 
         self._commits.submit(command, started, retry_on=("busy",))
 
-    def introduce(self, link: NodeLink, job: JobNumber) -> bool:
+    def introduce(self, link: ConnectedNode, job: JobNumber) -> bool:
         """Send the job to a node that does not know it yet. Return False if the job is over."""
         record = self._state.jobs[job]
         if not record.driver_info:

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from rustray.head.actor_starts import HEAD_CLIENT, ActorStarts
-from rustray.head.actors import Actors
-from rustray.head.commits import NodeLink, Part, Shared
+from rustray.head.actors import ActorRegistry
+from rustray.head.commits import ConnectedNode, Part, Shared
 from rustray.head.jobs import Jobs, RunTimes, TaskClass, TaskClasses
 from rustray.model.ids import ClientNumber, JobNumber
 from rustray.model.resources import Resources
@@ -35,7 +35,7 @@ class Leases(Part):
         run_times: RunTimes,
         jobs: Jobs,
         starts: ActorStarts,
-        actors: Actors,
+        actors: ActorRegistry,
         may_grow: bool,
     ) -> None:
         super().__init__(shared)
@@ -71,7 +71,7 @@ class Leases(Part):
         self._add_class(self._nodes.by_name[node], message.key, message.job, message.spec)
         self._classes.use(message.key, node)
 
-    def _add_class(self, link: NodeLink, key: bytes, job: JobNumber, spec: ClassSpec) -> None:
+    def _add_class(self, link: ConnectedNode, key: bytes, job: JobNumber, spec: ClassSpec) -> None:
         if key not in self._classes:
             estimate = self._run_times.estimate(spec)
             event = events.ClassAdded(
@@ -118,7 +118,7 @@ class Leases(Part):
 
     # -- reports from nodes that join --------------------------------------------------------------------
 
-    def restore_classes(self, link: NodeLink, classes: Iterable[KnownClass]) -> None:
+    def restore_classes(self, link: ConnectedNode, classes: Iterable[KnownClass]) -> None:
         """Add the classes that the node knows."""
         used = set()
         for key, job, spec, is_used in classes:

@@ -47,7 +47,7 @@ NODE_COLUMNS = ("time", "cpu", *_OF_MACHINES, *_OF_NODES, "suspended", "objects"
 SchedulerValues = Callable[[], Row]
 """Returns the scheduler's part of a sample of the cluster (`Status.totals`)."""
 
-KEEP = 600
+MAX_SAMPLES = 600
 """Number of stored samples: five minutes with two samples per second."""
 
 NodeSample = tuple["array[float]", list[GpuRow]]
@@ -71,7 +71,7 @@ class Samples:
     """
 
     def __init__(self) -> None:
-        self._cluster: deque[Row] = deque(maxlen=KEEP)
+        self._cluster: deque[Row] = deque(maxlen=MAX_SAMPLES)
         self._latest: dict[str, Row] = {}
         self._gateways: dict[str, Row] = {}
         self._nodes: dict[str, deque[NodeSample]] = {}
@@ -94,7 +94,7 @@ class Samples:
                 "failed_per_s": sample["ran_failed_per_s"],
             }
             row = array("d", [values[name] for name in NODE_COLUMNS]), sample["gpus"]
-            self._nodes.setdefault(node, deque(maxlen=KEEP)).append(row)
+            self._nodes.setdefault(node, deque(maxlen=MAX_SAMPLES)).append(row)
         if node == next(iter(self._latest or self._gateways)):
             self._cluster.append(self._cluster_sample(sample["time"], scheduler))
 
@@ -145,7 +145,7 @@ class Samples:
         self._cluster.extend(cluster)
         previous, self._nodes = self._nodes, {}
         for name, values, gpus in nodes:
-            samples = self._nodes[name] = previous.get(name) or deque(maxlen=KEEP)
+            samples = self._nodes[name] = previous.get(name) or deque(maxlen=MAX_SAMPLES)
             if not samples or samples[-1][0][0] != values[0]:
                 samples.append((array("d", values), gpus))
 

@@ -11,8 +11,8 @@ from collections.abc import Callable, Collection, Iterable
 
 from rustray.head import commands
 from rustray.head.actor_starts import ActorStarts
-from rustray.head.actors import Actors
-from rustray.head.commits import NodeLink, Part, Send, Shared
+from rustray.head.actors import ActorRegistry
+from rustray.head.commits import ConnectedNode, Part, Send, Shared
 from rustray.head.jobs import Jobs
 from rustray.head.leases import Leases
 from rustray.head.metrics import NodeMetrics
@@ -42,7 +42,7 @@ class NodeMembership(Part):
         metrics: NodeMetrics,
         jobs: Jobs,
         leases: Leases,
-        actors: Actors,
+        actors: ActorRegistry,
         starts: ActorStarts,
         accepts_connections: Callable[[str], bool | None],
         disconnect: Callable[[str, str], None] | None,
@@ -111,7 +111,7 @@ class NodeMembership(Part):
                 refused(result)
                 return
             previous = self._nodes.by_name.get(name)
-            link = NodeLink(name, number, info, send)
+            link = ConnectedNode(name, number, info, send)
             if previous is not None:
                 link.clients = previous.clients
             link.jobs = set(state.jobs)
@@ -138,7 +138,7 @@ class NodeMembership(Part):
         command = commands.add_node(name, address, dict(total), labels, self._wall(), number)
         self._commits.submit_own(command, added, retry_on=())
 
-    def _on_report(self, link: NodeLink, report: NodeReport) -> None:
+    def _on_report(self, link: ConnectedNode, report: NodeReport) -> None:
         """Update jobs, clients, actors and demands. Anything that is missing in the report has ended."""
         for job in link.jobs:
             record = self._state.jobs.get(job)

@@ -40,7 +40,7 @@ class PlacementGroups(Part):
                 cause = f"the new leader cannot read its description: {type(error).__name__}: {error}"
                 self._commits.submit(commands.remove_group(group.id, cause, self._wall()))
 
-    def _add(self, group: records.PlacementGroup) -> None:
+    def _add(self, group: records.GroupRecord) -> None:
         self._step(
             events.PlacementGroupAdded(
                 group.id,
@@ -107,7 +107,7 @@ class PlacementGroups(Part):
     def _list(self, query: ListGroups, answer: Responder) -> None:
         answer([self._row(each) for each in self._state.groups.values() if query.group in (None, each.id)])
 
-    def _row(self, group: records.PlacementGroup) -> GroupRow:
+    def _row(self, group: records.GroupRecord) -> GroupRow:
         is_waiting = group.state in (records.PENDING, records.RESCHEDULING)
         return {
             "id": group.id,
@@ -133,5 +133,5 @@ def _refusal(spec: GroupSpec, result: Result) -> RustRayError:
     return refusal("The placement group cannot be created", result)
 
 
-def _amounts(group: records.PlacementGroup) -> list[dict[str, float]]:
+def _amounts(group: records.GroupRecord) -> list[dict[str, float]]:
     return [{name: units / UNIT for name, units in bundle.items()} for bundle in group.bundles]

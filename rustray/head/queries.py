@@ -7,8 +7,8 @@ from dataclasses import asdict, dataclass, field
 from rustray.errors import ActorNotFoundError, OptionError, SessionError
 from rustray.head import commands, records
 from rustray.head.actor_starts import HEAD_CLIENT
-from rustray.head.actors import Actors
-from rustray.head.commits import Log, NodeLink, Part, Responder, Shared, refusal
+from rustray.head.actors import ActorRegistry
+from rustray.head.commits import ConnectedNode, Log, Part, Responder, Shared, refusal
 from rustray.head.jobs import RunTimes, TaskClasses
 from rustray.head.metrics import NodeMetrics
 from rustray.head.records import Result
@@ -35,7 +35,7 @@ class Queries(Part):
         shared: Shared,
         log: Log,
         classes: TaskClasses,
-        actors: Actors,
+        actors: ActorRegistry,
         metrics: NodeMetrics,
         run_times: RunTimes,
     ) -> None:
@@ -256,7 +256,7 @@ HOLDERS_SHOWN = 5
 
 
 @dataclass(slots=True)
-class _Pending:
+class _PendingQuery:
     """A query that waits for the owner of a task, or for nodes."""
 
     answer: Responder
@@ -273,12 +273,14 @@ class RemoteQueries(Part):
     task, the head asks the owner, whose number is part of the id.
     """
 
-    def __init__(self, shared: Shared, classes: TaskClasses, actors: Actors, run_times: RunTimes) -> None:
+    def __init__(
+        self, shared: Shared, classes: TaskClasses, actors: ActorRegistry, run_times: RunTimes
+    ) -> None:
         super().__init__(shared)
         self._classes = classes
         self._actors = actors
         self._run_times = run_times
-        self._pending: dict[int, _Pending] = {}
+        self._pending: dict[int, _PendingQuery] = {}
         self._tokens = 0
 
     def add_queries(self, handlers: Dispatcher[[Responder]]) -> None:
@@ -288,7 +290,7 @@ class RemoteQueries(Part):
         )
         handlers.on(queries.ExplainTask, self._explain_task)
 
-    def _wait(self, pending: _Pending) -> int:
+    def _wait(self, pending: _PendingQuery) -> int:
         self._tokens += 1
         self._pending[self._tokens] = pending
         self._wake_at(pending.deadline)
@@ -311,7 +313,7 @@ class RemoteQueries(Part):
 
     def _list_objects(self, query: queries.ListObjects, answer: Responder) -> None:
         names = {link.name for link in self._nodes.by_name.values() if not link.info.get("gateway")}
-        token = self._wait(_Pending(answer, self._now() + NODES_ANSWER_S, nodes=set(names)))
+        token = self._wait(_PendingQuery(answer, self._now() + NODES_ANSWER_S, nodes=set(names)))
         for name in names:
             self._nodes.to_node(name, Gather(token, query.largest))
         if not names:
@@ -353,7 +355,7 @@ class RemoteQueries(Part):
             answer(self.complete({"task": "", "state": "actor", "actor": oid}))
             return
         owner = ids.owner_of(oid)
-        token = self._wait(_Pending(answer, self._now() + OWNER_ANSWERS_S, task=name))
+        token = self._wait(_PendingQuery(answer, self._now() + OWNER_ANSWERS_S, task=name))
         self._nodes.to_node_of(owner, DescribeTask(owner, token, ids.number_of(oid)))
 
     def on_described(self, message: TaskDescribed, _node: str) -> None:
@@ -365,7 +367,7 @@ class RemoteQueries(Part):
         else:
             pending.answer(self.complete(description))
 
-    def _fail(self, pending: _Pending, text: str) -> None:
+    def _fail(self, pending: _PendingQuery, text: str) -> None:
         error = SessionError(f"Cannot explain {pending.task}: the process that submitted it {text}.")
         pending.answer.fail(error)
 
@@ -439,7 +441,7 @@ class RemoteQueries(Part):
         return lease
 
 
-def _of_node(link: NodeLink) -> Row:
+def _of_node(link: ConnectedNode) -> Row:
     return {"node": link.name, "hostname": link.info.get("hostname", "")}
 
 

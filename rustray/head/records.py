@@ -32,7 +32,7 @@ REMOVED = "REMOVED"
 
 
 @dataclass(slots=True)
-class Job:
+class JobRecord:
     """A driver and everything that it started.
 
     Attributes
@@ -56,7 +56,7 @@ class Job:
 
 
 @dataclass(slots=True)
-class Node:
+class NodeRecord:
     """A node of the cluster.
 
     Attributes
@@ -76,7 +76,7 @@ class Node:
 
 
 @dataclass(slots=True)
-class Actor:
+class ActorRecord:
     """An actor.
 
     Attributes
@@ -109,7 +109,7 @@ class Actor:
 
 
 @dataclass(slots=True)
-class PlacementGroup:
+class GroupRecord:
     """Bundles of resources that are reserved together.
 
     Attributes

@@ -16,7 +16,16 @@ from dataclasses import asdict
 from typing import Any, ClassVar
 
 from rustray.head import commands
-from rustray.head.records import DEAD, REMOVED, Actor, Job, Node, PlacementGroup, Refused, Result
+from rustray.head.records import (
+    DEAD,
+    REMOVED,
+    ActorRecord,
+    GroupRecord,
+    JobRecord,
+    NodeRecord,
+    Refused,
+    Result,
+)
 from rustray.head.version_commands import DurableState, forget_removed_nodes
 from rustray.head.versions import VersionIndex
 from rustray.model.ids import JobNumber, NodeNumber
@@ -29,10 +38,10 @@ In these seconds, a cluster commits fewer commands than this."""
 
 _VALUES = ("epoch", "leader", "leads_since", "last_node", "last_job", "kv")
 _RECORDS = {
-    "jobs": (Job, "id"),
-    "nodes": (Node, "name"),
-    "actors": (Actor, "id"),
-    "groups": (PlacementGroup, "id"),
+    "jobs": (JobRecord, "id"),
+    "nodes": (NodeRecord, "name"),
+    "actors": (ActorRecord, "id"),
+    "groups": (GroupRecord, "id"),
 }
 _FINISHED = ("ended_jobs", "removed_nodes", "dead_actors", "removed_groups")
 """The attributes of the state in a snapshot."""
@@ -60,11 +69,11 @@ class ClusterState:
         self.leads_since = 0.0
         self.last_node = 0
         self.last_job = 0
-        self.jobs: dict[JobNumber, Job] = {}
-        self.nodes: dict[str, Node] = {}
-        self.actors: dict[bytes, Actor] = {}
+        self.jobs: dict[JobNumber, JobRecord] = {}
+        self.nodes: dict[str, NodeRecord] = {}
+        self.actors: dict[bytes, ActorRecord] = {}
         self.names: dict[tuple[str, str], bytes] = {}
-        self.groups: dict[bytes, PlacementGroup] = {}
+        self.groups: dict[bytes, GroupRecord] = {}
         self.group_names: dict[tuple[str, str], bytes] = {}
         self.kv: dict[str, dict[bytes, bytes]] = {}
         self.versions = VersionIndex()
@@ -114,11 +123,11 @@ class ClusterState:
         """Return the numbers of the nodes that have not left the cluster."""
         return {node.number for node in self.nodes.values() if node.removed is None}
 
-    def actor_named(self, namespace: str, name: str) -> Actor | None:
+    def actor_named(self, namespace: str, name: str) -> ActorRecord | None:
         actor = self.names.get((namespace, name))
         return self.actors[actor] if actor is not None else None
 
-    def group_named(self, namespace: str, name: str) -> PlacementGroup | None:
+    def group_named(self, namespace: str, name: str) -> GroupRecord | None:
         """Return the placement group with this name, unless it was removed."""
         group = self.group_names.get((namespace, name))
         return self.groups[group] if group is not None else None

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 from rustray.head.commands import command
 from rustray.head.records import Refused, Result
 from rustray.head.versions import Change, Name, Version, VersionIndex
-from rustray.model.durable import FAILED, STALE, UNKNOWN, WRITTEN, Entry, Record, Write
+from rustray.model.durable import FAILED, STALE, UNKNOWN, WRITTEN, DurableRecord, DurableVersion, Write
 from rustray.model.ids import NO_NODE, ClientNumber, NodeNumber
 
 if TYPE_CHECKING:
@@ -52,10 +52,10 @@ class DurableState:
     results: dict[int, Result] = field(default_factory=dict)
     write: Write | None = None
     writer: NodeNumber = NO_NODE
-    deferred: list[tuple[str, list[Record]]] = field(default_factory=list)
+    deferred: list[tuple[str, list[DurableRecord]]] = field(default_factory=list)
     last_number: int = 0
 
-    def is_new(self, record: Record) -> bool:
+    def is_new(self, record: DurableRecord) -> bool:
         return record["time"] > self.times.get((record["namespace"], record["name"]), 0.0)
 
     def is_stranded(self, version: Version, members: set[NodeNumber]) -> bool:
@@ -132,7 +132,7 @@ def _end_write(state: ClusterState, write: Write, outcome: str, store: str, reas
 
 @command(upkeep=1 / 4)
 def report_store(
-    state: ClusterState, node: NodeNumber, store: str, records: list[Record], problem: str
+    state: ClusterState, node: NodeNumber, store: str, records: list[DurableRecord], problem: str
 ) -> Result:
     """A node has read new records in its durable store, or cannot read the store because of `problem`. -> {}."""
     durable, write = state.durable, state.durable.write
@@ -256,7 +256,9 @@ def _plan(state: ClusterState, change: Change, store: str) -> Write:
             time = max(0.0 if name in change["rewrites"] else change["time"], known[name] + 1e-6)
             last = after.last_number(namespace, name)
             records.append(
-                Record(namespace=namespace, name=name, time=time, last=last, keep=new.keep, entries=entries)
+                DurableRecord(
+                    namespace=namespace, name=name, time=time, last=last, keep=new.keep, entries=entries
+                )
             )
     durable.last_number += 1
     return Write(
@@ -271,8 +273,8 @@ def _plan(state: ClusterState, change: Change, store: str) -> Write:
     )
 
 
-def _entry(version: Version, store: str, aliases: list[str]) -> Entry:
-    return Entry(
+def _entry(version: Version, store: str, aliases: list[str]) -> DurableVersion:
+    return DurableVersion(
         key=version.key,
         store=store,
         number=version.number,
@@ -285,13 +287,13 @@ def _entry(version: Version, store: str, aliases: list[str]) -> Entry:
     )
 
 
-def _add_report(state: ClusterState, store: str, records: Sequence[Record]) -> None:
+def _add_report(state: ClusterState, store: str, records: Sequence[DurableRecord]) -> None:
     if records := [record for record in records if state.durable.is_new(record)]:
         state.versions.commit += 1
         _add_records(state, store, records)
 
 
-def _add_records(state: ClusterState, store: str, records: Sequence[Record]) -> None:
+def _add_records(state: ClusterState, store: str, records: Sequence[DurableRecord]) -> None:
     for record in records:
         name = record["namespace"], record["name"]
         state.durable.times[name], state.durable.homes[name] = record["time"], store

@@ -38,7 +38,7 @@ SENT_VALUES_BYTES = 64 << 10
 class VersionQueries(Part):
     """The named values of the cluster, on the leading head."""
 
-    def __init__(self, shared: Shared, objects: NamedObjects, durable: DurableStores) -> None:
+    def __init__(self, shared: Shared, objects: NamedObjectPlacement, durable: DurableStores) -> None:
         super().__init__(shared)
         self.objects = objects
         self._durable = durable
@@ -268,7 +268,7 @@ MAX_COPYING = 8
 """Maximum number of objects that are copied at the same time to replace lost copies."""
 
 
-class NamedObjects(Part):
+class NamedObjectPlacement(Part):
     """Decides which nodes keep the objects of named values."""
 
     def __init__(self, shared: Shared) -> None:

@@ -16,7 +16,7 @@ from itertools import takewhile
 from typing import Any, TypedDict
 
 from rustray.head.records import Refused, Result
-from rustray.model.durable import Record, VersionInfo
+from rustray.model.durable import DurableRecord, VersionInfo
 from rustray.model.ids import NO_NODE, ClientNumber, NodeNumber, node_of
 from rustray.wire.messages.queries import NewVersion, Selector
 from rustray.wire.messages.specs import Payload
@@ -362,7 +362,7 @@ class VersionIndex:
         self.released += [(oid, nodes) for commit, oid, nodes in self.replaced if commit <= oldest]
         self.replaced = [each for each in self.replaced if each[0] > oldest]
 
-    def merge(self, stored: Record, store: str) -> None:
+    def merge(self, stored: DurableRecord, store: str) -> None:
         """Make the durable versions of a name equal to a record of this store. Other versions stay.
 
         A version gets a higher number than in the record if this cluster has already used its number.

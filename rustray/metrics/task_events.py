@@ -12,7 +12,7 @@ from rustray.model.structs import Amount, Count, Number, Text
 
 BUDGET = 250
 """Maximum number of events that a process or a node reports in half a second."""
-KEEP = 60_000
+MAX_EVENTS = 60_000
 """Maximum number of stored events, about 15 MB: two minutes of a node that uses its full budget."""
 ANSWERED = 5_000
 """Maximum number of events in one answer."""
@@ -75,7 +75,7 @@ class TaskEvents:
     Tasks without an event have a number too. So readers can calculate how many events they have missed.
     """
 
-    def __init__(self, keep: int = KEEP) -> None:
+    def __init__(self, keep: int = MAX_EVENTS) -> None:
         self._first = self._next = self._sent_until = 0
         self._ring: deque[tuple[int, Event]] = deque(maxlen=keep)
 

@@ -8,7 +8,7 @@ VersionInfo = dict[str, Any]
 """Details that the writer of a version has added, such as its Python version and its namespace ("origin")."""
 
 
-class Entry(TypedDict):
+class DurableVersion(TypedDict):
     """One durable version of a name.
 
     key: identifies the bytes of the value in all stores.
@@ -26,7 +26,7 @@ class Entry(TypedDict):
     aliases: list[str]
 
 
-class Record(TypedDict):
+class DurableRecord(TypedDict):
     """All durable versions of a name, the oldest first. A deleted name has a record without versions.
 
     time: when the record was written. Each record of a name has a later time than the record that it replaces, even if
@@ -39,7 +39,7 @@ class Record(TypedDict):
     time: float
     last: int
     keep: int
-    entries: list[Entry]
+    entries: list[DurableVersion]
 
 
 class Write(TypedDict):
@@ -56,7 +56,7 @@ class Write(TypedDict):
     number: int
     store: str
     namespace: str
-    records: list[Record]
+    records: list[DurableRecord]
     objects: list[tuple[bytes, bytes]]
     known: dict[str, float]
     prefixes: list[str]

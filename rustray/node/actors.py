@@ -12,8 +12,8 @@ from rustray.errors import RustRayError
 from rustray.errors.error_packing import pack_system_error
 from rustray.model.ids import NO_CLIENT, ClientNumber, is_internal_code, owner_of
 from rustray.node.clients import Clients, WorkerProcess
-from rustray.node.jobs import Jobs
-from rustray.node.leases import Leases
+from rustray.node.jobs import NodeJobs
+from rustray.node.leases import WorkerLeases
 from rustray.node.object_store import StoreService
 from rustray.node.worker_pool import WorkerPool
 from rustray.wire.messages import client_node, node_head
@@ -23,12 +23,12 @@ log = logging.getLogger(__name__)
 
 
 @dataclass(eq=False)
-class Actors:
+class HostedActors:
     """Starts actors, connects their callers, and reports how they end."""
 
     _clients: Clients
-    _jobs: Jobs
-    _leases: Leases
+    _jobs: NodeJobs
+    _leases: WorkerLeases
     _pool: WorkerPool
     _store: StoreService
     _head: Callable[[NodeToHead], None]

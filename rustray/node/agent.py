@@ -16,12 +16,12 @@ from collections.abc import Callable
 from rustray.errors import RustRayError
 from rustray.errors.error_packing import unpack_error
 from rustray.model.ids import ClientNumber, NodeNumber, node_of, owner_of
-from rustray.node.actors import Actors
-from rustray.node.client_messages import ClientMessages, HeadOutage, Queries
+from rustray.node.actors import HostedActors
+from rustray.node.client_messages import ClientMessages, HeadOutage, NodeQueries
 from rustray.node.clients import Client, Clients, WorkerProcess
 from rustray.node.durable_values import DurableValues
-from rustray.node.jobs import Jobs, TaskClasses
-from rustray.node.leases import GpuSlots, Leases, RemoteLeases
+from rustray.node.jobs import NodeJobs, NodeTaskClasses
+from rustray.node.leases import GpuSlots, RemoteLeases, WorkerLeases
 from rustray.node.memory import MemoryGuard
 from rustray.node.metrics import MetricsCollector
 from rustray.node.named_objects import NamedObjects
@@ -102,20 +102,20 @@ class NodeAgent:
         logs = WorkerLogs(os.path.join(folder, "logs"))
         pool = self.pool = WorkerPool(spawner, clients, messages.add_worker, logs, keep=max(2, cpus))
         self.task_metrics = MetricsCollector(pool)
-        self.queries = Queries(clients, pool, store, self.named_objects, self.durable.refresh, head)
+        self.queries = NodeQueries(clients, pool, store, self.named_objects, self.durable.refresh, head)
 
-        classes = self.classes = TaskClasses(clients, head)
+        classes = self.classes = NodeTaskClasses(clients, head)
         prestart = min(cpus, MAX_PRESTART)
-        jobs = self.jobs = Jobs(clients, classes, pool, prestart, messages.welcome, head)
+        jobs = self.jobs = NodeJobs(clients, classes, pool, prestart, messages.welcome, head)
         self.remote_leases = RemoteLeases(clients, neighbours)
         relays = self.relays = Relays(loop, neighbours, self.remote_leases.deliver, clients.receive_all)
-        self.leases = Leases(
+        self.leases = WorkerLeases(
             clients, classes, jobs, pool, relays, GpuSlots(gpus), head, store.ledger.has_declared
         )
         self.memory = MemoryGuard(
             loop, clients, classes, pool, self.leases, lambda: store.ledger.stats()["used"], head
         )
-        self.actors = Actors(clients, jobs, self.leases, pool, store, head)
+        self.actors = HostedActors(clients, jobs, self.leases, pool, store, head)
 
         refusals = Dispatcher[[ClientNumber, RustRayError]]()
         refusals.on(

@@ -189,7 +189,7 @@ class HeadOutage:
             self._clients.send(client, client_node.HeadLost(self._loop.time() - start, reason, list(heads)))
 
 
-class Queries:
+class NodeQueries:
     """Answers queries about this node, and forwards all other queries to the head.
 
     `refresh(then)` reports the news of the durable store to the head, and then calls `then`.

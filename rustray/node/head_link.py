@@ -107,7 +107,7 @@ class HeadLink:
                 if self._channel is not None:
                     self._channel.close()
                     self._channel = None
-            case decided.Deliver(message):
+            case decided.DeliverMessage(message):
                 self._node.from_head(message)
             case Joined(number, epoch):
                 log.info("joined the head at %s as node %s, epoch %s", self.session.head, number, epoch)

@@ -38,7 +38,7 @@ JOIN_S = 5.0
 NO_LEADER = ", and it knows no leader. More than half of the heads must be running"
 
 
-class State(StrEnum):
+class SessionState(StrEnum):
     SEARCHING = "searching"
     DIALLING = "dialling"
     JOINING = "joining"
@@ -64,7 +64,7 @@ class Close:
 
 
 @dataclass(frozen=True, slots=True)
-class Deliver:
+class DeliverMessage:
     message: Message
 
 
@@ -88,7 +88,7 @@ class Refused:
     differs: str = ""
 
 
-Action = Dial | Send | Close | Joined | Deliver | Lost | Removed | Refused
+Action = Dial | Send | Close | Joined | DeliverMessage | Lost | Removed | Refused
 
 
 class HeadSession:
@@ -101,7 +101,7 @@ class HeadSession:
         self.addresses = list(dict.fromkeys(addresses))
         self.number = NO_NODE
         self.epoch = 0
-        self.state = State.SEARCHING
+        self.state = SessionState.SEARCHING
         self.head = ""
         self.trouble = ""
         self._join = join
@@ -122,9 +122,9 @@ class HeadSession:
         if isinstance(message, Acknowledged):
             self._counter += 1
             message = self._kept[self._counter] = Numbered(self._counter, message)
-        elif self.state == State.JOINING:
+        elif self.state == SessionState.JOINING:
             self._held_back.append(message)  # the report was made before this message
-        return [Send((message,))] if self.state == State.JOINED else []
+        return [Send((message,))] if self.state == SessionState.JOINED else []
 
     def unacknowledged(self) -> list[Acknowledged]:
         return [numbered.message for numbered in self._kept.values()]
@@ -138,27 +138,27 @@ class HeadSession:
     def next_tick(self) -> float:
         """Return the time when `tick` has something to do."""
         match self.state:
-            case State.SEARCHING:
+            case SessionState.SEARCHING:
                 return self._next_try
-            case State.DIALLING:
+            case SessionState.DIALLING:
                 return self._started + DIAL_S
-            case State.JOINING:
+            case SessionState.JOINING:
                 return self._started + JOIN_S
-            case State.JOINED:
+            case SessionState.JOINED:
                 return min(self._last_beat + BEAT_S, self._last_received + self._silence_s)
         return inf
 
     def tick(self, now: float) -> list[Action]:
-        if self.state == State.SEARCHING and now >= self._next_try:
+        if self.state == SessionState.SEARCHING and now >= self._next_try:
             return self._try_next(now)
-        if self.state == State.DIALLING and now - self._started >= DIAL_S:
+        if self.state == SessionState.DIALLING and now - self._started >= DIAL_S:
             return [
                 Close(),
                 *self.on_unavailable(now, f"{self.head} did not accept a connection within {DIAL_S:g} s"),
             ]
-        if self.state == State.JOINING and now - self._started >= JOIN_S:
+        if self.state == SessionState.JOINING and now - self._started >= JOIN_S:
             return [Close(), *self._lose(now, f"{self.head} did not answer the join within {JOIN_S:g} s")]
-        if self.state == State.JOINED:
+        if self.state == SessionState.JOINED:
             if now - self._last_received >= self._silence_s:
                 reason = f"the head at {self.head} was silent for {self._silence_s:g} s"
                 return [Close(), *self._lose(now, reason)]
@@ -168,7 +168,7 @@ class HeadSession:
         return []
 
     def on_open(self, now: float) -> Join:
-        self.state = State.JOINING
+        self.state = SessionState.JOINING
         self._started = now
         self._held_back.clear()
         return self._join(self.number)
@@ -179,18 +179,18 @@ class HeadSession:
 
     def on_refused(self, now: float, reason: str, differs: str = "") -> list[Action]:
         if self.number == 0:
-            self.state = State.OVER
+            self.state = SessionState.OVER
             return [Refused(reason, differs)]
         # The cluster accepted this node before, so another program or another build now uses the address.
         return self._lose(now, reason)
 
     def on_closed(self, now: float, reason: str) -> list[Action]:
-        return self._lose(now, reason) if self.state in (State.JOINING, State.JOINED) else []
+        return self._lose(now, reason) if self.state in (SessionState.JOINING, SessionState.JOINED) else []
 
     def on_messages(self, now: float, messages: Sequence[Message]) -> list[Action]:
         actions: list[Action] = []
         for index, message in enumerate(messages):
-            if self.state not in (State.JOINING, State.JOINED):
+            if self.state not in (SessionState.JOINING, SessionState.JOINED):
                 break
             if isinstance(message, Epoch) and message.epoch < self.epoch:
                 ignored = ", ".join(sorted({type(other).__name__ for other in messages[index + 1 :]}))
@@ -220,12 +220,12 @@ class HeadSession:
             case Ping():
                 self._last_beat = now
                 return [Send((Pong(message.time),))]
-            case _ if self.state == State.JOINED:
-                return [Deliver(message)]
+            case _ if self.state == SessionState.JOINED:
+                return [DeliverMessage(message)]
         return []
 
     def _on_joined(self, now: float, joined: Joined) -> list[Action]:
-        self.state = State.JOINED
+        self.state = SessionState.JOINED
         self.number, self.epoch = joined.number, max(joined.epoch, self.epoch)
         self.addresses = list(dict.fromkeys((*joined.heads, *self.addresses)))
         self.trouble = ""
@@ -253,9 +253,9 @@ class HeadSession:
             self.number = NO_NODE
             self._kept.clear()
             self._tries, self._next_try = [self.head], now
-            self.state = State.SEARCHING
+            self.state = SessionState.SEARCHING
             return [Removed()]
-        self.state = State.OVER
+        self.state = SessionState.OVER
         return [Refused(text, code)]
 
     # -- the search for a head ---------------------------------------------------------------------------
@@ -265,13 +265,13 @@ class HeadSession:
             self._tries = sorted(self.addresses, key=lambda address: address == self.head)
             self._failed.clear()
         self.head = self._tries.pop(0)
-        self.state = State.DIALLING
+        self.state = SessionState.DIALLING
         self._started = now
         return [Dial(self.head)]
 
     def _lose(self, now: float, reason: str) -> list[Action]:
-        was_joined = self.state == State.JOINED
-        self.state = State.SEARCHING
+        was_joined = self.state == SessionState.JOINED
+        self.state = SessionState.SEARCHING
         self.trouble = reason
         self._held_back.clear()
         self._next_try = now

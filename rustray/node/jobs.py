@@ -15,7 +15,7 @@ from rustray.wire.messages.node_head import EndJob, JobInfo, JobStarted, KnownCl
 
 
 @dataclass(eq=False)
-class Jobs:
+class NodeJobs:
     """Starts workers for new jobs, and ends the workers of finished jobs.
 
     Parameters
@@ -25,7 +25,7 @@ class Jobs:
     """
 
     _clients: Clients
-    _classes: TaskClasses
+    _classes: NodeTaskClasses
     _pool: WorkerPool
     _prestart: int
     _welcome: Callable[[ClientNumber, JobInfo], None]
@@ -116,7 +116,7 @@ class Jobs:
 
 
 @dataclass(eq=False)
-class TaskClasses:
+class NodeTaskClasses:
     """The scheduling classes of this node's clients and of its leases.
 
     The node notifies the head when its clients no longer use a class. The head notifies all nodes when no

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from rustray.model.ids import NO_NODE, ClientNumber, JobNumber, LeaseNumber, NodeNumber, node_of
 from rustray.node.clients import Client, Clients, Setting, WorkerProcess
-from rustray.node.jobs import Jobs, TaskClasses
+from rustray.node.jobs import NodeJobs, NodeTaskClasses
 from rustray.node.neighbours import Neighbours
 from rustray.node.relays import Relays
 from rustray.node.worker_pool import WorkerPool
@@ -34,7 +34,7 @@ LOCK_S = 5.0
 RETRY_S = 0.01
 
 
-class Lease(NamedTuple):
+class WorkerLease(NamedTuple):
     """A client may run tasks of the class `key` on a worker. An actor's own lease has client 0 and the actor as key."""
 
     worker: WorkerProcess
@@ -43,21 +43,21 @@ class Lease(NamedTuple):
 
 
 @dataclass(eq=False)
-class Leases:
+class WorkerLeases:
     """The leases of this node's workers.
 
     `has_declared` returns whether a client has promised values that it has not published yet.
     """
 
     _clients: Clients
-    _classes: TaskClasses
-    _jobs: Jobs
+    _classes: NodeTaskClasses
+    _jobs: NodeJobs
     _pool: WorkerPool
     _relays: Relays
     _gpus: GpuSlots
     _head: Callable[[NodeToHead], None]
     _has_declared: Callable[[ClientNumber], bool]
-    here: dict[LeaseNumber, Lease] = field(default_factory=dict, init=False)
+    here: dict[LeaseNumber, WorkerLease] = field(default_factory=dict, init=False)
     of_remote_clients: dict[ClientNumber, set[LeaseNumber]] = field(default_factory=dict, init=False)
     """The leases of each client of another node."""
     _retries: dict[int, asyncio.TimerHandle] = field(default_factory=dict, init=False)
@@ -104,7 +104,7 @@ class Leases:
             worker = self._pool.start(setting, info)
         worker.leases[number] = client
         self._pool.assign(worker, key)
-        self.here[number] = Lease(worker, client, key)
+        self.here[number] = WorkerLease(worker, client, key)
         return worker
 
     def _may_host(self, worker: WorkerProcess) -> bool:

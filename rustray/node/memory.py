@@ -19,8 +19,8 @@ from typing import NamedTuple
 
 from rustray.model.ids import ClientNumber, LeaseNumber
 from rustray.node.clients import Clients, WorkerProcess
-from rustray.node.jobs import TaskClasses
-from rustray.node.leases import Leases
+from rustray.node.jobs import NodeTaskClasses
+from rustray.node.leases import WorkerLeases
 from rustray.node.worker_pool import WorkerPool
 from rustray.scheduler.records import SMALL_BYTES
 from rustray.system.limits import memory, oom_kills
@@ -90,9 +90,9 @@ class MemoryGuard:
 
     _loop: asyncio.AbstractEventLoop
     _clients: Clients
-    _classes: TaskClasses
+    _classes: NodeTaskClasses
     _pool: WorkerPool
-    _leases: Leases
+    _leases: WorkerLeases
     _store_bytes: Callable[[], int]
     _head: Callable[[WorkerMemory], None]
 

@@ -39,7 +39,7 @@ ACK_EVERY = 32
 """After this number of messages, the receiver acknowledges them without waiting for the next tick."""
 
 
-class Dial(Protocol):
+class Dialer(Protocol):
     """Opens a channel to an address. Raises RustRayError if no node answers there."""
 
     async def __call__(self, address: str, hello: NodeToNode, *, bulk: bool = False) -> Channel: ...
@@ -84,7 +84,7 @@ class Neighbours:
         loop: asyncio.AbstractEventLoop,
         number: NodeNumber,
         older: Collection[NodeNumber] = (),
-        dial: Dial | None = None,
+        dial: Dialer | None = None,
         on_epoch: Callable[[int], None] = lambda _epoch: None,
     ) -> None:
         self._loop = loop
@@ -126,7 +126,7 @@ class Neighbours:
             self._disconnect(node)
         self._on_down(number)
 
-    def keep_only(self, numbers: Iterable[NodeNumber]) -> None:
+    def remove_others(self, numbers: Iterable[NodeNumber]) -> None:
         """Remove all other nodes. They left the cluster while this node had no head."""
         for number in self._nodes.keys() - set(numbers):
             self.remove(number)

@@ -17,7 +17,7 @@ from rustray.client.records import ERROR
 from rustray.errors import ObjectStoreFullError, error_packing
 from rustray.model.ids import NODE_SHIFT, ClientNumber, NodeNumber
 from rustray.node.transfer import Place, Puller, Source
-from rustray.store.ledger import Ledger
+from rustray.store.ledger import ObjectLedger
 from rustray.store.records import (
     OWNER_DIED,
     STORE_FULL,
@@ -115,7 +115,7 @@ class StoreService:
             log.info(
                 "the object store keeps up to %.0f MiB in files without a name in %s", room / 2**20, folder
             )
-        self.ledger = Ledger(room)
+        self.ledger = ObjectLedger(room)
         if not neighbours.is_alone:
             keep_big_buffers()
             self.ledger.federation.join(neighbours.number, neighbours.older)

@@ -149,7 +149,7 @@ class NodeProcess(Daemon[NodeSettings]):
             agent = self._make_agent(joined.number, self._link, numbers)
             agent.durable.refresh()
         agent.neighbours.follow(joined.epoch)
-        agent.neighbours.keep_only(numbers)
+        agent.neighbours.remove_others(numbers)
         for node in joined.nodes:
             agent.on_node_up(node)
         if self._accepts_no_tasks:

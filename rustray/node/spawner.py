@@ -63,7 +63,7 @@ class WorkerEvents(Protocol):
 
 
 @dataclass(slots=True)
-class _Request:
+class _PendingWorker:
     """A worker that has not started."""
 
     fork: node_zygote.Fork
@@ -79,7 +79,7 @@ class Spawner:
     ) -> None:
         self._loop = loop
         self._events = events
-        self._requests: dict[ClientNumber, _Request] = {}
+        self._requests: dict[ClientNumber, _PendingWorker] = {}
         self._pids: dict[ClientNumber, int] = {}  # the process of each worker, until its end was reported
         self._reason = ""  # why workers cannot start now
         self._pause = MIN_PAUSE_S
@@ -97,7 +97,7 @@ class Spawner:
 
     def fork(self, fork: node_zygote.Fork, fd: int) -> None:
         """Start a process for a worker. `fd` is its end of the socket to the node. The caller closes `fd`."""
-        request = self._requests[fork.worker] = _Request(fork, os.dup(fd))
+        request = self._requests[fork.worker] = _PendingWorker(fork, os.dup(fd))
         if self._timer is None:
             self._send(request)
 
@@ -158,7 +158,7 @@ class Spawner:
         if request is not None:
             os.close(request.sock)
 
-    def _send(self, request: _Request) -> None:
+    def _send(self, request: _PendingWorker) -> None:
         if self._zygote is not None:
             request.sent = True
             self._zygote.send(request.fork, fds=[request.sock])

@@ -69,7 +69,7 @@ class Source:
 
 
 @dataclass(slots=True)
-class _Pull:
+class _Download:
     oid: bytes
     place: Place
     done: int = 0  # bytes that have arrived
@@ -90,7 +90,7 @@ class Puller:
     _loop: asyncio.AbstractEventLoop
     _dial: Callable[[], Awaitable[Channel]]
     _finished: Callable[[bytes, str | None], None]
-    _pulls: dict[int, _Pull] = field(default_factory=dict, init=False)
+    _pulls: dict[int, _Download] = field(default_factory=dict, init=False)
     _numbers: int = field(default=0, init=False)
     _failures: int = field(default=0, init=False)
     """Attempts in a row that have received no byte."""
@@ -99,7 +99,7 @@ class Puller:
 
     def pull(self, oid: bytes, place: Place) -> None:
         self._numbers += 1
-        self._pulls[self._numbers] = _Pull(oid, place)
+        self._pulls[self._numbers] = _Download(oid, place)
         if self._channel is not None:
             self._channel.send(GetChunks(self._numbers, oid, 0))
         elif self._dialing is None:

@@ -125,7 +125,7 @@ class CellServer:
             raise TaskCancelledError(f"{request.name} was stopped before it started.")
         # Until this call ends, only the kernel holds the variables and elements. They must survive its restart.
         sent = (request.names, *(request.elements or ()))
-        self._session.sharing.keep(one for one in sent if isinstance(one, ObjectRef))
+        self._session.sharing.hold_now(one for one in sent if isinstance(one, ObjectRef))
         self._remove_old()
         tasks = CellTasks(
             self._session,

@@ -147,10 +147,10 @@ class KeptOutputs:
         with self._lock:  # the order of the kept outputs is the order of the messages
             sent = self._send(stream, message, content, parent, *args, **kw)
             if sent is not None:  # None in a forked process
-                self._keep(kind, sent, parent or {})
+                self._record(kind, sent, parent or {})
             return sent
 
-    def _keep(self, kind: str, sent: JupyterMessage, parent: JupyterMessage) -> None:
+    def _record(self, kind: str, sent: JupyterMessage, parent: JupyterMessage) -> None:
         request, content = sent["parent_header"].get("msg_id"), sent["content"]
         if kind == "execute_input":
             cell = parent.get("metadata", {}).get("cellId")

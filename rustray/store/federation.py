@@ -19,8 +19,8 @@ from rustray.store.records import (
     REMOTE,
     UNKNOWN,
     Action,
-    Entry,
     RemoteInfo,
+    StoredObject,
 )
 from rustray.wire.messages import Dispatcher, node_node
 from rustray.wire.messages.client_node import Hold, HoldFor, PrefetchOn, Release, Unread, Want
@@ -181,7 +181,7 @@ class Federation:
         table.has_released = True
         return lifecycle.finish()
 
-    def _on_owner_down(self, entry: Entry) -> None:
+    def _on_owner_down(self, entry: StoredObject) -> None:
         """The owner node of an object is lost. A copy here still serves the clients of this node."""
         table, remote = self._table, entry.remote
         assert remote is not None
@@ -235,7 +235,7 @@ class Federation:
             if entry is not None and entry.remote is not None and node in entry.remote.copies:
                 self._take_over(entry, entry.remote)
 
-    def _take_over(self, entry: Entry, remote: RemoteInfo) -> None:
+    def _take_over(self, entry: StoredObject, remote: RemoteInfo) -> None:
         """A node with a copy is leaving. Make sure that this node, or another node that stays, has a copy."""
         copies, nodes = self._lifecycle.copies, self._table.nodes
         staying = [other for other in remote.copies if not nodes.get(other).is_leaving]
@@ -255,6 +255,6 @@ class Federation:
             self._lifecycle.copies.drop_leaving(entry, entry.remote)
 
 
-def _is_primary(entry: Entry) -> bool:
+def _is_primary(entry: StoredObject) -> bool:
     remote = entry.remote
     return remote is not None and remote.is_listed and not remote.is_secondary

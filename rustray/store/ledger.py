@@ -25,7 +25,7 @@ from rustray.model.ids import ClientNumber, NodeNumber, node_of, owner_node_of
 from rustray.model.rows import ObjectRow
 from rustray.store.federation import Federation
 from rustray.store.lifecycle import Lifecycle
-from rustray.store.object_table import ObjectTable
+from rustray.store.object_table import StoreTable
 from rustray.store.records import (
     BLOCK,
     INLINE,
@@ -36,20 +36,20 @@ from rustray.store.records import (
     SPILLING,
     UNKNOWN,
     Action,
-    Client,
+    BlockRequest,
     Deliver,
     InvalidRequest,
-    Request,
     SendToNode,
+    StoreClient,
 )
 from rustray.wire.messages.client_node import PrefetchOn
 from rustray.wire.messages.node_node import Borrow
 from rustray.wire.messages.specs import Payload
 
 
-class Ledger:
+class ObjectLedger:
     def __init__(self, capacity: int) -> None:
-        self._table = ObjectTable(capacity)
+        self._table = StoreTable(capacity)
         self._lifecycle = Lifecycle(self._table)
         self._room = self._lifecycle.room
         self.federation = Federation(self._lifecycle)
@@ -67,7 +67,7 @@ class Ledger:
         self._room.describe = describe
 
     def connect(self, client: ClientNumber) -> list[Action]:
-        self._table.clients[client] = Client()
+        self._table.clients[client] = StoreClient()
         self._room.unsealed[client] = {}
         return []
 
@@ -98,7 +98,7 @@ class Ledger:
 
         The client gets up to `count` blocks if there is free memory for them.
         """
-        self._room.queue.append(Request(client, request, size, None, count))
+        self._room.queue.append(BlockRequest(client, request, size, None, count))
         return self._lifecycle.finish()
 
     def abandon(self, client: ClientNumber, segment: int, offset: int) -> list[Action]:
@@ -117,7 +117,7 @@ class Ledger:
     def segment_failed(self, segment: int, error: str) -> list[Action]:
         return self._finish(self._room.on_segment_failed, segment, error)
 
-    def refuse(self, request: Request) -> list[Action]:
+    def refuse(self, request: BlockRequest) -> list[Action]:
         """A delayed request has waited long enough. Refuse it if there is still no room."""
         return self._finish(self._room.refuse, request)
 

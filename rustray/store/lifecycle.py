@@ -2,7 +2,7 @@
 
 `Lifecycle`, `Copies`, `Pulls` and `Room` are one state machine. They change the same entries and
 call each other, so each of them has a reference to the `Lifecycle`. They do no I/O, but append actions to
-`ObjectTable.out`.
+`StoreTable.out`.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from rustray.model.ids import NO_CLIENT, ClientNumber, is_node, node_client, node_of, owner_node_of
-from rustray.store.object_table import Holders, ObjectTable
+from rustray.store.object_table import Holders, StoreTable
 from rustray.store.records import (
     BLOCK,
     FREED,
@@ -24,11 +24,11 @@ from rustray.store.records import (
     UNKNOWN,
     VALUE_LOST,
     Action,
-    Client,
     Deliver,
-    Entry,
     Freed,
     Recover,
+    StoreClient,
+    StoredObject,
 )
 from rustray.store.remote_copies import Copies, Pulls
 from rustray.store.room import Room
@@ -36,7 +36,7 @@ from rustray.wire.messages.specs import Location, Payload
 
 
 class Lifecycle:
-    def __init__(self, table: ObjectTable) -> None:
+    def __init__(self, table: StoreTable) -> None:
         self.table = table
         self.holders = Holders(table)
         self.copies = Copies(self)
@@ -72,7 +72,7 @@ class Lifecycle:
 
     # Values
 
-    def set_value(self, entry: Entry, state: int, contains: tuple[bytes, ...]) -> None:
+    def set_value(self, entry: StoredObject, state: int, contains: tuple[bytes, ...]) -> None:
         self.table.set_contents(entry, contains)
         self._remove_value(entry)
         if entry.remote is not None:
@@ -82,7 +82,7 @@ class Lifecycle:
         if not self.table.is_held(entry):
             self.table.recheck(entry)
 
-    def mark_lost(self, entry: Entry, reason: str) -> None:
+    def mark_lost(self, entry: StoredObject, reason: str) -> None:
         """The copy on this node is gone. Continue with another copy, or ask the owner to compute the value again."""
         table = self.table
         self._remove_value(entry)
@@ -105,20 +105,20 @@ class Lifecycle:
                 self.answer_all(entry, VALUE_LOST, reason)
         table.recheck(entry)
 
-    def recover(self, entry: Entry) -> None:
+    def recover(self, entry: StoredObject) -> None:
         """Ask the owner once to compute the value again."""
         if not entry.is_recovering:
             entry.is_recovering = True
             self.table.out.append(Recover(entry.owner, entry.oid))
 
-    def _remove_value(self, entry: Entry) -> None:
+    def _remove_value(self, entry: StoredObject) -> None:
         entry.payload = None
         if entry.block is not None:
             self.table.free_block(entry)
 
     # Delivery
 
-    def wait_for(self, entry: Entry, client: ClientNumber) -> None:
+    def wait_for(self, entry: StoredObject, client: ClientNumber) -> None:
         """Deliver the value if it is in a block here. Otherwise let the client wait, and start fetching the value."""
         table, state, remote = self.table, entry.state, entry.remote
         if state in (BLOCK, SPILLING) and (remote is not None or table.is_held(entry) or entry.readers):
@@ -140,11 +140,11 @@ class Lifecycle:
         elif state == REMOTE or (is_owned_elsewhere and state == UNKNOWN):
             self.pulls.fetch(entry)
 
-    def missing_value(self, entry: Entry) -> tuple[int, Payload | str]:
+    def missing_value(self, entry: StoredObject) -> tuple[int, Payload | str]:
         """Return the answer (status, payload) for an object without a value whose owner is gone."""
         return (VALUE_LOST, entry.payload) if entry.state == LOST else (OWNER_DIED, None)
 
-    def deliver_block(self, entry: Entry, client: ClientNumber) -> None:
+    def deliver_block(self, entry: StoredObject, client: ClientNumber) -> None:
         block = entry.block
         assert block is not None
         if client == self.prefetch.client:
@@ -161,7 +161,7 @@ class Lifecycle:
             location = Location(block.segment.number, block.offset, entry.size)
             self.table.out.append(Deliver(client, entry.oid, IN_BLOCK, location))
 
-    def deliver_block_to_all(self, entry: Entry) -> None:
+    def deliver_block_to_all(self, entry: StoredObject) -> None:
         """Deliver the value to all waiting clients, unless the object is about to be freed."""
         is_owned_elsewhere = entry.remote is not None and entry.remote.owner_node != 0
         if entry.waiting and (is_owned_elsewhere or self.table.is_held(entry)):
@@ -170,14 +170,14 @@ class Lifecycle:
                 self.table.clients[client].awaited.pop(entry, None)
                 self.deliver_block(entry, client)
 
-    def answer_all(self, entry: Entry, status: int, payload: Payload | str) -> None:
+    def answer_all(self, entry: StoredObject, status: int, payload: Payload | str) -> None:
         """Send a small value or an error to all waiting clients."""
         for client in entry.waiting:
             self.table.clients[client].awaited.pop(entry, None)
             self.answer(entry, client, status, payload)
         entry.waiting.clear()
 
-    def answer(self, entry: Entry, client: ClientNumber, status: int, payload: Payload | str) -> None:
+    def answer(self, entry: StoredObject, client: ClientNumber, status: int, payload: Payload | str) -> None:
         if client == self.prefetch.client:
             self.prefetch.end(entry)
         elif is_node(client):
@@ -194,7 +194,7 @@ class Lifecycle:
                 self._free(entry)
         self.table.to_recheck.clear()
 
-    def _is_used(self, entry: Entry) -> bool:
+    def _is_used(self, entry: StoredObject) -> bool:
         remote, state = entry.remote, entry.state
         if state == FREED:
             return True
@@ -205,9 +205,7 @@ class Lifecycle:
         if entry.holds or entry.containers or state == SPILLING:
             return True
         if len(entry.readers) > (entry.owner in entry.readers):
-            return (
-                True  # the owner does not count, because it may not know that `Ledger.seal` made it a reader
-            )
+            return True  # the owner does not count, because it may not know that `ObjectLedger.seal` made it a reader
         is_being_filled = entry.block is not None and state == PULLING
         if entry.waiting:
             if state < LOST:
@@ -216,7 +214,7 @@ class Lifecycle:
                 self.answer_all(entry, VALUE_LOST, "it had no references")
         return is_being_filled  # the node reports when it is done
 
-    def _free(self, entry: Entry) -> None:
+    def _free(self, entry: StoredObject) -> None:
         table = self.table
         del table.entries[entry.oid]
         self.prefetch.cancel(entry)
@@ -259,17 +257,17 @@ class Prefetch:
     - A hint does not hold the object. The client that sent it holds the object until the task has ended.
     """
 
-    def __init__(self, table: ObjectTable, wait_for: Callable[[Entry, ClientNumber], None]) -> None:
+    def __init__(self, table: StoreTable, wait_for: Callable[[StoredObject, ClientNumber], None]) -> None:
         self.client = NO_CLIENT
         self._table = table
         self._wait_for = wait_for
         self._hints: dict[bytes, None] = {}
-        self._started: dict[Entry, None] = {}
+        self._started: dict[StoredObject, None] = {}
 
     def join(self, own: int) -> None:
         """This node joins a cluster as number `own`. The last client number of a node is never given to a client."""
         self.client = ClientNumber(node_client(own + 1) - 1)
-        self._table.clients[self.client] = Client()
+        self._table.clients[self.client] = StoreClient()
 
     def add_hints(self, oids: Iterable[bytes]) -> None:
         for oid in oids:
@@ -294,14 +292,14 @@ class Prefetch:
                 self._wait_for(entry, self.client)
         return True
 
-    def is_only_waiter(self, entry: Entry) -> bool:
+    def is_only_waiter(self, entry: StoredObject) -> bool:
         return len(entry.waiting) == 1 and self.client in entry.waiting
 
-    def end(self, entry: Entry) -> None:
+    def end(self, entry: StoredObject) -> None:
         """The value has arrived, or is not available."""
         self._started.pop(entry, None)
 
-    def cancel(self, entry: Entry) -> None:
+    def cancel(self, entry: StoredObject) -> None:
         """Stop a prefetch, because there is no room for the value, or the object is freed."""
         if self.client in entry.waiting:
             self._table.stop_waiting(entry, self.client)

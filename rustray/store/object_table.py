@@ -17,11 +17,11 @@ from rustray.store.records import (
     UNKNOWN,
     Action,
     Block,
-    Client,
-    Entry,
-    Node,
     RemoteInfo,
     SendToNode,
+    StoreClient,
+    StoredObject,
+    StoreNode,
 )
 from rustray.wire.messages.client_node import Hold, HoldFor, Release
 from rustray.wire.messages.directions import StoreToStore
@@ -31,7 +31,7 @@ MAX_LOST_NODES = 10_000
 """Maximum number of lost nodes that are remembered."""
 
 
-class ObjectTable:
+class StoreTable:
     """The objects of one node, with the clients and nodes that use them.
 
     Attributes
@@ -48,11 +48,11 @@ class ObjectTable:
         self.disk = self.memory.on_disk()
         self.has_released = False
         self.out: list[Action] = []
-        self.entries: dict[bytes, Entry] = {}
-        self.clients: dict[ClientNumber, Client] = {}
-        self.nodes = Nodes(self.clients)
+        self.entries: dict[bytes, StoredObject] = {}
+        self.clients: dict[ClientNumber, StoreClient] = {}
+        self.nodes = StoreNodes(self.clients)
         self.state_counts = [0] * STATE_COUNT
-        self.to_recheck: list[Entry] = []
+        self.to_recheck: list[StoredObject] = []
         self.recheck = self.to_recheck.append
         self._uses = 0
 
@@ -60,11 +60,11 @@ class ObjectTable:
         if not self.nodes.is_down(node):
             self.out.append(SendToNode(node, message))
 
-    def entry(self, oid: bytes) -> Entry:
+    def entry(self, oid: bytes) -> StoredObject:
         entry = self.entries.get(oid)
         if entry is None:
             number = owner_of(oid)
-            entry = self.entries[oid] = Entry(oid, number)
+            entry = self.entries[oid] = StoredObject(oid, number)
             self.state_counts[UNKNOWN] += 1
             owner = self.clients.get(number)
             if owner is not None:
@@ -74,7 +74,7 @@ class ObjectTable:
                 self.nodes.get(node_of(number)).owned[entry] = None
         return entry
 
-    def set_state(self, entry: Entry, state: int) -> None:
+    def set_state(self, entry: StoredObject, state: int) -> None:
         old = entry.state
         entry.state = state
         self.state_counts[old] -= 1
@@ -85,16 +85,16 @@ class ObjectTable:
             else:
                 owner.without_value.pop(entry, None)
 
-    def is_held(self, entry: Entry) -> bool:
+    def is_held(self, entry: StoredObject) -> bool:
         return (
             bool(entry.holds) or entry.containers > 0 or (entry.remote is not None and entry.remote.is_listed)
         )
 
-    def is_replaceable(self, entry: Entry) -> bool:
+    def is_replaceable(self, entry: StoredObject) -> bool:
         """Return whether a new value can replace the old one: no client is reading it, and it is not being moved."""
         return entry.state <= INLINE or (entry.state in (BLOCK, REMOTE) and not entry.readers)
 
-    def add_holds(self, entry: Entry, client: ClientNumber, change: int) -> None:
+    def add_holds(self, entry: StoredObject, client: ClientNumber, change: int) -> None:
         holds = entry.holds
         count = holds.get(client, 0) + change
         if count:
@@ -109,7 +109,7 @@ class ObjectTable:
             if not holds:
                 self.recheck(entry)
 
-    def set_contents(self, entry: Entry, contains: tuple[bytes, ...]) -> None:
+    def set_contents(self, entry: StoredObject, contains: tuple[bytes, ...]) -> None:
         for oid in contains:
             content = self.entry(oid)
             content.containers += 1
@@ -121,11 +121,11 @@ class ObjectTable:
             self.recheck(content)
         entry.contains = contains
 
-    def start_reading(self, entry: Entry, client: ClientNumber) -> None:
+    def start_reading(self, entry: StoredObject, client: ClientNumber) -> None:
         entry.readers[client] = entry.readers.get(client, 0) + 1
         self.clients[client].reading[entry] = None
 
-    def end_reading(self, entry: Entry, client: ClientNumber) -> None:
+    def end_reading(self, entry: StoredObject, client: ClientNumber) -> None:
         count = entry.readers[client] - 1
         if count:
             entry.readers[client] = count
@@ -134,7 +134,7 @@ class ObjectTable:
             self.clients[client].reading.pop(entry, None)
             self.has_released = True
 
-    def stop_waiting(self, entry: Entry, client: ClientNumber) -> None:
+    def stop_waiting(self, entry: StoredObject, client: ClientNumber) -> None:
         del entry.waiting[client]
         del self.clients[client].awaited[entry]
 
@@ -143,10 +143,10 @@ class ObjectTable:
         self._uses += 1
         block.segment.last_used = self._uses
 
-    def put_block(self, entry: Entry, block: Block) -> None:
+    def put_block(self, entry: StoredObject, block: Block) -> None:
         entry.block, block.entry = block, entry
 
-    def retire(self, entry: Entry) -> None:
+    def retire(self, entry: StoredObject) -> None:
         """Never reuse the present blocks of an object, because a reader cannot report the end of its views."""
         if entry.block is not None:
             entry.block.is_retired = True
@@ -157,37 +157,37 @@ class ObjectTable:
         (self.disk if block.segment.is_on_disk else self.memory).free(block)
         self.has_released = True
 
-    def free_block(self, entry: Entry) -> None:
+    def free_block(self, entry: StoredObject) -> None:
         assert entry.block is not None
         self.free(entry.block)
         entry.block = None
 
 
-class Nodes:
+class StoreNodes:
     """The other nodes by number: running nodes, and lost nodes to which a record here still refers.
 
     Node numbers increase and are never reused. So a node is lost if its number is below the number of this node, and it
     was not running when this node joined. `own` is the number of this node, or 0 if it is not part of a cluster.
     """
 
-    def __init__(self, clients: dict[ClientNumber, Client]) -> None:
+    def __init__(self, clients: dict[ClientNumber, StoreClient]) -> None:
         self.own = NO_NODE
         self._clients = clients
         """The clients of the ledger. Running nodes are among them."""
         self._running_before: frozenset[int] = frozenset()
-        self._nodes: dict[NodeNumber, Node] = {}
+        self._nodes: dict[NodeNumber, StoreNode] = {}
         self._lost: dict[int, None] = {}
-        self._to_recheck: list[Node] = []
+        self._to_recheck: list[StoreNode] = []
         self.recheck = self._to_recheck.append
 
     def join(self, own: NodeNumber, running: Iterable[int]) -> None:
         self.own = own
         self._running_before = frozenset(running)
 
-    def get(self, number: NodeNumber) -> Node:
+    def get(self, number: NodeNumber) -> StoreNode:
         node = self._nodes.get(number)
         if node is None:
-            node = self._nodes[number] = Node(number)
+            node = self._nodes[number] = StoreNode(number)
             node.is_down = number in self._lost or (number < self.own and number not in self._running_before)
             if node.is_down:
                 self.recheck(node)
@@ -198,10 +198,10 @@ class Nodes:
     def is_down(self, number: NodeNumber) -> bool:
         return self.get(number).is_down
 
-    def __iter__(self) -> Iterator[Node]:
+    def __iter__(self) -> Iterator[StoreNode]:
         return iter(self._nodes.values())
 
-    def set_down(self, node: Node) -> None:
+    def set_down(self, node: StoreNode) -> None:
         node.is_down = True
         self._lost[node.number] = None
         if len(self._lost) > MAX_LOST_NODES:
@@ -229,7 +229,7 @@ class Holders:
     3. A node ends its registration as a whole, with everything that the owner node has counted for it.
     """
 
-    def __init__(self, table: ObjectTable) -> None:
+    def __init__(self, table: StoreTable) -> None:
         self._table = table
         self._to_register: dict[NodeNumber, list[bytes]] = {}
         """The objects to register at the end of this call, by owner node."""
@@ -271,7 +271,7 @@ class Holders:
         self.give(node, oids)
         self._table.send(node, HoldFor(client, oids))
 
-    def update_registration(self, entry: Entry, remote: RemoteInfo) -> None:
+    def update_registration(self, entry: StoredObject, remote: RemoteInfo) -> None:
         """Register this node for an object of another node if it is held here. Otherwise end the registration."""
         if entry.holds or entry.containers:
             if not remote.registered_holds and not self._is_orphan(entry):
@@ -288,7 +288,7 @@ class Holders:
                 self._table.send(node, kind(oids))
             by_node.clear()
 
-    def _is_orphan(self, entry: Entry) -> bool:
+    def _is_orphan(self, entry: StoredObject) -> bool:
         """Return whether the owner node is another node, and is down."""
         remote = entry.remote
         return remote is not None and remote.owner_node != 0 and self._table.nodes.is_down(remote.owner_node)

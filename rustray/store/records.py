@@ -36,19 +36,19 @@ class Block:
     offset: int
     size: int
     client: ClientNumber | None  # the writer, or None if the node fills the block
-    entry: Entry | None = None  # the object in the block, once it is sealed
-    request: Request | None = None  # the request to answer when the segment is ready
+    entry: StoredObject | None = None  # the object in the block, once it is sealed
+    request: BlockRequest | None = None  # the request to answer when the segment is ready
     is_retired: bool = False  # a process may map the block, and cannot report when it stops
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class Request:
+class BlockRequest:
     """A request for a block: from a client that will write to it, or for an object that will be pulled or spilled."""
 
     client: ClientNumber | None
     number: int  # the client's number for the request
     size: int
-    entry: Entry | None
+    entry: StoredObject | None
     count: int = 1  # how many blocks the client would like to have
 
 
@@ -68,7 +68,7 @@ LOCAL = (BLOCK, SPILLING)  # the states of an object whose value is in the memor
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class Entry:
+class StoredObject:
     """An object.
 
     An entry exists while something needs it: a holder, a value that contains the object, a declaration, a waiting
@@ -99,7 +99,7 @@ class Entry:
     sealed_for: ClientNumber | None = None  # the client that got a reference when the value was sealed
     has_seal_reader: bool = False  # this client also became a reader, but may not know it if the worker died
     is_recovering: bool = False  # the owner was asked to compute the value again
-    request: Request | None = None  # the request for a block for this value
+    request: BlockRequest | None = None  # the request for a block for this value
     remote: RemoteInfo | None = None  # never None for an object of another node
 
 
@@ -133,25 +133,31 @@ class RemoteInfo:
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class Client:
+class StoreClient:
     """A connected client, and the entries to update when it disconnects. The dicts are ordered sets."""
 
-    held: dict[Entry, None] = field(default_factory=dict, init=False)
-    awaited: dict[Entry, None] = field(default_factory=dict, init=False)
-    reading: dict[Entry, None] = field(default_factory=dict, init=False)
-    without_value: dict[Entry, None] = field(default_factory=dict, init=False)  # objects of this client
+    held: dict[StoredObject, None] = field(default_factory=dict, init=False)
+    awaited: dict[StoredObject, None] = field(default_factory=dict, init=False)
+    reading: dict[StoredObject, None] = field(default_factory=dict, init=False)
+    without_value: dict[StoredObject, None] = field(
+        default_factory=dict, init=False
+    )  # objects of this client
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class Node(Client):
+class StoreNode(StoreClient):
     """Another node. It is also a client, which stands for all clients of that node."""
 
     number: NodeNumber
     is_down: bool = False
     is_leaving: bool = False  # the node is leaving the cluster, and its copies will be gone
-    owned: dict[Entry, None] = field(default_factory=dict)  # objects of its clients that have an entry here
-    copies: dict[Entry, None] = field(default_factory=dict)  # objects of this node of which it has a copy
-    pulls: dict[Entry, None] = field(default_factory=dict)  # objects that are being pulled from it
+    owned: dict[StoredObject, None] = field(
+        default_factory=dict
+    )  # objects of its clients that have an entry here
+    copies: dict[StoredObject, None] = field(
+        default_factory=dict
+    )  # objects of this node of which it has a copy
+    pulls: dict[StoredObject, None] = field(default_factory=dict)  # objects that are being pulled from it
 
     @property
     def client(self) -> ClientNumber:
@@ -196,7 +202,7 @@ class Granted(Action):
 class Delayed(Action):
     """Memory and disk are full, so a request waits until space is released. After a while, call `refuse`."""
 
-    request: Request
+    request: BlockRequest
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,9 +27,9 @@ from rustray.store.records import (
     UNKNOWN,
     VALUE_LOST,
     Block,
-    Entry,
     Pull,
     RemoteInfo,
+    StoredObject,
 )
 from rustray.wire.messages import node_node
 from rustray.wire.messages.client_node import Unread, Want
@@ -53,7 +53,7 @@ class Copies:
 
     # The value on this node
 
-    def on_sealed(self, entry: Entry, size: int, holder: ClientNumber | None) -> None:
+    def on_sealed(self, entry: StoredObject, size: int, holder: ClientNumber | None) -> None:
         """The value of another node's object was created here."""
         remote = entry.remote
         assert remote is not None
@@ -62,21 +62,21 @@ class Copies:
             remote.is_listed = True
             self._table.send(remote.owner_node, node_node.CreatedCopy(entry.oid, size, holder))
 
-    def on_new_value(self, entry: Entry, state: int) -> None:
+    def on_new_value(self, entry: StoredObject, state: int) -> None:
         remote = entry.remote
         assert remote is not None
         remote.is_secondary = False
         if not remote.owner_node and INLINE in (state, entry.state):
             self._drop_all(entry, remote)
 
-    def evict(self, entry: Entry) -> None:
+    def evict(self, entry: StoredObject) -> None:
         self._table.free_block(entry)
         for block, _size in entry.spare_blocks:
             self._table.free(block)
         entry.spare_blocks.clear()
         self.on_local_loss(entry)
 
-    def on_local_loss(self, entry: Entry) -> None:
+    def on_local_loss(self, entry: StoredObject) -> None:
         """The value on this node is gone, but other nodes have copies, or the owner node decides what to do."""
         table, remote = self._table, entry.remote
         assert remote is not None
@@ -95,7 +95,7 @@ class Copies:
             self._lifecycle.pulls.fetch(entry)
         table.recheck(entry)
 
-    def on_freed(self, entry: Entry) -> None:
+    def on_freed(self, entry: StoredObject) -> None:
         table, remote = self._table, entry.remote
         assert remote is not None
         if entry.state == PULLING:
@@ -124,13 +124,13 @@ class Copies:
 
     # The list of copies on the owner node
 
-    def remove_copy(self, entry: Entry, remote: RemoteInfo, node: NodeNumber) -> None:
+    def remove_copy(self, entry: StoredObject, remote: RemoteInfo, node: NodeNumber) -> None:
         remote.copies.pop(node, None)
         self._table.nodes.get(node).copies.pop(entry, None)
         if entry.state != INLINE:
             self.ensure_primary(entry, remote)
 
-    def ensure_primary(self, entry: Entry, remote: RemoteInfo) -> None:
+    def ensure_primary(self, entry: StoredObject, remote: RemoteInfo) -> None:
         if any(remote.copies.values()):
             return
         if entry.state in LOCAL:
@@ -139,17 +139,17 @@ class Copies:
             node = min(remote.copies, key=lambda node: self._table.nodes.get(node).is_leaving)
             self.make_primary(entry, remote, node)
 
-    def make_primary(self, entry: Entry, remote: RemoteInfo, node: NodeNumber) -> None:
+    def make_primary(self, entry: StoredObject, remote: RemoteInfo, node: NodeNumber) -> None:
         """Make the copy of `node` primary. If the node has just dropped it, its message `CopyEvicted` will follow."""
         remote.copies[node] = True
         self._table.send(node, node_node.KeepCopy(entry.oid))
 
-    def drop_copy(self, entry: Entry, remote: RemoteInfo, node: NodeNumber) -> None:
+    def drop_copy(self, entry: StoredObject, remote: RemoteInfo, node: NodeNumber) -> None:
         if node in remote.copies:
             self._to_drop.setdefault(node, []).append(entry.oid)
         self.remove_copy(entry, remote, node)
 
-    def drop_leaving(self, entry: Entry, remote: RemoteInfo) -> None:
+    def drop_leaving(self, entry: StoredObject, remote: RemoteInfo) -> None:
         """A copy will stay, so nodes that are leaving the cluster can drop theirs."""
         for node in [node for node in remote.copies if self._table.nodes.get(node).is_leaving]:
             if entry.state in LOCAL:
@@ -162,7 +162,7 @@ class Copies:
         self._to_drop.clear()
 
     def on_copy(self, node: NodeNumber, oid: bytes, size: int, holder: ClientNumber | None) -> None:
-        """A value was created on another node. `holder` gets a reference, as in `Ledger.seal`."""
+        """A value was created on another node. `holder` gets a reference, as in `ObjectLedger.seal`."""
         table = self._table
         entry = table.entry(oid)
         if holder in table.clients and entry.sealed_for is None:
@@ -185,12 +185,12 @@ class Copies:
             self.remove_copy(entry, entry.remote, node)
             self.check_copies(entry, entry.remote)
 
-    def check_copies(self, entry: Entry, remote: RemoteInfo) -> None:
+    def check_copies(self, entry: StoredObject, remote: RemoteInfo) -> None:
         if entry.state == REMOTE and not remote.copies:
             self._lifecycle.mark_lost(entry, "no copy is left")
         self._table.recheck(entry)
 
-    def _add_copy(self, entry: Entry, node: NodeNumber, size: int, is_primary: bool) -> None:
+    def _add_copy(self, entry: StoredObject, node: NodeNumber, size: int, is_primary: bool) -> None:
         table = self._table
         if entry.state > INLINE:
             self._list_copy(entry, node, is_primary)
@@ -205,14 +205,14 @@ class Copies:
             if entry.waiting:
                 self._lifecycle.pulls.fetch(entry)
 
-    def _list_copy(self, entry: Entry, node: NodeNumber, is_primary: bool) -> RemoteInfo:
+    def _list_copy(self, entry: StoredObject, node: NodeNumber, is_primary: bool) -> RemoteInfo:
         if entry.remote is None:
             entry.remote = RemoteInfo(NO_NODE)
         entry.remote.copies[node] = is_primary or entry.remote.copies.get(node, False)
         self._table.nodes.get(node).copies[entry] = None
         return entry.remote
 
-    def _drop_all(self, entry: Entry, remote: RemoteInfo) -> None:
+    def _drop_all(self, entry: StoredObject, remote: RemoteInfo) -> None:
         for node in remote.copies:
             self._to_drop.setdefault(node, []).append(entry.oid)
             self._table.nodes.get(node).copies.pop(entry, None)
@@ -265,7 +265,7 @@ class Copies:
         else:
             table.send(node, node_node.CopyGone(oid))
 
-    def answer(self, entry: Entry, node: NodeNumber, status: int, payload: Payload | str) -> None:
+    def answer(self, entry: StoredObject, node: NodeNumber, status: int, payload: Payload | str) -> None:
         contains = entry.contains if status >= 0 else ()
         self._lifecycle.holders.give(node, contains)
         value, reason = (None, payload) if isinstance(payload, str) else (payload, None)
@@ -274,7 +274,7 @@ class Copies:
         if contains and is_owner_node and not self._table.nodes.is_down(node):
             self._list_copy(entry, node, False)
 
-    def offer(self, entry: Entry, node: NodeNumber) -> None:
+    def offer(self, entry: StoredObject, node: NodeNumber) -> None:
         """Offer the value in the memory of this node. The other node is a reader from now on."""
         if entry.remote is None:
             entry.remote = RemoteInfo(NO_NODE)
@@ -282,10 +282,10 @@ class Copies:
         self._lifecycle.holders.give(node, entry.contains)
         self._table.send(node, node_node.OfferCopy(entry.oid, entry.size, list(entry.contains)))
 
-    def can_offer(self, entry: Entry) -> bool:
+    def can_offer(self, entry: StoredObject) -> bool:
         return sum(map(is_node, entry.readers)) < MAX_OFFERS
 
-    def serve_waiting_nodes(self, entry: Entry) -> None:
+    def serve_waiting_nodes(self, entry: StoredObject) -> None:
         """Another node has received the value, or a transfer has ended. Waiting nodes can copy the value now."""
         if entry.state not in LOCAL or not entry.waiting:
             return
@@ -298,7 +298,7 @@ class Copies:
             else:  # the other node asks the owner node again, and gets the new copies
                 self._table.send(node, node_node.CopyGone(entry.oid))
 
-    def _send_locations(self, entry: Entry, remote: RemoteInfo, node: NodeNumber) -> None:
+    def _send_locations(self, entry: StoredObject, remote: RemoteInfo, node: NodeNumber) -> None:
         """Send the list of nodes with a copy. The node that has sent the value least often is first."""
         copies = sorted(
             (other for other in remote.copies if other != node), key=lambda other: remote.sends.get(other, 0)
@@ -307,7 +307,7 @@ class Copies:
             remote.count_send(copies[0])
         self._table.send(node, node_node.CopiesAt(entry.oid, copies))
 
-    def _take_waiting_nodes(self, entry: Entry) -> list[NodeNumber]:
+    def _take_waiting_nodes(self, entry: StoredObject) -> list[NodeNumber]:
         """Return the nodes that wait for the value. They no longer wait afterwards, and must get an answer."""
         clients = [client for client in entry.waiting if is_node(client)]
         for client in clients:
@@ -328,7 +328,7 @@ class Pulls:
         self._lifecycle = lifecycle
         self._table = lifecycle.table
 
-    def fetch(self, entry: Entry) -> None:
+    def fetch(self, entry: StoredObject) -> None:
         remote = entry.remote
         assert remote is not None
         if not remote.owner_node:
@@ -343,7 +343,7 @@ class Pulls:
             remote.is_requested = True
             self._table.send(remote.owner_node, Want(entry.oid))
 
-    def request_next(self, entry: Entry, remote: RemoteInfo) -> None:
+    def request_next(self, entry: StoredObject, remote: RemoteInfo) -> None:
         """Request the value from the next node that has a copy. If there is none, ask the owner node again."""
         table = self._table
         while remote.untried:
@@ -362,7 +362,7 @@ class Pulls:
                 remote.is_requested = True
                 table.send(remote.owner_node, node_node.WantAgain(entry.oid))
 
-    def _is_expected(self, entry: Entry | None, node: NodeNumber) -> bool:
+    def _is_expected(self, entry: StoredObject | None, node: NodeNumber) -> bool:
         """Return whether an answer of `node` about an entry is expected. Also ends a request to the owner node."""
         if entry is None or entry.remote is None:
             return False
@@ -390,12 +390,12 @@ class Pulls:
         table.recheck(entry)
         self._lifecycle.room.request_for(entry)
 
-    def fill(self, entry: Entry, block: Block) -> None:
+    def fill(self, entry: StoredObject, block: Block) -> None:
         remote = entry.remote
         assert remote is not None and remote.is_offered
         self._table.out.append(Pull(entry.oid, remote.source, block.segment.number, block.offset, entry.size))
 
-    def stop(self, entry: Entry) -> None:
+    def stop(self, entry: StoredObject) -> None:
         """End a pull at any stage. The entry is as it was before the pull."""
         table, remote = self._table, entry.remote
         assert remote is not None
@@ -406,7 +406,7 @@ class Pulls:
         table.set_contents(entry, ())
         table.set_state(entry, UNKNOWN if remote.owner_node else REMOTE)
 
-    def _end(self, entry: Entry, remote: RemoteInfo) -> None:
+    def _end(self, entry: StoredObject, remote: RemoteInfo) -> None:
         source = self._table.nodes.get(remote.source)
         source.pulls.pop(entry, None)
         self._table.nodes.recheck(source)
@@ -453,7 +453,7 @@ class Pulls:
             self._try_next(entry, remote)
         table.recheck(entry)
 
-    def _try_next(self, entry: Entry, remote: RemoteInfo) -> None:
+    def _try_next(self, entry: StoredObject, remote: RemoteInfo) -> None:
         """After a failed pull, try another node if a client still waits."""
         if entry.spare_blocks or not (remote.owner_node or remote.copies):
             self._lifecycle.mark_lost(entry, "no copy is left")
@@ -462,7 +462,7 @@ class Pulls:
                 remote.untried = list(remote.copies)
             self.request_next(entry, remote)
 
-    def on_source_down(self, entry: Entry) -> None:
+    def on_source_down(self, entry: StoredObject) -> None:
         """The source is down. If this node is already copying the value, `on_failed` will follow."""
         assert entry.remote is not None
         if entry.block is None:

@@ -24,16 +24,16 @@ from rustray.store.records import (
     SPILLING,
     STORE_FULL,
     Block,
+    BlockRequest,
     CreateSegment,
     Delayed,
     DropSegment,
-    Entry,
     Granted,
     InvalidRequest,
     Refused,
-    Request,
     Segment,
     Spill,
+    StoredObject,
 )
 from rustray.text import counted
 
@@ -60,8 +60,8 @@ class Room:
     """
 
     def __init__(self, lifecycle: Lifecycle) -> None:
-        self.queue: deque[Request] = deque()
-        self.delayed: dict[Request, None] = {}
+        self.queue: deque[BlockRequest] = deque()
+        self.delayed: dict[BlockRequest, None] = {}
         self.unsealed: dict[ClientNumber, dict[tuple[int, int], Block]] = {}
         self.spills = 0
         self.describe: Callable[[ClientNumber], str] = "client {:x}".format
@@ -78,8 +78,8 @@ class Room:
             self._table.free(block)
         self.delayed = {request: None for request in self.delayed if request.client != client}
 
-    def request_for(self, entry: Entry) -> None:
-        entry.request = Request(None, 0, entry.size, entry)
+    def request_for(self, entry: StoredObject) -> None:
+        entry.request = BlockRequest(None, 0, entry.size, entry)
         self.queue.append(entry.request)
 
     def take_unsealed(self, client: ClientNumber, segment: int, offset: int) -> Block:
@@ -129,7 +129,7 @@ class Room:
         self.delayed.clear()
         return True
 
-    def refuse(self, request: Request) -> None:
+    def refuse(self, request: BlockRequest) -> None:
         if request not in self.delayed:
             return
         del self.delayed[request]
@@ -202,7 +202,7 @@ class Room:
         self._error = error
         self._end_spill(entry)
 
-    def _end_spill(self, entry: Entry) -> None:
+    def _end_spill(self, entry: StoredObject) -> None:
         self.spills -= 1
         self._table.set_state(entry, BLOCK)
         self._lifecycle.deliver_block_to_all(entry)
@@ -213,7 +213,7 @@ class Room:
     def _allocator_of(self, segment: int) -> Allocator:
         return self._memory if segment in self._memory.segments else self._disk
 
-    def _allocate(self, allocator: Allocator, request: Request) -> Block | None:
+    def _allocate(self, allocator: Allocator, request: BlockRequest) -> Block | None:
         block = allocator.allocate(request.size, request.client, request.count)
         if block is None and allocator.available() >= pages(request.size):
             while (block := allocator.grow(request.size, request.client)) is None:
@@ -225,14 +225,14 @@ class Room:
             )
         return block
 
-    def _allocate_on_disk(self, request: Request) -> Block | None:
+    def _allocate_on_disk(self, request: BlockRequest) -> Block | None:
         """Return a block on disk, because memory is full. Return None if the disk is full too."""
         block = self._allocate(self._disk, request)
         if block is None and self._evict(self._disk, request.size, _is_secondary):
             block = self._allocate(self._disk, request)
         return block
 
-    def _assign(self, block: Block, request: Request) -> None:
+    def _assign(self, block: Block, request: BlockRequest) -> None:
         """Give a block to a request, now or when its segment is ready."""
         block.request = request
         if request.client is not None:
@@ -240,7 +240,7 @@ class Room:
         if block.segment.is_ready:
             self._hand_over(block, request)
 
-    def _hand_over(self, block: Block, request: Request) -> None:
+    def _hand_over(self, block: Block, request: BlockRequest) -> None:
         block.request = None
         entry = request.entry
         segment, offset = block.segment.number, block.offset
@@ -269,7 +269,7 @@ class Room:
                     Spill(entry.oid, source.segment.number, source.offset, entry.size, segment, offset)
                 )
 
-    def _drop_hint(self, request: Request) -> None:
+    def _drop_hint(self, request: BlockRequest) -> None:
         entry = request.entry
         assert entry is not None
         self._lifecycle.prefetch.cancel(entry)
@@ -294,8 +294,8 @@ class Room:
                 self._spill(entry)
         return bool(victims)
 
-    def _spill(self, entry: Entry) -> None:
-        request = Request(None, 0, entry.size, entry)
+    def _spill(self, entry: StoredObject) -> None:
+        request = BlockRequest(None, 0, entry.size, entry)
         block = self._allocate(self._disk, request)
         assert block is not None  # the disk was not full yet
         entry.request = request
@@ -303,7 +303,7 @@ class Room:
         self.spills += 1
         self._assign(block, request)
 
-    def _refusal_text(self, request: Request, client: ClientNumber) -> str:
+    def _refusal_text(self, request: BlockRequest, client: ClientNumber) -> str:
         held = self._held_bytes()
         own = held.pop(client, 0)
         users = [f"{own / MIB:,.1f} MiB by this process"] if own else []
@@ -331,7 +331,7 @@ class Room:
         return +held
 
 
-def _is_cancelled(request: Request) -> bool:
+def _is_cancelled(request: BlockRequest) -> bool:
     return request.entry is not None and request.entry.request is not request
 
 

@@ -14,7 +14,7 @@ from rustray.errors import ActorDiedError
 Work = Callable[[ActorHandle, Any], ObjectRef | list[ObjectRef]]
 
 
-class _Call(NamedTuple):
+class _PoolCall(NamedTuple):
     number: int
     actor: ActorHandle
     result: ObjectRef | list[ObjectRef]
@@ -37,7 +37,7 @@ class ActorPool:
 
     def __init__(self, actors: Iterable[ActorHandle]) -> None:
         self._idle = list(actors)
-        self._running: dict[ObjectRef, _Call] = {}
+        self._running: dict[ObjectRef, _PoolCall] = {}
         """The calls by their first ref."""
         self._ordered: dict[int, ObjectRef] = {}
         self._waiting: deque[tuple[Work, object]] = deque()
@@ -76,7 +76,7 @@ class ActorPool:
         actor = self._idle.pop()
         result = work(actor, value)
         ref = result[0] if isinstance(result, list) else result
-        self._running[ref] = _Call(self._submitted, actor, result)
+        self._running[ref] = _PoolCall(self._submitted, actor, result)
         self._ordered[self._submitted] = ref
         self._submitted += 1
 

@@ -171,16 +171,16 @@ class Connection:
             if self.closed:
                 return
             if self._backlog:
-                self._keep(memoryview(data), fds)
+                self._add_to_backlog(memoryview(data), fds)
                 return
             sent = self._write(data, fds)
             if sent == len(data):
                 return
-            self._keep(memoryview(data)[sent:], fds if sent == 0 else ())
+            self._add_to_backlog(memoryview(data)[sent:], fds if sent == 0 else ())
         if self.on_backlog is not None:
             self.on_backlog(self)
 
-    def _keep(self, data: memoryview, fds: Sequence[int]) -> None:
+    def _add_to_backlog(self, data: memoryview, fds: Sequence[int]) -> None:
         # The caller may close its descriptors when `send` returns, so the backlog has duplicates.
         self._backlog.append((data, [os.dup(fd) for fd in fds]))
         self._backlog_bytes += len(data)

@@ -7,7 +7,7 @@ from typing import Any
 
 from rustray.model.ids import make_object_id, node_client
 from rustray.store.allocator import MIB
-from rustray.store.ledger import Ledger
+from rustray.store.ledger import ObjectLedger
 from rustray.store.records import Action, CreateSegment, DropSegment, Granted, Pull, SendToNode
 from tests.support.ledger_checks import check_ledger
 
@@ -29,8 +29,8 @@ class Nodes:
     """
 
     def __init__(self, capacity: int = 64 * MIB, of_first: int = 0, count: int = 3) -> None:
-        self.ledgers = {number: Ledger(capacity) for number in range(1, count + 1)}
-        self.ledgers[1] = Ledger(of_first or capacity)
+        self.ledgers = {number: ObjectLedger(capacity) for number in range(1, count + 1)}
+        self.ledgers[1] = ObjectLedger(of_first or capacity)
         self.sources: list[int] = []
         self.links: dict[tuple[int, int], deque[tuple[Any, ...]]] = {}
         self.messages: list[str] = []

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from rustray.model.ids import node_client
 from rustray.store.allocator import MIB, PAGE
-from rustray.store.ledger import Ledger
+from rustray.store.ledger import ObjectLedger
 from rustray.store.records import (
     LOST,
     UNKNOWN,
@@ -40,7 +40,7 @@ class NodeSim:
     def __init__(self, world: World, number: int) -> None:
         self.world = world
         self.number = number
-        self.ledger = Ledger(world.random.choice([1, 2, 8]) * MIB)
+        self.ledger = ObjectLedger(world.random.choice([1, 2, 8]) * MIB)
         self.ledger.federation.join(number, world.nodes)
         self.processes: dict[int, Process] = {}
         self.memory: dict[tuple[int, int], Tag] = {}

@@ -6,8 +6,8 @@ from collections import Counter
 
 from rustray.model.ids import is_node
 from rustray.store.allocator import Allocator
-from rustray.store.ledger import Ledger
-from rustray.store.object_table import ObjectTable
+from rustray.store.ledger import ObjectLedger
+from rustray.store.object_table import StoreTable
 from rustray.store.records import (
     BLOCK,
     INLINE,
@@ -19,15 +19,15 @@ from rustray.store.records import (
     SPILLING,
     STATE_COUNT,
     UNKNOWN,
-    Entry,
     RemoteInfo,
     Segment,
+    StoredObject,
 )
 from rustray.store.remote_copies import MAX_OFFERS
 from rustray.store.room import Room
 
 
-def ledger_stats(ledger: Ledger) -> dict[str, int]:
+def ledger_stats(ledger: ObjectLedger) -> dict[str, int]:
     """The ledger's own statistics, and more."""
     table, room = ledger._table, ledger._lifecycle.room
     counts = table.state_counts
@@ -41,7 +41,7 @@ def ledger_stats(ledger: Ledger) -> dict[str, int]:
     }
 
 
-def check_ledger(ledger: Ledger) -> None:
+def check_ledger(ledger: ObjectLedger) -> None:
     """Assert what must be true between two calls of the ledger."""
     table, lifecycle = ledger._table, ledger._lifecycle
     contained = Counter(oid for entry in table.entries.values() for oid in entry.contains)
@@ -59,7 +59,7 @@ def check_ledger(ledger: Ledger) -> None:
     _check_room(table, lifecycle.room, lifecycle.prefetch.client)
 
 
-def _check_entry(table: ObjectTable, entry: Entry) -> None:
+def _check_entry(table: StoreTable, entry: StoredObject) -> None:
     state = entry.state
     has_block = state in (BLOCK, SPILLING) or (state == PULLING and entry.block is not None)
     assert (entry.block is not None) == has_block, state
@@ -92,7 +92,7 @@ def _check_entry(table: ObjectTable, entry: Entry) -> None:
     assert not (entry.waiting and state == LOST) or entry.is_recovering
 
 
-def _check_remote(table: ObjectTable, entry: Entry, remote: RemoteInfo) -> None:
+def _check_remote(table: StoreTable, entry: StoredObject, remote: RemoteInfo) -> None:
     state = entry.state
     assert (remote.source != 0) == (state == PULLING)
     assert not remote.is_offered or state == PULLING
@@ -110,7 +110,7 @@ def _check_remote(table: ObjectTable, entry: Entry, remote: RemoteInfo) -> None:
     assert not remote.is_listed or state in (INLINE, *LOCAL, PULLING)
 
 
-def _check_clients(table: ObjectTable) -> None:
+def _check_clients(table: StoreTable) -> None:
     entries = table.entries.values()
     for number, client in table.clients.items():
         assert set(client.held) == {entry for entry in entries if number in entry.holds}
@@ -130,7 +130,7 @@ def _check_clients(table: ObjectTable) -> None:
         assert table.clients.keys() >= entry.holds.keys() | entry.waiting.keys() | entry.readers.keys()
 
 
-def _check_room(table: ObjectTable, room: Room, prefetch_client: int) -> None:
+def _check_room(table: StoreTable, room: Room, prefetch_client: int) -> None:
     assert room.spills == table.state_counts[SPILLING]
     assert not room.queue
     assert room.unsealed.keys() == table.clients.keys() - {node.client for node in table.nodes} - {

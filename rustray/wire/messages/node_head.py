@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Literal, NamedTuple, TypedDict
 
 from rustray.metrics.functions import Owned, Ran
 from rustray.metrics.task_events import Event, RunningTask
-from rustray.model.durable import Record, Write
+from rustray.model.durable import DurableRecord, Write
 from rustray.model.ids import ClientNumber, JobNumber, LeaseNumber, NodeNumber
 from rustray.model.rows import StoreRow
 from rustray.model.structs import Amount, Count, Id, Int, Number, Struct, Text
@@ -367,7 +367,7 @@ class DurableRecords(Acknowledged):
 
     is_ordered = True
     store: Text
-    records: list[Record]
+    records: list[DurableRecord]
     problem: str
 
 

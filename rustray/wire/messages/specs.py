@@ -146,7 +146,7 @@ class ActorSpec(ClassSpec):
 
 
 class GroupSpec(TypedDict):
-    """A placement group: see `head.records.PlacementGroup`."""
+    """A placement group: see `head.records.GroupRecord`."""
 
     bundles: list[Amounts]
     selectors: list[dict[Text, Text]]

@@ -7,7 +7,7 @@ import contextlib
 import pytest
 
 from rustray.client.cancellation import Stop, Stopped
-from rustray.client.leases import Lease
+from rustray.client.leases import ClientLease
 from rustray.client.records import Task
 from rustray.wire.messages.tasks import CancelTask, TasksReturned
 from tests.support.leases import Bench
@@ -40,13 +40,13 @@ def test_waiting_tasks_are_dropped_before_running_ones_are_interrupted(
         worker = bench.worker()
         assert worker.received() == [tasks[0].number]
         worker.start(tasks[0].number)
-        interrupt = Lease.interrupt
+        interrupt = ClientLease.interrupt
 
-        def ends_at_once(lease: Lease, task: Task, force: bool, recursive: bool) -> None:
+        def ends_at_once(lease: ClientLease, task: Task, force: bool, recursive: bool) -> None:
             interrupt(lease, task, force, recursive)
             worker.answer(task.number)
 
-        monkeypatch.setattr(Lease, "interrupt", ends_at_once)
+        monkeypatch.setattr(ClientLease, "interrupt", ends_at_once)
         stop = Stop(bench.session, tasks)
         stop.interrupt()
         assert worker.received() == []

@@ -9,7 +9,7 @@ import pytest
 from rustray.head.commits import LocalLog, Then
 from rustray.head.state import ClusterState
 from rustray.model import ids
-from rustray.model.durable import STALE, Entry, Record
+from rustray.model.durable import STALE, DurableRecord, DurableVersion
 from rustray.wire.messages import node_head, queries
 from rustray.wire.messages.client_node import Answer, Ask, ToClient
 from tests.support.head import DRIVER, GIB, Bench
@@ -28,10 +28,10 @@ each_query = pytest.mark.parametrize("query", QUERIES, ids=lambda query: type(qu
 
 def report(bench: Bench, acknowledged: list[bool]) -> None:
     """The first node reports a value that another cluster has written."""
-    entry = Entry(
+    entry = DurableVersion(
         key=b"key", store="", number=1, time=1.0, digest=b"", size=1, replicas=1, info={}, aliases=[]
     )
-    record = Record(namespace="", name="shared", time=1.0, last=1, keep=1, entries=[entry])
+    record = DurableRecord(namespace="", name="shared", time=1.0, last=1, keep=1, entries=[entry])
     message = node_head.DurableRecords("store", [record], "")
     bench.head.receive("n1", message, "report", lambda: acknowledged.append(True))
 

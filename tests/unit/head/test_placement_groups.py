@@ -54,7 +54,7 @@ class Bench:
             raise error_packing.unpack_error(answer.error)
         return answer.value
 
-    def create(self, group: bytes = G, *cpus: float, **more: Any) -> records.PlacementGroup:
+    def create(self, group: bytes = G, *cpus: float, **more: Any) -> records.GroupRecord:
         spec = {
             "bundles": [{"CPU": amount} for amount in cpus or (1.0,)],
             "selectors": [],

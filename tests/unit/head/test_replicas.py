@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from rustray.head.commits import Shared
-from rustray.head.version_queries import NamedObjects
+from rustray.head.version_queries import NamedObjectPlacement
 from rustray.model.ids import make_object_id, node_client
 from rustray.wire.messages.node_head import Backups, CopyObject, Replicate
 
@@ -15,7 +15,9 @@ def test_a_copy_counts_before_the_owner_node_knows_it() -> None:
     sent: list[Any] = []
     links = {f"node {number}": SimpleNamespace(number=number, info={}) for number in (1, 2, 3)}
     nodes = SimpleNamespace(by_name=links, to_node_of=lambda *message: sent.append(message))
-    objects = NamedObjects(Shared._make(nodes if field == "nodes" else None for field in Shared._fields))
+    objects = NamedObjectPlacement(
+        Shared._make(nodes if field == "nodes" else None for field in Shared._fields)
+    )
     oid = make_object_id(node_client(1) + 1, 1, 0)
     objects.on_backups(Backups([oid], True), "node 2")
     objects.on_replicate(Replicate(oid, [1], 2), "node 1")

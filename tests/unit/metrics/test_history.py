@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from rustray.head.metrics import ALL_SAMPLES_EVERY, KEEP, MAX_MESSAGE_BYTES, NODES_SENT, History
+from rustray.head.metrics import ALL_SAMPLES_EVERY, MAX_MESSAGE_BYTES, MAX_SAMPLES, NODES_SENT, History
 from rustray.metrics.functions import FUNCTIONS
 from rustray.metrics.task_events import BUDGET, Event
 from tests.unit.metrics.test_functions import NOW, owned, ran
@@ -83,7 +83,7 @@ def test_removed_node_is_removed_from_all_heads() -> None:
 
 def test_replicated_messages_have_a_bounded_size() -> None:
     first, second = leader(), History()
-    for at in range(1, KEEP + 1):
+    for at in range(1, MAX_SAMPLES + 1):
         feed(first, float(at))
     for node in range(NODES_SENT + 50):
         feed(first, 600.0, f"node-{node:012x}")
@@ -96,7 +96,7 @@ def test_replicated_messages_have_a_bounded_size() -> None:
     changes = first.changes()
     assert 0 < len(changes) < MAX_MESSAGE_BYTES
     second.apply(changes)
-    assert len(times(second)) == KEEP and len(second.samples.of_nodes(0.0)) == NODES_SENT
+    assert len(times(second)) == MAX_SAMPLES and len(second.samples.of_nodes(0.0)) == NODES_SENT
     assert len(second.events.since(0)["events"]) == BUDGET
     first.events.add([Event(0.0, 0.5, "node", 77, "f" * MAX_MESSAGE_BYTES, "ok", "")])
     assert first.changes() == b""

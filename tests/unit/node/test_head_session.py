@@ -10,14 +10,14 @@ from rustray.node.head_session import (
     MAX_PAUSE_S,
     SILENCE_S,
     Close,
-    Deliver,
+    DeliverMessage,
     Dial,
     HeadSession,
     Lost,
     Refused,
     Removed,
     Send,
-    State,
+    SessionState,
 )
 from rustray.wire.messages import node_head
 from rustray.wire.messages.client_node import NeedLeases
@@ -140,7 +140,7 @@ def test_unanswered_join_is_cancelled() -> None:
 def test_messages_of_an_old_epoch_are_ignored() -> None:
     session = joined(epoch=5)
     assert session.on_messages(1.0, [node_head.Epoch(5), node_head.EndJob(1)]) == [
-        Deliver(node_head.EndJob(1))
+        DeliverMessage(node_head.EndJob(1))
     ]
     actions = session.on_messages(1.1, [node_head.Epoch(4), node_head.EndJob(2)])
     assert actions[0] == Close() and isinstance(actions[1], Lost) and len(actions) == 2
@@ -156,7 +156,7 @@ def test_later_epoch_from_another_node_ends_the_connection() -> None:
     session = joined(epoch=5)
     session.on_epoch(4)
     assert session.on_messages(1.0, [node_head.Epoch(5), node_head.EndJob(1)]) == [
-        Deliver(node_head.EndJob(1))
+        DeliverMessage(node_head.EndJob(1))
     ]
     session.on_epoch(6)
     messages = [node_head.Epoch(5), node_head.EndJob(2), node_head.Ping(1.0), node_head.EndJob(3)]
@@ -214,7 +214,7 @@ def test_wrong_token_is_final_only_before_the_first_join() -> None:
     session = make()
     session.tick(0.0)
     assert session.on_refused(0.0, "wrong token") == [Refused("wrong token")]
-    assert session.state == State.OVER and session.tick(10.0) == []
+    assert session.state == SessionState.OVER and session.tick(10.0) == []
     session = joined()
     session.on_closed(1.0, "reset")
     session.tick(1.0)
@@ -222,7 +222,7 @@ def test_wrong_token_is_final_only_before_the_first_join() -> None:
     session.tick(1.0)
     session.on_open(1.0)
     accept(session, 1.0, 1)
-    assert session.state == State.JOINED
+    assert session.state == SessionState.JOINED
 
 
 def test_different_version_is_final() -> None:
@@ -233,7 +233,7 @@ def test_different_version_is_final() -> None:
         Close(),
         Refused("install 2", "version"),
     ]
-    assert session.state == State.OVER
+    assert session.state == SessionState.OVER
 
 
 def test_head_with_a_temporary_problem_is_dialled_again() -> None:

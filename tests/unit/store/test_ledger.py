@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from rustray.store.allocator import MIB, PAGE
-from rustray.store.ledger import Ledger
+from rustray.store.ledger import ObjectLedger
 from rustray.store.records import (
     IN_BLOCK,
     OWNER_DIED,
@@ -35,7 +35,7 @@ class Store:
     """A ledger whose segments are ready at once. It is checked after each call."""
 
     def __init__(self, capacity: int = 64 * MIB) -> None:
-        self.ledger = Ledger(capacity)
+        self.ledger = ObjectLedger(capacity)
         for client in (A, B, C):
             self.do("connect", client)
 

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from rustray.store.allocator import MIB, PAGE
-from rustray.store.ledger import Ledger
+from rustray.store.ledger import ObjectLedger
 from rustray.store.records import (
     IN_BLOCK,
     Action,
@@ -39,7 +39,7 @@ class Node:
 
     def __init__(self, random: Random, capacity: int) -> None:
         self.random = random
-        self.ledger = Ledger(capacity)
+        self.ledger = ObjectLedger(capacity)
         self.clients: dict[int, Process] = {}
         self.memory: dict[tuple[int, int], bytes] = {}  # by segment and page
         self.segments: set[int] = set()

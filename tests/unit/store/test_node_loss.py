@@ -6,7 +6,7 @@ import pytest
 
 from rustray.model.ids import node_client
 from rustray.store.allocator import MIB
-from rustray.store.ledger import Ledger
+from rustray.store.ledger import ObjectLedger
 from rustray.store.records import IN_BLOCK, OWNER_DIED, Deliver, Freed, Recover, SendToNode
 from rustray.wire.messages.client_node import Want
 from tests.support.federation_bench import A1, A2, B1, B2, C1, Nodes, X, Z, hold
@@ -98,7 +98,7 @@ def test_a_pulled_copy_becomes_primary(nodes: Nodes) -> None:
 
 
 def test_a_new_node_does_not_wait_for_nodes_that_were_lost_before(nodes: Nodes) -> None:
-    ledger = Ledger(MIB)
+    ledger = ObjectLedger(MIB)
     ledger.federation.join(5, [2, 3])
     client = node_client(5) + 1
     ledger.connect(client)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from rustray.store.allocator import MIB
-from rustray.store.ledger import Ledger
+from rustray.store.ledger import ObjectLedger
 from rustray.store.records import (
     IN_BLOCK,
     Action,
@@ -32,7 +32,7 @@ class Store:
     """A ledger that is checked after each call. The test takes the role of the node."""
 
     def __init__(self, capacity: int) -> None:
-        self.ledger = Ledger(capacity)
+        self.ledger = ObjectLedger(capacity)
         self.is_disk_full = False
         self.do("connect", A)
         self.do("connect", B)
