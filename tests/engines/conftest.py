@@ -23,9 +23,8 @@ RAY_SETTINGS = {
     "RAY_worker_niceness": "0",
     # Otherwise Ray replaces 127.0.0.1 with the machine's address in its network.
     "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",
-    # Ray's time limits for the start of its control server, an agent, a worker, and the server of a client.
+    # Ray's time limits for the start of its control server, a worker, and the server of a client.
     "RAY_gcs_server_port_wait_time_s": str(START_S),
-    "RAY_agent_register_timeout_ms": str(START_S * 1000),
     "RAY_worker_register_timeout_seconds": str(START_S),
     "RAY_CLIENT_SERVER_CHECK_CHANNEL_TIMEOUT_S": str(START_S),
     "TIMEOUT_FOR_SPECIFIC_SERVER_S": str(START_S),
@@ -88,19 +87,25 @@ def ray_address(python: Python, tmp_path_factory: pytest.TempPathFactory) -> Ite
     ]
     options += ["--node-ip-address=127.0.0.1", f"--temp-dir=/tmp/r{os.getpid()}", "--include-dashboard=false"]
     options += ["--disable-usage-stats", "--object-store-memory=200000000"]
-    # Ray waits only 15 s for an agent to choose its port. It does not wait for an agent whose port is given.
-    agent_port = free_port(6600)
-    options += [f"--runtime-env-agent-port={agent_port}", f"--metrics-export-port={free_port(6700)}"]
-    options += [f"--dashboard-agent-grpc-port={free_port(6800)}"]
-    options += [f"--dashboard-agent-listen-port={free_port(6900)}"]
+    with contextlib.ExitStack() as cluster:
+        # Ray gives up if an agent needs more than 15 s to report a port. No option raises this limit, and fixed
+        # ports do not avoid it. The next attempt is faster.
+        for _attempt in range(5):
+            ray = cluster.enter_context(
+                running(python, ["ray.scripts.scripts", "start", *options], log, RAY_SETTINGS)
+            )
+            if eventually(lambda ray=ray: _state(ray, log, client_port), START_S, pause=0.2) == "running":
+                yield f"ray://127.0.0.1:{client_port}"
+                return
+            cluster.close()
+    pytest.fail(log.read_text())
 
-    def is_ready() -> bool:
-        assert ray.poll() is None, "Ray has ended"
-        return "Ray runtime started" in log.read_text() and all(map(is_listening, (agent_port, client_port)))
 
-    with running(python, ["ray.scripts.scripts", "start", *options], log, RAY_SETTINGS) as ray:
-        eventually(is_ready, START_S, pause=0.2)
-        yield f"ray://127.0.0.1:{client_port}"
+def _state(ray: subprocess.Popen[bytes], log: Path, client_port: int) -> str:
+    """Return "running", "ended" or "" while the cluster starts."""
+    if ray.poll() is not None:
+        return "ended"
+    return "running" if "Ray runtime started" in log.read_text() and is_listening(client_port) else ""
 
 
 @pytest.fixture(scope="session")
