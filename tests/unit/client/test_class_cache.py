@@ -132,7 +132,7 @@ class TestUnusedClasses:
         look(bench)
         assert KEY in class_messages(bench)[-1].keys
         bench.submit()
-        assert [op for op, *_ in bench.worker().connection.receive()] == ["function", "run"]
+        assert list(map(type, bench.worker().connection.receive())) == [UseFunction, RunTasks]
 
     @pytest.mark.usefixtures("few")
     def test_a_late_lease_is_returned(self, bench: Bench) -> None:

@@ -74,10 +74,11 @@ def test_the_blocks_of_several_values_are_requested_in_one_message(monkeypatch: 
     )
     blocks = values.Blocks(lambda *messages: sent.append(messages), requests, lambda *_: True)
     packed = [Packed(b"value %d" % number, [], []) for number in range(3)]
-    locations = blocks.write_results(packed)
+    locations = blocks.write_results(packed[:2])
     size = size_of(packed[0].pickle, [])
-    assert sent == [tuple(Allocate(number, size, 1) for number in range(3))]
-    assert locations[:2] == [(1, 0, size), (1, 4096, size)]
+    assert sent == [tuple(Allocate(number, size, 1) for number in range(2))]
+    assert locations == [(1, 0, size), (1, 4096, size)]
+    blocks._request(size)
     blocks.tick()
     blocks.tick()
     assert sent[1:] == [(Abandon(1, 8192),)], "the unused block is returned once"
