@@ -8,7 +8,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from rustray.client.reactor import Awaited, Reactor
 from rustray.errors import OutcomeUnknownError, RustRayError, SessionError, error_packing
@@ -138,6 +138,7 @@ class Reply(Waiters):
         self.ready = False
         self.response: client_node.Response | None = None
         self.fd = -1
+        self.is_local = False  # whether this process has computed the value, so that it needs no decoding
 
     def settle(self, response: client_node.Response | None, fd: int = -1) -> None:
         self.response, self.fd = response, fd
@@ -150,7 +151,7 @@ class Reply(Waiters):
         if self.response.error is not None:
             raise error_packing.unpack_error(self.response.error)
         value = self.response.value
-        return value if type(value) is kind else from_plain(value, kind)
+        return cast(T, value) if self.is_local or type(value) is kind else from_plain(value, kind)
 
 
 class Requests:
@@ -286,6 +287,12 @@ class Requests:
             self._discard(response, fd)
         else:
             reply.settle(response, fd)
+
+    def on_local_answer(self, answer: client_node.Answer) -> None:
+        """Settle a request that the backend has answered in this process."""
+        if (reply := self._open.pop(answer.request, None)) is not None:
+            reply.is_local = True
+            reply.settle(answer)
 
     def _discard(self, response: client_node.Response | None, fd: int) -> None:
         """Release the resources of a response whose request was interrupted."""

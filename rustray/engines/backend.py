@@ -242,12 +242,16 @@ class EngineBackend:
             answer = client_node.Answer(request, compute())
         except RustRayError as error:
             answer = client_node.Answer(request, error=error_packing.pack_system_error(error))
-        self._session.requests.on_response(answer)
+        self._session.requests.on_local_answer(answer)
 
     def _query(self, query: queries.Query[object]) -> object:
         match query:
             case queries.ListNodes():
-                return [{**node, "number": number} for number, node in enumerate(self.engine.nodes(), 1)]
+                unknown = {"leases": 0, "draining": False, "silent_s": 0.0}
+                return [
+                    {**unknown, **node, "number": number}
+                    for number, node in enumerate(self.engine.nodes(), 1)
+                ]
             case queries.GetResources():
                 total, available = Counter[str](), Counter[str]()
                 for node in self.engine.nodes():

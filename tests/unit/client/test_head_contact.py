@@ -11,7 +11,7 @@ from rustray.client import node_link
 from rustray.client.node_link import GIVE_UP_AFTER_S, HeadContact
 from rustray.errors import OutcomeUnknownError, SessionError
 from rustray.node.agent import NodeAgent
-from rustray.wire.messages.client_node import HeadLost, Hello
+from rustray.wire.messages.client_node import HeadFound, HeadLost, Hello
 from tests.unit.client.test_leases import Bench
 from tests.unit.client.test_leases import bench as bench  # the fixture
 from tests.unit.node.test_agent import Sent, driver
@@ -105,4 +105,4 @@ def test_a_node_notifies_present_and_new_clients(agent: NodeAgent) -> None:
     early.ops()
     agent.outage.on_found()
     agent.outage.on_found()
-    assert early.ops() == ["head_found"] and late.ops() == ["head_lost", "head_found"]
+    assert early.ops() == [HeadFound] and late.ops() == [HeadLost, HeadFound]

@@ -54,4 +54,4 @@ def test_a_group_of_objects_is_requested_when_one_of_them_is_read() -> None:
     sent.clear()
     ahead.clear()
     table.settle_drops()
-    assert sent[-1][0] == "release" and sorted(sent[-1][1]) == group
+    assert type(sent[-1]) is Release and sorted(sent[-1].objects) == group
