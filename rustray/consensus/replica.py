@@ -201,8 +201,8 @@ class Replica:
         if not self.is_leader:
             return self._refusal("not_leader")
         self._submitted += 1
-        operation = str(payload.get("operation"))
-        if operation is None:
+        operation = payload.get("operation")
+        if not isinstance(operation, str):
             operation = f"{self._id.hex()}-{self._submitted}"
             payload = {**payload, "operation": operation}
         if operation in self._pending:

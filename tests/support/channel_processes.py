@@ -12,6 +12,8 @@ from tests.support.channel_ends import SECURITY
 PRELUDE = f"""
 import asyncio, sys
 from rustray.wire.channels import ChannelServer, dial
+from rustray.wire.messages.node_head import Ack
+from rustray.wire.messages.node_node import PullHello
 from rustray.wire.security import Security
 SECURITY = Security({SECURITY.token!r})
 """
