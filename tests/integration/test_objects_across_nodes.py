@@ -41,7 +41,7 @@ def on(node: str, function: Any) -> Any:
 
 def stats() -> dict[str, int]:
     """Return the statistics of the object store of this node."""
-    statistics: dict[str, int] = current().requests.ask("query", StoreStats(())).fields[1]
+    statistics: dict[str, int] = current().requests.query(StoreStats())
     return statistics
 
 
