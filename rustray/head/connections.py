@@ -87,7 +87,6 @@ class NodeConnections:
         self._connections: dict[str, _NodeConnection] = {}
         self._joining: set[Channel] = set()
         self._last_beat = 0.0
-        self._last_tick = loop.time()
         idle_s = BEAT_S if len(heads) > 1 else IDLE_BEAT_S
         self._ticks = Ticks(loop, self._tick, self._is_idle, lambda: self.head.tick(), idle_s)
         self._probes = Probes(loop, probe)
@@ -223,18 +222,13 @@ class NodeConnections:
 
     def _tick(self) -> None:
         now = self._loop.time()
-        timeout = nodes.NODE_TIMEOUT_S
-        was_stopped = now - self._last_tick > timeout / 2
-        self._last_tick = now
+        is_waking = self.head.members.is_waking(now)
         beat = now - self._last_beat >= 0.9 * BEAT_S
         if beat:
             self._last_beat = now
         for connection in list(self._connections.values()):
-            if was_stopped:
-                # This process did not run for a while. It has not read the latest messages of the nodes yet.
-                connection.received = max(connection.received, now - timeout / 2)
             silence = now - connection.received
-            if self._is_lost(connection, silence):
+            if self._is_lost(connection, silence) and not is_waking:
                 problem = "no message" if connection.closed is None else "no connection"
                 self._remove(connection, f"{problem} for {silence:.1f} s")
             elif beat and connection.closed is None:

@@ -56,7 +56,7 @@ class NodeMembership(Part):
         self._accepts_connections = accepts_connections
         self._disconnect = disconnect or self.on_node_lost
         self._unreachable = UnreachableNodes()
-        self._start = self._now()
+        self._start = self._ran_at = self._waking_until = self._now()
         self._first = ""
         """The name of the node that has joined first."""
         self.settled = False
@@ -194,10 +194,22 @@ class NodeMembership(Part):
     def is_idle(self) -> bool:
         return self.settled and not (self._expected or self._unreachable.reports)
 
+    def is_waking(self, now: float) -> bool:
+        """Return whether this process was stopped recently, as in a closed laptop. Call it in each tick.
+
+        No node is removed then. Its messages are not read yet, or it was stopped too and must connect again.
+        """
+        stopped_s, self._ran_at = now - self._ran_at, now
+        if stopped_s > NODE_TIMEOUT_S / 2:
+            self._waking_until = max(self._waking_until, now + min(stopped_s, HUNG_S))
+        return now < self._waking_until
+
     def tick(self, now: float) -> None:
         """Remove nodes that missed their deadline to join again. If two nodes cannot reach each other, remove one."""
         if not self.settled and now - self._start >= SETTLE_S:
             self._settle()
+        if self.is_waking(now):
+            return
         for name, deadline in list(self._expected.items()):
             is_hung = self._accepts_connections(self._state.nodes[name].address) is not False
             if now >= (deadline + HUNG_S - NODE_TIMEOUT_S if is_hung else deadline):

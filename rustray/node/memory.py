@@ -15,6 +15,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from math import inf
 from typing import NamedTuple
 
 from rustray.model.ids import ClientNumber, LeaseNumber
@@ -41,6 +42,9 @@ WORTH_KILLING = 256 << 20
 """A worker is killed only if it uses at least this many bytes, or 2 % of the memory of a small machine."""
 FREED_S = 0.5
 """The system may need this time to show that a worker's memory is free. Meanwhile, no task or actor is made to fail."""
+AGAIN_S = 60.0
+"""If a task that started within this time after a kill in its class is killed too, the class gets 1.5 times the room.
+So it finally runs alone, even if the real limit is lower than the limit that this process can see."""
 KERNEL_KILL_S = 3.0
 """A worker that ends by SIGKILL within this time after the kernel has killed a process is that process."""
 
@@ -99,8 +103,11 @@ class MemoryGuard:
     def __post_init__(self) -> None:
         self.used = self.limit = 0
         self._threshold = float(os.environ.get("RUSTRAY_MEMORY_THRESHOLD", DEFAULT_THRESHOLD))
-        self._measured_at = self._reported_at = self._kernel_killed_at = self._freed_at = float("-inf")
+        self._measured_at = self._reported_at = self._kernel_killed_at = self._freed_at = -inf
         self._pause = 0.0
+        self._kills: dict[
+            bytes, tuple[float, float]
+        ] = {}  # the time and the factor of each class's latest kill
         self._kernel_kills: int | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._thread: threading.Thread | None = None
@@ -243,8 +250,14 @@ class MemoryGuard:
             more = (
                 1.5 if not rivals else 1.0 if any(each.demand == victim.demand for each in rivals) else 1.25
             )
-            size = WorkerSize(victim.demand[0], int(more * (worker.size - worker.baseline)), False)
-            self._report(time.monotonic(), dict.fromkeys(worker.leases, size))
+            now, key = time.monotonic(), victim.demand[0]
+            killed_at, factor = self._kills.get(key, (-inf, 1.0))
+            if (since_kill := victim.started - killed_at) > 0:
+                factor = 1.5 * factor if since_kill < AGAIN_S else 1.0
+            self._kills = {each: kill for each, kill in self._kills.items() if each in self._classes.by_key}
+            self._kills[key] = now, factor
+            size = WorkerSize(key, int(factor * more * (worker.size - worker.baseline)), False)
+            self._report(now, dict.fromkeys(worker.leases, size))
         return "requeue" if victim.retriable and rivals else "oom", text
 
 

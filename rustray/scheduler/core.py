@@ -176,6 +176,7 @@ class Scheduler:
         cls = self.ledger.classes.get(event.key)
         if cls is not None:
             self.ledger.set_estimate(cls, event.run_s, event.memory)
+            self._memory.on_estimate(cls)
 
     def _on_demand_changed(self, event: events.DemandChanged) -> Demand | None:
         cls = self.ledger.classes.get(event.key)

@@ -36,6 +36,7 @@ from rustray.scheduler.records import (
     Reservation,
     SchedulingClass,
     Shape,
+    memory_need,
 )
 
 
@@ -107,8 +108,7 @@ class Ledger:
 
     def memory_changed(self, node: Node) -> None:
         """More leases may fit into the memory of this machine."""
-        host = node.machine
-        for place in (host, *(bundle for bundle in self.nodes.bundles if bundle.host is host)):
+        for place in (node.machine, *(each for each in self.nodes.bundles if each.host is node.machine)):
             self.released[place] = None
 
     def _cluster_changed(self) -> None:
@@ -173,7 +173,8 @@ class Ledger:
     def add_class(self, event: ClassAdded, is_bundle: bool = False) -> SchedulingClass:
         request = event.request if event.request or event.pinned else SPARE_REQUEST
         permanent = event.pinned or not event.preemptible or GPU in request
-        shape = self.nodes.add_class(request, event.constraint, permanent, 0)
+        need = memory_need(event.predicted_memory, event.predicted, request, event.pinned)
+        shape = self.nodes.add_class(request, event.constraint, permanent, need)
         job = self.job(event.job)
         priority = event.priority + job.priority
         cls = SchedulingClass(
@@ -191,25 +192,6 @@ class Ledger:
         cls.top_level = 0 if run_s is None else next(level for level, used in allotments if run_s < used)
         if cls.level < cls.top_level:
             self.set_level(cls, cls.top_level)
-        if (need := cls.memory_need()) != (old := cls.shape).memory:
-            self._change_shape(cls, self.nodes.add_class(old.request, old.constraint, old.permanent, need))
-            self.nodes.remove_class(old)
-
-    def _change_shape(self, cls: SchedulingClass, shape: Shape) -> None:
-        """Move a class to a shape that differs only in its memory. Its demands must make new reservations."""
-        demands = list(cls.demands.values())
-        for demand in demands:
-            for reservation in list(demand.reservations):
-                self.cancel(reservation)
-            self.queues.remove(demand)
-            if demand.idle:
-                self.revocable.set_idle(demand, 0)
-        cls.shape = shape
-        for demand in demands:
-            self.refresh(demand)
-            for lease in (*demand.leases.values(), *demand.revoked.values(), *demand.suspended.values()):
-                lease.count_memory()
-                self.memory_changed(lease.node)
 
     def set_level(self, cls: SchedulingClass, level: int, used: float = 0.0) -> None:
         """Move a class to another level, as if it had already used `used` lease-seconds there."""
@@ -473,7 +455,7 @@ class Ledger:
 
     def _remove_suspended(self, lease: Lease) -> None:
         demand, node, number = lease.demand, lease.node, lease.number
-        del demand.suspended[number], node.suspended[number], self.suspended[lease]
+        del demand.suspended[number], node.suspended[number], node.suspending[number], self.suspended[lease]
         demand.cls.job.suspended -= 1
         self.queues.starved.discard(lease)
 
@@ -499,15 +481,17 @@ class Ledger:
 
     def keep(self, lease: Lease) -> None:
         """No reservation needs this revoked lease. Its job is charged for it again, until the client returns it."""
-        demand, node, number = lease.demand, lease.node, lease.number
         self._remove_running(lease)
-        lease.state = HELD
-        demand.leases[number] = node.leases[number] = lease
-        self.shares.charge(demand.cls.job, node, lease.takes, 1)
-        demand.awake += not lease.counted
+        self._hold(lease)
+        lease.demand.awake += not lease.counted
         lease.counted = True
         self.revocable.add(lease)
-        self.refresh(demand)
+        self.refresh(lease.demand)
+
+    def _hold(self, lease: Lease) -> None:
+        lease.state = HELD
+        lease.demand.leases[lease.number] = lease.node.leases[lease.number] = lease
+        self.shares.charge(lease.demand.cls.job, lease.node, lease.takes, 1)
 
     def block(self, lease: Lease) -> None:
         if lease.blocked:
@@ -593,15 +577,11 @@ class Ledger:
     def resumed(self, lease: Lease) -> None:
         if lease.reservation is not None:
             self.cancel(lease.reservation)
-        demand, node, number = lease.demand, lease.node, lease.number
         self._remove_suspended(lease)
-        del node.suspending[number]
-        lease.state, lease.running_since = HELD, self.now
-        demand.leases[number] = node.leases[number] = lease
-        self.shares.charge(demand.cls.job, node, demand.cls.shape.kept, 1)
-        demand.cls.job.turn = next(self._turns)
+        self._hold(lease)
+        lease.running_since, lease.demand.cls.job.turn = self.now, next(self._turns)
         if lease.blocked:
-            self.refresh(demand)
+            self.refresh(lease.demand)
         else:
             self._continue(lease)
 

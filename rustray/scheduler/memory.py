@@ -18,14 +18,14 @@ from collections.abc import Mapping
 from rustray.model.ids import LeaseNumber
 from rustray.scheduler.events import MemoryLimited, WorkerSize
 from rustray.scheduler.ledger import Ledger
-from rustray.scheduler.records import NOTHING, SMALL_BYTES, Demand, Node
+from rustray.scheduler.records import NOTHING, SMALL_BYTES, Demand, Node, SchedulingClass, memory_need
 
 UNUSED_S = 0.3
 """A turn ends after this time if its demand has memory and still does not start."""
 
 
 class MemoryPlanner:
-    """Follows the reports of the nodes, and gives each demand its turn."""
+    """The part of the ledger that follows the measurements of memory, and gives each demand its turn."""
 
     def __init__(self, ledger: Ledger) -> None:
         self._ledger = ledger
@@ -38,6 +38,26 @@ class MemoryPlanner:
                 lease.count_memory()
         self._ledger.memory_changed(host)
 
+    def on_estimate(self, cls: SchedulingClass) -> None:
+        """Move the class to the shape for its present memory. Its demands must make new reservations."""
+        ledger, old, demands = self._ledger, cls.shape, list(cls.demands.values())
+        need = memory_need(cls.memory, cls.run_s, old.request, cls.pinned)
+        if need == old.memory:
+            return
+        for demand in demands:
+            for reservation in list(demand.reservations):
+                ledger.cancel(reservation)
+            ledger.queues.remove(demand)
+            if demand.idle:
+                ledger.revocable.set_idle(demand, 0)
+        cls.shape = ledger.nodes.add_class(old.request, old.constraint, old.permanent, need)
+        ledger.nodes.remove_class(old)
+        for demand in demands:
+            ledger.refresh(demand)
+            for lease in (*demand.leases.values(), *demand.revoked.values(), *demand.suspended.values()):
+                lease.count_memory()
+                ledger.memory_changed(lease.node)
+
     def on_demand_ended(self, demand: Demand) -> None:
         """The workers of the demand have no tasks, so they need not be watched until the next report."""
         for lease in demand.leases.values():
@@ -49,7 +69,7 @@ class MemoryPlanner:
     def request_turn(self, demand: Demand) -> bool:
         """Give the demand a turn if no node has memory for it. Return whether it waits for memory."""
         shape, nodes = demand.cls.shape, self._ledger.nodes
-        if any(node.has_memory(shape) for node in nodes.hosts(shape)):
+        if shape.memory == 0 or any(node.has_memory(shape) for node in nodes.hosts(shape)):
             return False
         places = list(nodes.hosts(shape))
         most = max((node.machine.memory_room for node in places), default=0)

@@ -77,6 +77,14 @@ def visible(amounts: Mapping[str, int]) -> dict[str, float]:
     return {name: units / UNIT for name, units in amounts.items() if name != SPARE}
 
 
+def memory_need(memory: int, run_s: float | None, request: Resources, pinned: bool) -> int | None:
+    """Return the bytes that a lease of a class needs: 0 if the class is small, None if nothing is known about it."""
+    if memory > SMALL_BYTES:
+        step = 1 << (memory.bit_length() - 6)  # round up by at most 3 %, so that shapes rarely change
+        return -(-memory // step) * step
+    return 0 if memory or run_s is not None or pinned or MEMORY in request else None
+
+
 def dominant_share(usage: Mapping[str, int], cluster: Mapping[str, int]) -> float:
     """Return the largest fraction of any resource of the cluster that `usage` takes.
 
@@ -229,7 +237,7 @@ class Shape:
     permanent: bool = False
     """Workers are never suspended."""
     memory: int | None = 0
-    """See `SchedulingClass.memory_need`."""
+    """See `memory_need`."""
     target: Node | None = None
     """The node of a soft affinity, if that node could run the shape."""
     hard: tuple[Match, ...] = ()
@@ -373,16 +381,6 @@ class SchedulingClass:
     active_demands: int = 0
     demands: dict[int, Demand] = field(default_factory=dict)
     """By client."""
-
-    def memory_need(self) -> int | None:
-        """Return the bytes that a lease needs: 0 if the class is small, None if nothing is known about it."""
-        if self.memory > SMALL_BYTES:
-            step = 1 << (
-                self.memory.bit_length() - 6
-            )  # round up by at most 3 %, so that shapes rarely change
-            return -(-self.memory // step) * step
-        is_known = self.memory or self.run_s is not None or self.pinned or MEMORY in self.shape.request
-        return 0 if is_known else None
 
 
 @dataclass(eq=False, repr=False, slots=True)

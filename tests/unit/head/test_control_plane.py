@@ -46,8 +46,9 @@ def infeasible_after(event: Callable[[Head], None]) -> list[tuple[Any, ...]]:
     now[0] = SETTLE_S + 0.1
     head.tick()
     event(head)
-    now[0] = NODE_TIMEOUT_S + 0.1
-    head.tick()
+    while now[0] <= NODE_TIMEOUT_S:  # a longer step would look like a pause of the head
+        now[0] += 1.0
+        head.tick()
     return to_clients(messages, ClassInfeasible)
 
 
