@@ -374,7 +374,7 @@ def cancel(ref: Any, *, force: bool = False, recursive: bool = True) -> None:
         for one in ref:
             cancel(one, force=force, recursive=recursive)
         return None
-    session = current()
+    session, force, recursive = current(), bool(force), bool(recursive)
     if isinstance(ref, str):
         task = _task_with_id(session, ref)
     elif isinstance(ref, ObjectRefGenerator):
@@ -462,7 +462,7 @@ def kill(actor: ActorProxy, *, no_restart: bool = True) -> None:
     if not isinstance(actor, ActorHandle):
         raise ValueError(f"kill() takes an actor handle, not {type_text(actor)}. Use cancel() for tasks.")
     current().check_open()
-    actor._channel.kill(no_restart)
+    actor._channel.kill(bool(no_restart))
 
 
 def get_actor(name: str, namespace: str | None = None) -> ActorHandle:

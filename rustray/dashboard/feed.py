@@ -55,7 +55,7 @@ QUERIES: dict[str, Callable[..., Query[object]]] = {
     "levels": ListLevels,
     "nodes": ListNodes,
     "gone_nodes": ListGoneNodes,
-    "objects": ListObjects,
+    "objects": lambda: ListObjects(complete=False),
     "heads": ListHeads,
     "network": ListLinks,
     "resources": GetResources,

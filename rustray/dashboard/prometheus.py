@@ -31,7 +31,7 @@ def render(query: queries.Querier) -> str:
         "function_metrics": query(queries.ListFunctionMetrics()),
         "levels": query(queries.ListLevels()),
         "heads": query(queries.ListHeads()),
-        "objects": query(queries.ListObjects(largest=0)),
+        "objects": query(queries.ListObjects(largest=0, complete=False)),
         "network": _links(query(queries.ListLinks())),
         "metrics": samples[-1:],
     }
@@ -43,7 +43,8 @@ def render(query: queries.Querier) -> str:
     for metric in METRICS:
         lines += _lines(metric, answers[metric.source])
     lines += _custom_lines(query(queries.ListSeries()))
-    return "\n".join(lines) + "\n"
+    # Names and tags may have lone surrogates, which cannot be encoded.
+    return "\n".join(lines).encode("utf-8", "replace").decode() + "\n"
 
 
 def _links(rows: list[LinkRow]) -> list[LinkRow]:
@@ -119,14 +120,12 @@ def _histogram(
 
 
 def _labels(labels: Mapping[str, object]) -> str:
-    # Names may have lone surrogates, which cannot be encoded.
-    texts = {name: str(value).encode("utf-8", "replace").decode() for name, value in labels.items()}
-    text = ",".join(f'{name}="{value.translate(_ESCAPES)}"' for name, value in texts.items())
+    text = ",".join(f'{name}="{str(value).translate(_ESCAPES)}"' for name, value in labels.items())
     return f"{{{text}}}" if text else ""
 
 
 def _number(value: float) -> str:
-    return "+Inf" if value == float("inf") else repr(value)
+    return {"inf": "+Inf", "-inf": "-Inf", "nan": "NaN"}.get(repr(value), repr(value))
 
 
 @dataclass(frozen=True)

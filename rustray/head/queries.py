@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from dataclasses import asdict, dataclass, field
 
 from rustray.errors import ActorNotFoundError, OptionError, SessionError
@@ -171,7 +172,7 @@ class Queries(Part):
         """Return a row for each actor, including actors that died recently."""
         rows = [asdict(actor) for actor in self._state.actors.values()]
         for row in rows:
-            del row["spec"]
+            del row["spec"], row["arguments"]
             row["id"] = row["id"].hex()
         return rows
 
@@ -249,20 +250,31 @@ class Queries(Part):
         ]
 
 
-NODES_ANSWER_S = 1.0
-"""Nodes that need more than this time in seconds are left out of an answer."""
+NODES_ANSWER_S = 15.0
+"""Seconds to wait for the objects of all nodes. Within this time, a hung node is removed from the cluster."""
+QUICK_ANSWER_S = 1.0
+"""The same for a query that may leave nodes out."""
 OWNER_ANSWERS_S = 2.0
 HOLDERS_SHOWN = 5
 
 
 @dataclass(slots=True)
-class _PendingQuery:
-    """A query that waits for the owner of a task, or for nodes."""
+class _Explaining:
+    """A query that waits for the owner of a task."""
 
     answer: Responder
     deadline: float
-    task: str = ""
-    nodes: set[str] = field(default_factory=set)
+    task: str
+
+
+@dataclass(slots=True)
+class _Gathering:
+    """A query that waits for nodes. `missing` has the link on which each node was asked, or None."""
+
+    answer: Responder
+    deadline: float
+    query: queries.ListObjects
+    missing: dict[str, ConnectedNode | None]
     rows: list[StoreRow] = field(default_factory=list)
 
 
@@ -280,8 +292,9 @@ class RemoteQueries(Part):
         self._classes = classes
         self._actors = actors
         self._run_times = run_times
-        self._pending: dict[int, _PendingQuery] = {}
-        self._tokens = 0
+        self._explaining: dict[int, _Explaining] = {}
+        self._gathering: dict[int, _Gathering] = {}
+        self._tokens = itertools.count(1)
 
     def add_queries(self, handlers: Dispatcher[[Responder]]) -> None:
         handlers.on(queries.ListObjects, self._list_objects)
@@ -290,51 +303,55 @@ class RemoteQueries(Part):
         )
         handlers.on(queries.ExplainTask, self._explain_task)
 
-    def _wait(self, pending: _PendingQuery) -> int:
-        self._tokens += 1
-        self._pending[self._tokens] = pending
-        self._wake_at(pending.deadline)
-        return self._tokens
-
     def tick(self, now: float) -> None:
         """Answer the queries whose nodes or owner did not respond in time."""
-        for token, pending in list(self._pending.items()):
-            if now < pending.deadline:
-                continue
-            if pending.task:
-                text = (
-                    f"did not answer within {OWNER_ANSWERS_S:g} s. It has ended, is stopped, or never existed"
-                )
-                self._fail(self._pending.pop(token), text)
-            else:
-                self._finish(token)
+        for token in list(self._gathering):
+            self._gather(token)
+        for token in [token for token, pending in self._explaining.items() if now >= pending.deadline]:
+            text = f"did not answer within {OWNER_ANSWERS_S:g} s. It has ended, is stopped, or never existed"
+            self._fail(self._explaining.pop(token), text)
 
     # -- objects ---------------------------------------------------------------------------------------
 
     def _list_objects(self, query: queries.ListObjects, answer: Responder) -> None:
-        names = {link.name for link in self._nodes.by_name.values() if not link.info.get("gateway")}
-        token = self._wait(_PendingQuery(answer, self._now() + NODES_ANSWER_S, nodes=set(names)))
-        for name in names:
-            self._nodes.to_node(name, Gather(token, query.largest))
-        if not names:
-            self._finish(token)
+        deadline = self._now() + (NODES_ANSWER_S if query.complete else QUICK_ANSWER_S)
+        token = next(self._tokens)
+        self._gathering[token] = _Gathering(answer, deadline, query, dict.fromkeys(self._state.nodes))
+        self._wake_at(deadline)
+        self._gather(token)
+
+    def _gather(self, token: int) -> None:
+        """Ask the nodes that have joined since the last call. Answer if no node is missing, or if the time is over."""
+        pending = self._gathering[token]
+        for name, asked in list(pending.missing.items()):
+            record, link = self._state.nodes.get(name), self._nodes.by_name.get(name)
+            if record is None or record.removed is not None or self._nodes.is_gateway(name):
+                pending.missing.pop(name, None)
+            elif link is not None and link is not asked:
+                pending.missing[name] = link
+                link.send(Gather(token, pending.query.largest))  # an embedded node answers within this call
+        if pending.missing and self._now() < pending.deadline or self._gathering.pop(token, None) is None:
+            return
+        if pending.missing and pending.query.complete:
+            pending.answer.fail(
+                SessionError(
+                    f"Cannot list the objects: {', '.join(pending.missing)} did not answer within "
+                    f"{NODES_ANSWER_S:g} s. Check the nodes with `rustray status`, and try again."
+                )
+            )
+        else:
+            pending.answer(sorted(pending.rows, key=lambda row: row["node"]))
 
     def on_gathered(self, message: Gathered, node: str) -> None:
-        token, row = message.token, message.row
-        pending = self._pending.get(token)
-        if pending is None or node not in pending.nodes:
+        pending = self._gathering.get(message.token)
+        if pending is None or pending.missing.pop(node, None) is None:
             return  # too late
-        pending.nodes.discard(node)
         names = self._state.versions.names_of_objects()
-        for one in row["objects"]:
+        for one in message.row["objects"]:
             one["name"] = names.get(bytes.fromhex(one["id"]), "")
-        pending.rows.append({**row, "node": node})
-        if not pending.nodes:
-            self._finish(token)
-
-    def _finish(self, token: int) -> None:
-        pending = self._pending.pop(token)
-        pending.answer(sorted(pending.rows, key=lambda row: row["node"]))
+        pending.rows.append({**message.row, "node": node})
+        if not pending.missing:
+            self._gather(message.token)
 
     # -- waiting tasks ---------------------------------------------------------------------------------
 
@@ -354,12 +371,13 @@ class RemoteQueries(Part):
         if oid in self._state.actors:
             answer(self.complete({"task": "", "state": "actor", "actor": oid}))
             return
-        owner = ids.owner_of(oid)
-        token = self._wait(_PendingQuery(answer, self._now() + OWNER_ANSWERS_S, task=name))
+        owner, token, deadline = ids.owner_of(oid), next(self._tokens), self._now() + OWNER_ANSWERS_S
+        self._explaining[token] = _Explaining(answer, deadline, name)
+        self._wake_at(deadline)
         self._nodes.to_node_of(owner, DescribeTask(owner, token, ids.number_of(oid)))
 
     def on_described(self, message: TaskDescribed, _node: str) -> None:
-        pending, description = self._pending.pop(message.token, None), message.description
+        pending, description = self._explaining.pop(message.token, None), message.description
         if pending is None:
             return  # too late
         if description is None:
@@ -367,7 +385,7 @@ class RemoteQueries(Part):
         else:
             pending.answer(self.complete(description))
 
-    def _fail(self, pending: _PendingQuery, text: str) -> None:
+    def _fail(self, pending: _Explaining, text: str) -> None:
         error = SessionError(f"Cannot explain {pending.task}: the process that submitted it {text}.")
         pending.answer.fail(error)
 

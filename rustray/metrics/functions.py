@@ -13,7 +13,7 @@ from typing import NamedTuple
 from rustray.metrics.histogram import BYTES, SECONDS, Histogram, Sparse
 from rustray.model.ids import NodeNumber
 from rustray.model.rows import TaskCountRow
-from rustray.model.structs import Amount, Count, Text
+from rustray.model.structs import Amount, Count
 
 FUNCTIONS = 300
 """Maximum number of functions with separate metrics."""
@@ -36,7 +36,7 @@ class Ran(NamedTuple):
         function.
     """
 
-    name: Text
+    name: str
     runs: Sparse
     seconds: Amount
     errors: Count
@@ -60,7 +60,7 @@ class Owned(NamedTuple):
     retried: number of runs that failed and were repeated.
     """
 
-    name: Text
+    name: str
     waiting: Count
     running: list[tuple[NodeNumber, Count]]
     suspended: list[tuple[NodeNumber, Count]]

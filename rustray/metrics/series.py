@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from rustray.model.structs import Count, Number, Text
+from rustray.model.structs import Count
 
 SERIES = 10_000
 """Maximum number of series. Further series are ignored."""
@@ -23,12 +23,12 @@ class Series(NamedTuple):
         has the values above all bounds.
     """
 
-    name: Text
-    kind: Text
-    help: Text
-    tags: tuple[tuple[Text, Text], ...]
-    value: Number
-    bounds: tuple[Number, ...] = ()
+    name: str
+    kind: str
+    help: str
+    tags: tuple[tuple[str, str], ...]
+    value: float
+    bounds: tuple[float, ...] = ()
     counts: tuple[Count, ...] = ()
 
 

@@ -8,7 +8,7 @@ from heapq import nlargest
 from itertools import islice, takewhile
 from typing import NamedTuple, TypedDict
 
-from rustray.model.structs import Amount, Count, Number, Text
+from rustray.model.structs import Amount, Count, Number
 
 BUDGET = 250
 """Maximum number of events that a process or a node reports in half a second."""
@@ -30,21 +30,21 @@ class Event(NamedTuple):
 
     start: Number
     seconds: Amount
-    node: Text
+    node: str
     pid: Count
-    function: Text
-    outcome: Text
-    task: Text
+    function: str
+    outcome: str
+    task: str
 
 
 class RunningTask(NamedTuple):
     """A task that has been running for a while. For the fields see `Event`."""
 
     start: Number
-    node: Text
+    node: str
     pid: Count
-    function: Text
-    task: Text
+    function: str
+    task: str
 
 
 class EventPage(TypedDict):

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeGuard
 
 from rustray.errors import OptionError
+from rustray.model.structs import MAX_INT
 
 MIN_AMOUNT = 0.0001
 """The smallest amount of a resource, as in Ray."""
@@ -105,7 +106,7 @@ def count(*, least: int) -> Callable[[str, object], int]:
         if not _is_whole(value) or value < least:
             limit = "0, or -1 for no limit" if least < 0 else least
             raise refused(name, value, f"a whole number >= {limit}")
-        return int(value)
+        return min(value, MAX_INT)  # messages have no room for more, and nothing can count that far
 
     return check
 
@@ -114,7 +115,7 @@ def values_ahead(name: str, value: object) -> int:
     value = plain(value)
     if not _is_whole(value) or value == 0 or value < -1:
         raise refused(name, value, "a whole number >= 1, or -1 for no limit")
-    return int(value)
+    return min(value, MAX_INT)
 
 
 def one_of(*allowed: str | None) -> Callable[[str, object], str | None]:

@@ -9,6 +9,7 @@ requests.inc(tags={"model": "small"})
 from __future__ import annotations
 
 import atexit
+import math
 import re
 import threading
 import warnings
@@ -70,7 +71,7 @@ class _Metric:
             )
         if not isinstance(tag_keys or (), tuple) or not all(isinstance(key, str) for key in tag_keys or ()):
             raise TypeError(f"tag_keys={tag_keys!r} is not allowed. Use a tuple of strings.")
-        self._name, self._description, self._tag_keys = name, description, tag_keys or ()
+        self._name, self._description, self._tag_keys = name, str(description or ""), tag_keys or ()
         self._default_tags: Mapping[str, str] = {}
 
     def set_default_tags(self, default_tags: Mapping[str, str]) -> Self:
@@ -105,8 +106,9 @@ class _Metric:
         if missing := [key for key in self._tag_keys if key not in used]:
             raise ValueError(f"The metric {self._name} needs a value for the tags {', '.join(missing)}.")
         if self._is_valid:
-            place = bisect_left(bounds, value)
-            counts = tuple(int(index == place) for index in range(len(bounds) + 1)) if bounds else ()
+            place = len(bounds) if math.isnan(value) else bisect_left(bounds, value)
+            buckets = len(bounds) + 1 if self.kind == "histogram" else 0
+            counts = tuple(int(index == place) for index in range(buckets))
             pairs = tuple(sorted(used.items()))
             _reporter.add(
                 Series(self._name, self.kind, self._description, pairs, float(value), tuple(bounds), counts)
@@ -170,10 +172,12 @@ class Histogram(_Metric):
         tag_keys: tuple[str, ...] | None = None,
     ) -> None:
         super().__init__(name, description, tag_keys)
-        if not boundaries or any(bound <= 0 for bound in boundaries):
+        if not boundaries or not all(bound > 0 for bound in boundaries):
             raise ValueError(f"boundaries={boundaries!r} is not allowed. Use one or more numbers above 0.")
         self.boundaries = list(boundaries)
-        self._bounds = tuple(sorted({float(bound) for bound in boundaries}))
+        self._bounds = tuple(
+            sorted({float(bound) for bound in boundaries} - {math.inf})
+        )  # the last bucket has no bound
 
     def observe(self, value: float, tags: Mapping[str, str] | None = None) -> None:
         """Count a value."""

@@ -11,12 +11,14 @@ arrive as a list.
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import marshal
 from collections.abc import Sequence
 from types import GenericAlias
 from typing import TYPE_CHECKING, TypeVar
 
+from rustray.model import option_checks
 from rustray.model.structs import HAS_MSGSPEC, UTF_8
 from rustray.wire.messages import Invalid, Message, messages_of, union_of
 
@@ -33,7 +35,7 @@ _MARSHAL_LISTS = frozenset(b"[()\xdb\xa8\xa9")
 
 def encode(messages: Sequence[Message]) -> bytes:
     try:
-        return msgspec.msgpack.encode(messages)
+        return msgspec.msgpack.encode(messages, enc_hook=_to_builtin)
     except (UnicodeEncodeError, OverflowError):
         return marshal.dumps(to_plain(messages), _MARSHAL_VERSION)  # type: ignore[arg-type]
 
@@ -49,7 +51,15 @@ def encode_for_all_builds(message: Message) -> bytes:
 
 def to_plain(value: object) -> object:
     """Return a copy of a value in which dicts and lists replace the structs."""
-    return msgspec.to_builtins(value, builtin_types=_BINARY)
+    return msgspec.to_builtins(value, builtin_types=_BINARY, enc_hook=_to_builtin)
+
+
+def _to_builtin(value: object) -> object:
+    """Convert the scalars of users that msgspec refuses: those of NumPy, and subclasses such as of `str`."""
+    builtin = option_checks.plain(value)
+    if builtin is value:
+        raise TypeError(f"A message cannot contain {option_checks.type_text(value)}.")
+    return builtin
 
 
 def from_plain(plain: object, kind: type[T]) -> T:
@@ -107,7 +117,10 @@ class Decoder:
         try:
             return from_plain(plain if kind.__struct_config__.array_like else fields, kind)
         except ValueError as error:
-            return Invalid(name, str(error), kind(*map(fields.get, kind.__struct_fields__)))
+            invalid = Invalid(name, str(error))
+        with contextlib.suppress(ValueError, AttributeError):  # `__post_init__` may refuse the fields too
+            invalid.unchecked = kind(*map(fields.get, kind.__struct_fields__))
+        return invalid
 
 
 decoder_of = functools.cache(Decoder)

@@ -10,6 +10,7 @@ _NAMES: dict[object, str] = {
     queries.ListSeries: "custom_metrics",
     queries.ListActors: "actors",
     queries.ListJobs: "jobs",
+    queries.ListObjects: "objects",
     queries.ListGroups: "group_table",
     queries.ListActorNames: "actor_names",
 }

@@ -463,9 +463,13 @@ class ListLinks(HeadQuery[list[LinkRow]]):
 
 
 class ListObjects(HeadQuery[list[StoreRow]]):
-    """The object store of each node that responds in time, with its largest objects."""
+    """The object store of each node, with its largest objects. It is an error if a node does not answer.
+
+    Views that are refreshed all the time set `complete=False`. They get only the nodes that answer within a second.
+    """
 
     largest: Count = 20
+    complete: bool = True
 
 
 class ListCodeNames(HeadQuery[list[str]]):

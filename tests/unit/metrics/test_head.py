@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
+from rustray.errors.error_packing import unpack_error
 from rustray.head.metrics import NODE_COLUMNS, Samples
-from rustray.head.queries import NODES_ANSWER_S
+from rustray.head.queries import NODES_ANSWER_S, QUICK_ANSWER_S
 from rustray.metrics.task_events import Event, RunningTask
 from rustray.wire.messages import queries
 from rustray.wire.messages.client_node import Answer, Ask, ToClient
@@ -167,12 +170,34 @@ def test_objects_are_gathered_without_nodes_that_respond_late() -> None:
     bench.send(Gathered(1, {"used": 4, "objects": []}))
     rows = [{"node": "n1", "used": 4, "objects": []}, {"node": "n2", "used": 5, "objects": []}]
     assert bench.received() == [ToClient(DRIVER, Answer(9, rows))]
-    bench.send(Ask(10, queries.ListObjects(), DRIVER))
+    bench.send(Ask(10, queries.ListObjects(complete=False), DRIVER))
     bench.received()
     bench.send(Gathered(2, {"used": 5, "objects": []}), node="n2")
-    bench.now += NODES_ANSWER_S
+    bench.now += QUICK_ANSWER_S
     bench.head.tick()
     (answer,) = to_clients(bench.received())
     assert [row["node"] for row in answer.value] == ["n2"]
     bench.send(Gathered(2, {"used": 4, "objects": []}))
     assert bench.received() == [], "a late answer is ignored"
+
+
+@pytest.mark.parametrize("end", ["answers", "leaves", "stays silent"])
+def test_a_complete_list_of_objects_waits_for_a_slow_node(end: str) -> None:
+    bench = two_nodes()
+    bench.send(Ask(9, queries.ListObjects(), DRIVER))
+    bench.send(Gathered(1, {"used": 4, "objects": []}))
+    bench.now += 2 * QUICK_ANSWER_S
+    bench.head.tick()
+    assert to_clients(bench.received()) == []
+    if end == "answers":
+        bench.send(Gathered(1, {"used": 5, "objects": []}), node="n2")
+    elif end == "leaves":
+        bench.head.members.on_node_lost("n2", "it has left")
+    else:
+        bench.now += NODES_ANSWER_S
+    bench.head.tick()
+    (answer,) = to_clients(bench.received())
+    if end == "stays silent":
+        assert "n2 did not answer" in str(unpack_error(answer.error))
+    else:
+        assert [row["node"] for row in answer.value] == (["n1", "n2"] if end == "answers" else ["n1"])

@@ -5,12 +5,13 @@ import os
 import subprocess
 import sys
 
+import numpy as np
 import pytest
 
 from rustray.model.ids import ClientNumber
 from rustray.model.structs import Amount, Count, Id, Text
 from rustray.wire.codec import decoder_of, encode
-from rustray.wire.messages import Dispatcher, FieldError, Invalid, Message
+from rustray.wire.messages import Dispatcher, FieldError, Invalid, Message, client_node, node_head
 
 
 class ToTest(Message):
@@ -68,6 +69,29 @@ def test_a_wrong_field_spoils_only_its_own_message(fields):
     assert type(wrong.unchecked) is Checked
     with pytest.raises(FieldError, match=f"at `{next(iter(fields))}`"):
         Dispatcher()(wrong)
+
+
+class Word(str):
+    pass
+
+
+@pytest.mark.parametrize("path", ["plain", "\udce9"])
+@pytest.mark.parametrize("text", [Word, np.str_])
+def test_scalars_of_numpy_and_of_subclasses_arrive_as_built_in_values(path, text):
+    (message,) = travel(Free(text(path), np.int64(3), {b"": (np.uint8(1), np.float64(0.5))}))
+    assert message == Free(path, 3, {b"": (1, 0.5)}) and type(message.path) is str
+
+
+def test_other_objects_cannot_be_sent():
+    with pytest.raises(TypeError, match="cannot contain an object"):
+        travel(Checked(object()))
+
+
+@pytest.mark.parametrize("name", ["UsageSample", "ActorFailed"])
+def test_a_message_that_checks_itself_does_not_spoil_its_frame(name):
+    decoder = decoder_of(node_head.UsageSample, client_node.ActorFailed)
+    (message,) = decoder.decode(encode([{"type": name, "actor": bytes(16), "error": b"?"}]))
+    assert type(message) is Invalid
 
 
 def test_a_message_of_another_direction_is_invalid():

@@ -1,0 +1,80 @@
+"""Unusual but valid values of users travel in messages, and do not end the session."""
+
+import asyncio
+import math
+
+import numpy as np
+import pytest
+
+import rustray
+from rustray.client.session import current
+from rustray.dashboard import prometheus
+from rustray.util import metrics
+from tests.support import eventually
+
+HUGE = 10**30
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _cluster():
+    rustray.init(num_cpus=1)
+    yield
+    rustray.shutdown()
+
+
+def test_keywords_may_be_subclasses_of_str():
+    call = rustray.remote(lambda **named: named).remote(**{np.str_("key"): rustray.put(1)})
+    assert rustray.get(call) == {"key": 1}
+
+
+def test_counts_may_have_more_than_64_bits():
+    @rustray.remote(_generator_backpressure_num_objects=HUGE)
+    def generate():
+        yield 1
+
+    assert [rustray.get(ref) for ref in generate.remote()] == [1]
+
+
+def test_flags_may_be_numbers():
+    @rustray.remote(max_restarts=HUGE)
+    class Sleeper:
+        async def sleep(self):
+            await asyncio.Event().wait()
+
+        async def ping(self):
+            return 1
+
+    actor = Sleeper.remote()
+    call = actor.sleep.remote()
+    rustray.get(actor.ping.remote())
+    rustray.cancel(call, force=0, recursive=1)
+    with pytest.raises(rustray.exceptions.TaskCancelledError):
+        rustray.get(call)
+    rustray.kill(actor, no_restart=1)
+    with pytest.raises(rustray.exceptions.ActorDiedError):
+        rustray.get(actor.ping.remote())
+
+
+def test_metrics_may_have_any_number_and_any_text():
+    def misnamed():
+        pass
+
+    misnamed.__name__ = misnamed.__qualname__ = "f\udcff"
+    with pytest.raises(rustray.exceptions.RustRayError, match="UTF-8"):
+        rustray.get(rustray.remote(misnamed).remote())
+    metrics.Gauge("odd_loss", "\udcff").set(math.nan)
+    metrics.Gauge("odd_best", None).set(-math.inf)
+    metrics.Counter("odd_flops", tag_keys=("file",)).inc(1e21, {"file": "caf\udce9"})
+    metrics.Histogram("odd_sizes", boundaries=[1, math.inf]).observe(2)
+    expected = {
+        "rustray_odd_loss NaN",
+        "rustray_odd_best -Inf",
+        'rustray_odd_flops_total{file="caf?"} 1e+21',
+        'rustray_odd_sizes_bucket{le="+Inf"} 1',
+    }
+
+    def lines():
+        return prometheus.render(current().requests.query).splitlines()
+
+    eventually(lambda: expected <= set(lines()) and any('function="f?"' in line for line in lines()))
+    assert sum(line.startswith("rustray_odd_sizes_bucket") for line in lines()) == 2
