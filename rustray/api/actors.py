@@ -81,6 +81,7 @@ def method(function: object = None, /, **options: object) -> object:
     concurrency_group: the name of the group whose limit applies to this method: see `rustray.remote`.
     max_task_retries: how often a call is retried if the actor dies; by default the value for the whole actor.
     retry_exceptions: also retry a call that raises an exception: True, or a list of exception types.
+    timeout: seconds that each call may run. If a call does not react to the interrupt, the actor is killed.
 
     Raises
     ------
@@ -402,6 +403,8 @@ class ActorMethod:
             self._retries,
             self._retry_exceptions,
             _signature,
+            None,
+            method.timeout,
         )
 
     def _check_arguments(self, args: tuple[object, ...], kwargs: dict[str, object]) -> None:

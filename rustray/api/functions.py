@@ -16,7 +16,7 @@ from rustray.client import session as this_process
 from rustray.client import surroundings
 from rustray.client.functions import Code, LimitedCalls, ModuleEdits, TimedCalls, signature_of
 from rustray.client.objects import ObjectRef
-from rustray.client.records import Target, num_returns_of, returns_of
+from rustray.client.records import ConcurrencyLimit, Target, num_returns_of, returns_of
 from rustray.client.session import Session
 from rustray.client.surroundings import UNCHANGED, Changes
 from rustray.errors import OptionError
@@ -77,6 +77,7 @@ class RemoteFunction:
         self._pickled: _PickledFunction | None = None  # only the origin has it
         self._bindings: Bindings | None = None
         self._surroundings = -1  # their revision in `_target`
+        self._limit: ConcurrencyLimit | None = None
         self._signature, self._least, self._most = signature_of(function)
 
     def __call__(self, *args: object, **kwargs: object) -> Any:
@@ -141,6 +142,9 @@ class RemoteFunction:
             options.max_retries,
             options.retry_exceptions,
             self._function,
+            None,
+            options.timeout,
+            self._limit,
         )
 
     def _check_arguments(self, args: tuple[object, ...], kwargs: dict[str, object]) -> None:
@@ -167,6 +171,7 @@ class RemoteFunction:
             session.code.on_expiry(origin)
         watch = call_settings.watch()
         target = scheduling_class(session, pickled.code, self._name, self._options, code_hash(self._function))
+        self._limit = session.tasks.limit_of(self._function, self._options.max_concurrency)
         self._target = watch, target
         self._session, self._placement_group = session, session.hooks.placement_group
         self._bindings, self._surroundings = pickled.bindings or None, revision

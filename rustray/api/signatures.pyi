@@ -76,6 +76,7 @@ class _PlacementKeywords(_CommonKeywords, total=False):
 class _CallKeywords(_CommonKeywords, total=False):
     retry_exceptions: bool | Sequence[type[BaseException]] | None
     _generator_backpressure_num_objects: int | None
+    timeout: float | None
 
 class TaskKeywords(_PlacementKeywords, _CallKeywords, total=False):
     """The fields of `TaskOptions` as users write them, without `num_returns`."""
@@ -84,6 +85,7 @@ class TaskKeywords(_PlacementKeywords, _CallKeywords, total=False):
     max_calls: int | None
     preemptible: bool | None
     replicas: int | None
+    max_concurrency: int | None
     cache: bool | None
 
 class ActorKeywords(_PlacementKeywords, total=False):

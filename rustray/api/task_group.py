@@ -64,6 +64,8 @@ class TaskGroup:
             options.retry_exceptions,
             function,
             self._output,
+            options.timeout,
+            self._session.tasks.limit_of(self, options.max_concurrency),
         )
         refs: list[ObjectRef] = [result] if returns == 1 else result
         entry = refs[0]._entry

@@ -26,13 +26,19 @@ from rustray.client.records import (
     WorkerHooks,
 )
 from rustray.client.task_queue import BATCH, MAX_FRAME_BYTES
-from rustray.client.tasks import Tasks
+from rustray.client.tasks import Tasks, is_retried_on
 from rustray.errors import ActorDiedError, ActorUnavailableError, error_packing
 from rustray.model.ids import NO_CLIENT, ClientNumber, is_internal_code
 from rustray.wire.frames import Connection
 from rustray.wire.messages import FieldError, Invalid
-from rustray.wire.messages.client_node import ActorDead, ActorUnreferenced, ConnectActor, KillActor
-from rustray.wire.messages.specs import Description, HandleSpec
+from rustray.wire.messages.client_node import (
+    ActorDead,
+    ActorUnreferenced,
+    CallOverdue,
+    ConnectActor,
+    KillActor,
+)
+from rustray.wire.messages.specs import Description, HandleSpec, Position
 from rustray.wire.messages.tasks import (
     Call,
     CancelTask,
@@ -345,6 +351,15 @@ class ActorChannel:
                 self._actors.tasks.fail(task, error)
             self.dispatch()
 
+    def on_overdue(self, position: Position) -> None:
+        """The actor is killed because of this call. With `retry_exceptions`, the call is retried as after a crash."""
+        with self._lock:
+            for task in [task for task in self.unfinished() if task.number == position.number]:
+                error = losses.overdue(task, position).error
+                if not (task.state is QUEUED or task.retries) or not is_retried_on(task, error):
+                    self.in_flight.pop(task.number, None)
+                    self._actors.tasks.fail(task, error)
+
     def _fail_interrupted(self, text: str) -> None:
         interrupted, self._interrupted = self._interrupted, []
         for task in interrupted:
@@ -549,6 +564,10 @@ class Actors:
         channel = self._channels.get(actor)
         if isinstance(channel, ActorChannel):
             channel.on_restarting(text)
+
+    def on_overdue(self, message: CallOverdue) -> None:
+        if isinstance(channel := self._channels.get(message.actor), ActorChannel):
+            channel.on_overdue(message.position)
 
     def on_dead(self, message: ActorDead) -> None:
         actor, cause = message.actor, message.error

@@ -102,6 +102,8 @@ class TaskDescriber:
         if task.state is WAITING:
             missing = [entry.id.hex() for _at, entry in task.deps if entry.state == PENDING]
             details |= {"state": "waiting for arguments", "missing": missing}
+            if task.limit is not None and not missing:
+                details |= {"state": "queued", "max_concurrency": task.limit.count}
         if task.cancelled:
             details["cancelled"] = True
         return details

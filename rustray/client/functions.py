@@ -397,6 +397,7 @@ class Method(NamedTuple):
     # Name, kind (see `inspect.Parameter`) and whether there is a default, or None if the parameters are unknown.
     parameters: tuple[tuple[str, int, bool], ...] | None = None
     ahead: int = -1  # the option `_generator_backpressure_num_objects`
+    timeout: float | None = None
 
     @classmethod
     def of(cls, member: Any) -> Method:
@@ -428,6 +429,7 @@ class Method(NamedTuple):
             retries=self.retries if options.max_task_retries is None else options.max_task_retries,
             group=options.concurrency_group or self.group,
             retry_exceptions=retry_exceptions,
+            timeout=options.timeout or self.timeout,
         )
 
     def check(self, args: tuple[object, ...], kwargs: dict[str, object]) -> None:

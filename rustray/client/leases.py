@@ -36,7 +36,7 @@ from rustray.wire.messages.client_node import (
     MemoryLimited,
     ReturnLease,
 )
-from rustray.wire.messages.specs import ClassSpec
+from rustray.wire.messages.specs import ClassSpec, Position
 from rustray.wire.messages.tasks import (
     CancelTask,
     ItemsTaken,
@@ -305,7 +305,7 @@ class LeaseManager:
             )
             self._on_output(target.queue[0], "stderr", line, 0, "")
 
-    def on_lease_lost(self, number: int, kind: str, text: str) -> None:
+    def on_lease_lost(self, number: int, kind: str, text: str, position: Position | None = None) -> None:
         """The worker has died. `kind` and `text` are the reason: see `losses`."""
         with self.lock:
             lease = self._leases.get(number)
@@ -316,7 +316,7 @@ class LeaseManager:
             if messages := lease.connection.receive_rest():
                 self._on_messages(lease, messages)
             if number in self._leases:
-                self._on_worker_died(lease, kind, text)
+                self._on_worker_died(lease, kind, text, position)
 
     # -- messages from a worker ------------------------------------------------------------------------
 
@@ -398,13 +398,17 @@ class LeaseManager:
         self._reactor.remove(lease.connection)
         lease.page.close()
 
-    def _on_worker_died(self, lease: ClientLease, kind: str, text: str) -> None:
+    def _on_worker_died(self, lease: ClientLease, kind: str, text: str, position: Position | None) -> None:
         """Retry or fail the tasks of a dead worker, after all its results were read. The caller has the lock."""
         target, in_flight, started = lease.target, lease.in_flight, lease.page.started
-        again, failed = losses.of_lease(in_flight, started, kind, text)
         self._remove(lease)
-        target.metrics.retried += any(task.number == started for task in again)
         self.tasks.retract(in_flight.values())
+        if kind == losses.TIMEOUT and position and (late := in_flight.pop(position.number, None)):
+            self.tasks.take_answer(
+                late, TaskAnswer(late.number, losses.overdue(late, position)), lease.worker
+            )
+        again, failed = losses.of_lease(in_flight, started, kind, text, position)
+        target.metrics.retried += any(task.number == started for task in again)
         for task, error in failed:
             self.tasks.fail(task, error)
         self._requeue(target, again)

@@ -324,6 +324,8 @@ def _copy(task: Task, number: int) -> Task:
         task.retries,
         task.retry_exceptions,
         task.thread,
+        timeout=task.timeout,
+        limit=task.limit,
         state=WAITING,
     )
     copy.args, copy.weight = task.args, task.weight

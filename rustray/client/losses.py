@@ -8,6 +8,8 @@ their results are lost. The later tasks have not started.
 from __future__ import annotations
 
 import functools
+import os
+import traceback
 from collections.abc import Mapping, Sequence
 
 from rustray.client.records import ERROR, PENDING, Entry, Task
@@ -16,11 +18,15 @@ from rustray.errors import (
     RuntimeEnvSetupError,
     RustRayError,
     TaskCancelledError,
+    TaskTimeoutError,
     WorkerCrashedError,
     WorkerExitedError,
     error_packing,
 )
 from rustray.errors.error_packing import ErrorSummary, read_summary
+from rustray.text import duration
+from rustray.wire.messages.specs import Position
+from rustray.wire.messages.tasks import Failure
 from rustray.wire.page import LeasePage
 
 # How a worker has ended, as the node reports it.
@@ -34,12 +40,14 @@ CANCELLED = "cancelled"
 """The node killed the worker for `cancel(force=True)`."""
 REQUEUE = "requeue"
 """The node killed the worker because memory was full. Its task runs again with more room, which is not a retry."""
+TIMEOUT = "timeout"
+"""The node killed the worker because a task did not stop at its time limit."""
 NODE = "node"
 """The whole node was lost. It is unknown which tasks the worker had started."""
 
 
 def of_lease(
-    in_flight: Mapping[int, Task], started: int, kind: str, text: str
+    in_flight: Mapping[int, Task], started: int, kind: str, text: str, position: Position | None = None
 ) -> tuple[list[Task], list[tuple[Task, bytes]]]:
     """Divide a dead worker's tasks into tasks to retry and tasks that fail. Each failed task has a packed error.
 
@@ -58,9 +66,9 @@ def of_lease(
             text_of_lost = "had not sent its result yet when it " + text
             failed.append((task, crash(task, kind, text_of_lost)))
             continue
-        if number == started and (task.cancelled or kind not in (CANCELLED, REQUEUE)):
+        if number == started and (task.cancelled or kind not in (CANCELLED, REQUEUE, TIMEOUT)):
             if task.cancelled or task.retries == 0:
-                failed.append((task, crash(task, kind, text)))
+                failed.append((task, crash(task, kind, text, position)))
                 continue
             if kind == OUT_OF_MEMORY:
                 task.retries = 0  # the last attempt runs alone on the largest node
@@ -97,7 +105,7 @@ def of_actor(
     return again, cancelled, lost
 
 
-def crash(task: Task, kind: str, text: str) -> bytes:
+def crash(task: Task, kind: str, text: str, position: Position | None = None) -> bytes:
     if task.cancelled:
         return cancelled(task)
     message = f"The worker that ran task {task.target.name}() {text}"
@@ -110,7 +118,42 @@ def crash(task: Task, kind: str, text: str) -> bytes:
         error = WorkerExitedError(message)
     else:
         error = WorkerCrashedError(message)
+    if (
+        position
+        and position.number == task.number
+        and isinstance(error, WorkerCrashedError | OutOfMemoryError)
+    ):
+        error.element = position.element
     return error_packing.pack_system_error(error)
+
+
+KILLED = "It did not react to the interrupt, so its process was killed. "
+
+
+def timeout_error(name: str, position: Position, consequence: str = "") -> TaskTimeoutError:
+    """Return the error of the task `name`. Its summary names the innermost line that is not part of a library."""
+    frames = position.frames
+    own = [frame for frame in frames if "-packages" not in frame.file and "/lib/python3" not in frame.file]
+    summary = f"timed out after {duration(position.timeout)}"
+    for file, line, function in (own or frames)[-1:]:
+        summary += f", at {os.path.basename(file)}:{line} in {function}()"
+    stack = "".join(traceback.format_list([(*frame, None) for frame in frames]))
+    error = TaskTimeoutError(
+        f"{name}() {summary}\n{stack}{consequence}If the task needs more time, raise its option timeout."
+    )
+    error.timeout, error.frames, error.summary, error.element = (
+        position.timeout,
+        frames,
+        summary,
+        position.element,
+    )
+    return error
+
+
+def overdue(task: Task, position: Position, consequence: str = KILLED) -> Failure:
+    """Return the outcome of a task that has not stopped at its time limit."""
+    error = timeout_error(task.target.name_of(task), position, consequence)
+    return Failure(error_packing.pack_system_error(error))
 
 
 def cancelled(task: Task) -> bytes:

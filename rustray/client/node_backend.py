@@ -90,7 +90,9 @@ class NodeBackend:
         on(client_node.ClassInfeasible, lambda message: leases.on_infeasible(message.key, message.reason))
         on(
             client_node.LeaseLost,
-            lambda message: leases.on_lease_lost(message.lease, message.kind, message.reason),
+            lambda message: leases.on_lease_lost(
+                message.lease, message.kind, message.reason, message.position
+            ),
         )
         on(client_node.LeasePaused, lambda message: leases.on_suspended(message.lease, message.suspended))
         on(
@@ -117,6 +119,7 @@ class NodeBackend:
         )
         on(client_node.ActorConnected, self._on_actor_connected)
         on(client_node.ActorRestarting, lambda message: actors.on_restarting(message.actor, message.reason))
+        on(client_node.CallOverdue, actors.on_overdue)
         on(client_node.ActorDead, actors.on_dead)
         on(
             client_node.ActorLog,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import os
+import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -11,6 +12,7 @@ from contextlib import AbstractContextManager
 from typing import Any, TypeVar, cast
 
 from rustray.client.reactor import Awaited, Reactor
+from rustray.client.records import Running
 from rustray.errors import OutcomeUnknownError, RustRayError, SessionError, error_packing
 from rustray.model.ids import NO_CLIENT
 from rustray.model.waiters import Waiters
@@ -73,7 +75,9 @@ class UserWaits:
         requests: Requests,
         lend: Callable[[], AbstractContextManager[None]] | None,
         wait: Wait,
+        running: Callable[[], Running | None] = lambda: None,
     ) -> None:
+        self._running = running
         self.check_open = link.check_open
         self.poll_now = reactor.poll_now
         self.for_node: set[object] = set()
@@ -105,10 +109,21 @@ class UserWaits:
                 ready = self._wait(awaited, keep_slot_s)
             if not ready:
                 with self._lend():
+                    self._wait_in_time_limit(awaited, deadline)
                     ready = self._wait(awaited, _left(deadline))
         if not ready:
             self.check_open()
         return ready
+
+    def _wait_in_time_limit(self, awaited: Awaited, deadline: float | None) -> None:
+        """End the wait at the time limit of the task. No signal can do this outside the main thread."""
+        task = self._running()
+        if task is None or task.clock is None or threading.current_thread() is threading.main_thread():
+            return
+        while (deadline is None or time.monotonic() + 0.1 < deadline) and not self._wait(awaited, 0.1):
+            self.check_open()
+            if task.clock.frames is not None:
+                raise KeyboardInterrupt
 
     def _wait_for_node(self, awaited: Awaited, keep_slot_s: float, deadline: float | None) -> bool:
         """Wait for `keep_slot_s`, and then until the node has sent all requested objects that are in its store."""

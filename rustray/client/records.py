@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import inspect
 import threading
+from collections import OrderedDict
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum
 from time import monotonic
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from rustray import serialization
 from rustray.metrics.histogram import Histogram
@@ -28,6 +29,9 @@ from rustray.wire.messages.tasks import (
     Streamed,
     Value,
 )
+
+if TYPE_CHECKING:
+    from rustray.worker.time_limits import Clock
 
 PENDING, VALUE, BLOCK, ERROR = range(4)
 """The states of an `Entry`. Messages contain them as numbers."""
@@ -113,7 +117,8 @@ class TaskState(IntEnum):
     """Where a task is, as its owner sees it. Only `Task.move` changes the state."""
 
     WAITING = 0
-    """An argument is not ready. The task is in `Arguments.waiting`. A call waits in the queue of its actor instead."""
+    """An argument is not ready, or its `limit` is reached. The task is in `Arguments.waiting`. A call waits in the
+    queue of its actor instead."""
     QUEUED = 1
     """The task is in the queue of its target, and needs only a worker."""
     SENT = 2
@@ -147,6 +152,16 @@ RetryOn = bool | tuple[type[BaseException], ...]
 """The option `retry_exceptions`."""
 
 
+@dataclass(eq=False, repr=False)
+class ConcurrencyLimit:
+    """The option `max_concurrency` of `function`. At most `count` tasks are admitted to the queue of their target."""
+
+    function: object
+    count: int
+    admitted: set[Task] = field(default_factory=set)
+    waiting: OrderedDict[Task, None] = field(default_factory=OrderedDict)
+
+
 @dataclass(slots=True, eq=False, repr=False)
 class Task:
     """A call of a remote function or of an actor's method.
@@ -158,6 +173,7 @@ class Task:
     retries: how often the task may still be retried; -1 for no limit.
     thread: number of the thread that submitted the task: see `number_of`.
     output: receives the output of the task, instead of the sink of the session.
+    timeout: the limit of its running time in seconds.
     """
 
     number: int
@@ -168,6 +184,8 @@ class Task:
     retry_exceptions: RetryOn = False
     thread: int = 0
     output: Sink | None = None
+    timeout: float | None = None
+    limit: ConcurrencyLimit | None = None
     state: TaskState = QUEUED
     args: Plain | Value | None = None
     deps: tuple[tuple[Place, Entry], ...] = ()
@@ -211,6 +229,8 @@ class Task:
         """Return the task as a worker receives it. A retried stream omits the values that have already arrived."""
         returns = self.returns if self.stream is None else self.stream.wanted
         call = Call(self.number, self.method, self.args, returns, self.retries == 0)
+        if self.timeout:
+            call.timeout = self.timeout
         return with_dependencies(call, self.deps) if self.deps else call
 
 
@@ -429,6 +449,7 @@ class Running:
     channel: OutputChannel
     number: int
     name: str
+    clock: Clock | None = None  # only with a time limit, or in a batch of elements
 
 
 @dataclass(eq=False, slots=True)
@@ -444,6 +465,8 @@ class WorkerHooks:
     """Returns the task that was interrupted last, because it was cancelled, or None."""
     function_name: Callable[[], str | None] = lambda: None
     """Returns the module and the name of the running function, such as "module.Class.method"."""
+    clock: Callable[[Running], Clock] | None = None
+    """Returns the clock of a running task, for `Clock.run_element`."""
     lend: Callable[[], AbstractContextManager[None]] | None = None
     """Lends the worker's slot to other tasks while the running task waits."""
     publish: Callable[[str, dict[str, Any]], None] | None = None

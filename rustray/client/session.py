@@ -73,7 +73,7 @@ class Session:
         reactor = self.reactor = Reactor(self._tick, backend.on_alarm, self.on_defect, hooks.on_background)
         self.head = HeadContact(reactor.wait)
         requests = self.requests = Requests(link, reactor.wait, self.head)
-        waits = self.waits = UserWaits(link, reactor, requests, hooks.lend, backend.wait)
+        waits = self.waits = UserWaits(link, reactor, requests, hooks.lend, backend.wait, hooks.running)
 
         objects = self.objects = ObjectTable(link, lambda entry: self.reader.value_of(entry))
         sharing = self.sharing = Sharing(link.send, objects)

@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from time import monotonic
 from typing import Any, NamedTuple
+from weakref import WeakValueDictionary
 
 from rustray import serialization
 from rustray.client.borrowing import Sharing
@@ -29,6 +30,7 @@ from rustray.client.records import (
     VALUE,
     WAITING,
     WITHDRAWN,
+    ConcurrencyLimit,
     Entry,
     Place,
     RetryOn,
@@ -111,6 +113,14 @@ class Tasks:
         self._retract_next: list[bytes] = []
         self.children: dict[tuple[int, int], set[Task]] = {}
         """Unfinished tasks that tasks of this worker have submitted, by lease and number of the submitting task."""
+        self._limits: WeakValueDictionary[tuple[int, int], ConcurrencyLimit] = WeakValueDictionary()
+
+    def limit_of(self, function: object, count: int | None) -> ConcurrencyLimit | None:
+        """Return the limit that all tasks of `function` with `max_concurrency=count` share."""
+        if count is None:
+            return None
+        with self._objects.lock:
+            return self._limits.setdefault((id(function), count), ConcurrencyLimit(function, count))
 
     def submit(
         self,
@@ -123,6 +133,8 @@ class Tasks:
         retry_exceptions: RetryOn,
         signature: Callable[..., object],
         output: Sink | None = None,
+        timeout: float | None = None,
+        limit: ConcurrencyLimit | None = None,
     ) -> Any:
         """Submit a task. Return a reference, a list of references, None, or a generator, depending on `returns`.
 
@@ -136,15 +148,17 @@ class Tasks:
             self._visit()
         if type(returns) is Streamed:
             self._prepare_stream(returns)
-        task = Task(number, target, method, returns, retries, retry_exceptions, present.number, output)
+        task = Task(
+            number, target, method, returns, retries, retry_exceptions, present.number, output, timeout, limit
+        )
         if args and not kwargs and (size := plain_size(args)) >= 0:
             task.args = Plain(args)  # type: ignore[arg-type]  # `plain_size` has checked the types
             task.weight += size
         elif args or kwargs:
             task.args, task.deps, task.pins, size = self.arguments.pack(args, kwargs, signature, target.name)
             task.weight += size
-            if task.deps:
-                task.state = WAITING
+        if waits := task.deps or limit:
+            task.state = WAITING
         prefix = self._link.id_prefix
         if returns == 1:
             entry = Entry(prefix + (number << 16).to_bytes(10, "big"), True, task, 1)
@@ -166,7 +180,7 @@ class Tasks:
             task.parent = parent.channel.lease, parent.number
             with objects.lock:
                 self.children.setdefault(task.parent, set()).add(task)
-        if task.deps:
+        if waits:
             self.arguments.enqueue_when_ready(task)
         else:
             target.enqueue(task)
@@ -182,7 +196,7 @@ class Tasks:
             task.move(FINISHED)
             self.finished += not task.target.is_internal
             self._objects.settle_value(task.entries[0], outcome)
-            if task.pins or task.parent:
+            if task.pins or task.parent or task.limit:
                 self._finish(task, False)
         elif isinstance(outcome, Unstarted):
             self._wait_for_lost(task, outcome.argument)
@@ -230,6 +244,7 @@ class Tasks:
             self.fail(task, cancelled(task))
             return
         task.move(WAITING)
+        self.arguments.release(task)  # a task of the same function may have to compute the argument
         for _position, entry in task.deps:
             if entry.id == oid and entry.state == BLOCK and not entry.owned and not entry.reading:
                 self._objects.await_again(entry)
@@ -274,14 +289,11 @@ class Tasks:
         if task.pins:
             pins, task.pins = task.pins, ()
             self._objects.unpin(pins)
+        self.arguments.release(task)
 
     def _retry_on(self, task: Task, error: bytes) -> bool:
         """Retry a task if its option `retry_exceptions` includes this error. Return whether it is retried."""
-        wanted = task.retry_exceptions
-        if not wanted or task.retries == 0 or task.cancelled:
-            return False
-        cause = error_packing.user_exception(error)
-        if cause is None or isinstance(wanted, tuple) and not isinstance(cause, wanted):
+        if task.retries == 0 or not is_retried_on(task, error):
             return False
         if task.retries > 0:
             task.retries -= 1
@@ -439,6 +451,13 @@ class Tasks:
                     self.fail(task, cancelled(task))
 
 
+def is_retried_on(task: Task, error: bytes) -> bool:
+    """Return whether the option `retry_exceptions` of a task includes this error."""
+    wanted = task.retry_exceptions
+    cause = error_packing.user_exception(error) if wanted and not task.cancelled else None
+    return cause is not None and (not isinstance(wanted, tuple) or isinstance(cause, wanted))
+
+
 def results_of(outcome: Outcome) -> Sequence[Result]:
     if isinstance(outcome, Several):
         return outcome.results
@@ -528,7 +547,8 @@ class Arguments:
     def enqueue_when_ready(self, task: Task) -> None:
         """Pass a WAITING task to its target when all its arguments are ready. It fails if one of them is an error."""
         objects = self._objects
-        entries = [] if self._is_awaited_by_backend(task) else [entry for _position, entry in task.deps]
+        is_awaited = task.limit is None and self._is_awaited_by_backend(task)
+        entries = [] if is_awaited else [entry for _position, entry in task.deps]
         objects.want(entry for entry in entries if entry.state == PENDING)
 
         def on_ready() -> None:
@@ -552,6 +572,16 @@ class Arguments:
             else:
                 self.waiting[task.number] = task
 
+    def release(self, task: Task) -> None:
+        """Let the next task of the same `ConcurrencyLimit` run. The caller has the lock."""
+        if (limit := task.limit) is not None:
+            limit.admitted.discard(task)
+            limit.waiting.pop(task, None)
+            if limit.waiting and len(limit.admitted) < limit.count:
+                following, _ = limit.waiting.popitem(last=False)
+                limit.admitted.add(following)
+                self._on_ready(following)
+
     def _on_ready(self, task: Task) -> None:
         # A task that fails may make the next one ready, and so on. A loop handles long chains without recursion.
         self._ready.append(task)
@@ -574,10 +604,15 @@ class Arguments:
             _enqueue(task)
 
     def _end_wait(self, task: Task) -> bool:
-        """Let the task fail if one of its arguments is an error. Otherwise it is QUEUED, and the result is True."""
+        """Let the task fail if one of its arguments is an error. Return whether it is QUEUED now."""
         if (error := failed_argument(task.deps)) is not None:
             self._fail(task, error)
             return False
+        if (limit := task.limit) is not None and task not in limit.admitted:
+            if len(limit.admitted) >= limit.count:
+                limit.waiting[task], self.waiting[task.number] = None, task
+                return False
+            limit.admitted.add(task)
         task.move(QUEUED)
         return True
 

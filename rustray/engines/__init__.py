@@ -71,6 +71,12 @@ class Engine(Protocol):
 
     def cancel(self, job: Job, force: bool, recursive: bool) -> None: ...
 
+    def this_node(self) -> str:
+        """Return the name of this worker's machine for `run_on`, or "" if the engine cannot kill workers."""
+
+    def run_on(self, node: str, function: Callable[..., object], *args: object) -> Native:
+        """Call a function on a machine, without resources. Return the reference to its result."""
+
     def put(self, value: object) -> Native: ...
 
     def get(self, ref: Native) -> object:

@@ -43,6 +43,7 @@ class EngineBackend:
     def __init__(self, engine: Engine, info: dict[str, Any]) -> None:
         self.engine = engine
         self._info = info
+        self._listens = False
         self._functions: WeakValueDictionary[bytes, EngineFunction] = WeakValueDictionary()
         self._activity = Activity(
             lambda: {node["name"]: node["usage"] for node in engine.nodes() if node["alive"]}, self.functions
@@ -60,7 +61,7 @@ class EngineBackend:
 
     def attach(self, session: Session) -> None:
         self._session = session
-        self.calls = Calls(session, self.engine, self.store, self._activity, self.when_done)
+        self.calls = Calls(session, self.engine, self.store, self._activity, self.when_done, self._listen)
         # The ids of objects must be unique in the cluster.
         client = ClientNumber(random.SystemRandom().randrange(1, 1 << 47))
         session.link.welcome(client_node.Welcome(client, cast(SessionInfo, {"driver": 0, **self._info})))
@@ -125,7 +126,9 @@ class EngineBackend:
         self._work.put(lambda: self.engine.when_done(ref, lambda outcome: self.do(partial(call, outcome))))
 
     def _listen(self) -> None:
-        self.engine.listen(lambda events: self.do(partial(self.calls.on_events, events)))
+        if not self._listens:
+            self._listens = True
+            self.engine.listen(lambda events: self.do(partial(self.calls.on_events, events)))
 
     def _run(self) -> None:
         while (work := self._work.get()) is not None:
@@ -148,8 +151,7 @@ class EngineBackend:
             raise unsupported(self.engine, "A generator as a task")
         if stream.ahead:
             raise unsupported(self.engine, "The option _generator_backpressure_num_objects")
-        if self.engine.event_address is None:
-            self._listen()
+        self._listen()
 
     def awaits_arguments(self, task: Task) -> bool:
         """The engine can wait for the results of its own tasks. Dask cannot wait for the result of an actor's call."""
@@ -282,6 +284,7 @@ class EngineBackend:
             self._session.tasks.on_freed(self._freed.popleft())
         with self._session.objects.lock:
             self.calls.finish_overdue()
+            self.calls.check_time_limits(now)
             for function in self.functions():
                 function.send_queue()
 

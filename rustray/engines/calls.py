@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import math
+import signal
 import time
 from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import islice
 
 from rustray.client.actors import KeepAlive
 from rustray.client.functions import Code, Method, call_name
-from rustray.client.losses import cancelled
+from rustray.client.losses import KILLED, cancelled, overdue
 from rustray.client.records import (
     QUEUED,
     SENT,
@@ -27,6 +29,7 @@ from rustray.engines.activity import Activity
 from rustray.engines.channel import EngineChannel
 from rustray.engines.objects import EngineStore
 from rustray.engines.records import (
+    Event,
     Events,
     Hosted,
     Job,
@@ -37,12 +40,15 @@ from rustray.engines.records import (
     Request,
     Sources,
     Status,
+    Timed,
     Yielded,
 )
 from rustray.errors import ActorDiedError, UnsupportedError, WorkerCrashedError, error_packing
 from rustray.model.ids import NO_CLIENT, is_internal_code
-from rustray.wire.messages.specs import ClassSpec, Description, HandleSpec
-from rustray.wire.messages.tasks import Call, Failure, InStore, Printed
+from rustray.system.programs import family_of, send_signal
+from rustray.wire.clock_file import GRACE_S, read_deadline, request_stack
+from rustray.wire.messages.specs import ClassSpec, Description, HandleSpec, Position
+from rustray.wire.messages.tasks import Call, Failure, InStore, Printed, TaskAnswer
 
 EVENTS_S = 2.0
 """Seconds to wait for the events of a finished task that have not arrived yet."""
@@ -68,10 +74,11 @@ class Submission:
     received: int = 0  # the number of messages with events that have arrived
     status: Status | None = None  # if it has arrived before the events
     due: float = 0.0  # the time until which `status` waits for the events
+    timed: Timed | None = None
 
 
 class Calls:
-    """The submissions of one session that have no result yet. `when_done` is the method of `EngineBackend`."""
+    """The submissions of one session that have no result yet. `when_done` and `listen` belong to `EngineBackend`."""
 
     def __init__(
         self,
@@ -80,7 +87,10 @@ class Calls:
         store: EngineStore,
         activity: Activity,
         when_done: Callable[[Native, Callable[[object], object]], None],
+        listen: Callable[[], None],
     ) -> None:
+        self._listen = listen
+        self._checks: dict[Submission, float] = {}  # when to look whether each one has ignored its time limit
         self.session = session
         self.engine = engine
         self.store = store
@@ -100,6 +110,8 @@ class Calls:
 
     def request(self, name: str, call: Call, entries: Sequence[Entry]) -> Request:
         """Return the request for a call that refers to `entries`."""
+        if call.timeout:
+            self._listen()
         session, origin = self.session, Origin(self.engine.event_address, call.number)
         parent = session.hooks.running()
         if origin.address is None and parent is not None and isinstance(parent.channel, EngineChannel):
@@ -133,6 +145,8 @@ class Calls:
         self._when_done(batch[0].job.status, on_outcomes)
 
     def on_outcome(self, submission: Submission, outcome: object) -> None:
+        if self.open.get(submission.task.number) is not submission:
+            return  # it has not stopped at its time limit
         if isinstance(outcome, BaseException):
             self._on_lost(submission, outcome)
             return
@@ -188,7 +202,37 @@ class Calls:
         number = submission.task.number
         del self.open[number], submission.target.sent[number]
         submission.target.begun.pop(number, None)
+        self._checks.pop(submission, None)
         return not submission.task.ended
+
+    # -- tasks that do not stop at their time limits ---------------------------------------------------
+
+    def check_time_limits(self, now: float) -> None:
+        for submission in [one for one, due in self._checks.items() if now > due]:
+            assert submission.timed is not None
+            self._checks[submission] = math.inf
+            task = self.session.client, submission.task.number
+            check = self.engine.run_on(submission.timed.node, _check_time_limit, submission.timed.path, task)
+            self._when_done(check, partial(self._on_checked, submission))
+
+    def _on_checked(self, submission: Submission, outcome: object) -> None:
+        if submission in self._checks and isinstance(outcome, Position):
+            self._give_up(submission, outcome)
+        elif submission in self._checks:
+            self._checks[submission] = time.monotonic() + (outcome if isinstance(outcome, float) else GRACE_S)
+
+    def _give_up(self, submission: Submission, position: Position) -> None:
+        task, target, kills = submission.task, submission.target, submission.timed is not None
+        self.engine.cancel(submission.job, not task.target.is_actor, True)
+        if kills and isinstance(target, EngineActor):
+            target.kill(no_restart=False)
+        if self._close(submission):
+            consequence = (
+                KILLED if kills else f"{self.engine.name} cannot stop it, so it may still be running. "
+            )
+            answer = TaskAnswer(task.number, overdue(task, position, consequence))
+            self.session.tasks.take_answer(task, answer, self.session.client)
+            target.dispatch()
 
     # -- events: output and the values of generators ---------------------------------------------------
 
@@ -201,6 +245,12 @@ class Calls:
         if submission.status is None:
             submission.target.begun.setdefault(message.origin.number, time.monotonic())
             submission.target.on_run(None)
+            for event in message.events:
+                if isinstance(event, Timed):
+                    submission.timed = event
+                    self._checks[submission] = time.monotonic() + (submission.task.timeout or 0.0) + GRACE_S
+                elif isinstance(event, Position):
+                    self._give_up(submission, event)
         elif submission.received >= submission.status.sent:
             self._finish(submission)
 
@@ -209,13 +259,28 @@ class Calls:
         for submission in [one for one in self._early if time.monotonic() > one.due]:
             self._finish(submission)
 
-    def _take_events(self, task: Task | None, events: Sequence[Printed | Yielded]) -> None:
+    def _take_events(self, task: Task | None, events: Sequence[Event]) -> None:
         for event in events:
             if isinstance(event, Printed):
                 self.session.output.take(task, event.kind, event.text, event.pid)
-            elif task is not None and not task.ended:
+            elif isinstance(event, Yielded) and task is not None and not task.ended:
                 self.store.add_sources(event.sources)
                 self.session.tasks.take_item(task, event.item, self.session.client)
+
+
+def _check_time_limit(path: str, task: tuple[int, int]) -> Position | float:
+    """Runs on the machine of a task. Kill its programs if it is overdue. Otherwise return the seconds until then."""
+    reading = read_deadline(path)
+    if reading is None:
+        return GRACE_S
+    deadline, left = reading
+    if left > 0 or (deadline.client, deadline.number) != task:
+        return left if 0 < left < math.inf else GRACE_S
+    frames = request_stack(path, deadline.pid, deadline.thread)
+    if (read_deadline(path) or (None,))[0] != deadline:
+        return GRACE_S
+    send_signal(family_of(deadline.pid), signal.SIGKILL)
+    return deadline.position(frames)
 
 
 class EngineTarget:
@@ -295,7 +360,7 @@ class EngineFunction(EngineTarget):
 
     def enqueue(self, task: Task) -> None:
         with self._session.reactor.shield, self._session.objects.lock:
-            if task.returns != 1 or task.pins or self.code.refs or self.waiting < SENT_ALONE:
+            if task.returns != 1 or task.pins or task.timeout or self.code.refs or self.waiting < SENT_ALONE:
                 self.submit(task)
                 return
             self.queue[task.number] = task

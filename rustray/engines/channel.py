@@ -15,7 +15,7 @@ from concurrent.futures import Future
 from rustray.client.records import Entry
 from rustray.engines import Engine
 from rustray.engines.objects import EngineStore
-from rustray.engines.records import Events, Request, Source, Status, Yielded
+from rustray.engines.records import Event, Events, Request, Source, Status, Yielded
 from rustray.wire.messages.tasks import InStore, Printed, Streamed, StreamItem, TaskAnswer
 
 SEND_ITEMS_EVERY_S = 0.01
@@ -35,7 +35,7 @@ class EngineChannel:
         self.thread = 0  # the thread of a task; 0 for actors
         self.status: Future[Status] = Future()
         self._lock = threading.Lock()
-        self._events: list[Printed | Yielded] = []
+        self._events: list[Event] = []
         self._sources: dict[bytes, Source] = {}  # of the references in the next result
         self._began = time.time()
         self._sent_at = time.monotonic()
@@ -62,6 +62,11 @@ class EngineChannel:
         self._sources = {}
         if time.monotonic() - self._sent_at > SEND_ITEMS_EVERY_S:
             self.send_events()
+
+    def send_now(self, event: Event) -> None:
+        with self._lock:
+            self._events.append(event)
+        self.send_events()
 
     def send_events(self) -> None:
         with self._lock:  # held while sending, so that the messages keep their order

@@ -242,6 +242,12 @@ class DaskEngine:
         if isinstance(job.status, _Ref):
             self._client.cancel([job.status.future], force=True)
 
+    def this_node(self) -> str:
+        return ""
+
+    def run_on(self, node: str, function: Callable[..., object], *args: object) -> Native:
+        raise unsupported(self, "Killing a worker")
+
     # -- actors ----------------------------------------------------------------------------------------
 
     def create(self, actor: bytes, spec: ActorSpec, payload: Request) -> tuple[Native, Native]:

@@ -21,6 +21,7 @@ import cloudpickle
 import psutil
 import ray
 from ray import exceptions as ray_errors
+from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rustray import errors
 from rustray.engines import installed, package_files, unsupported
@@ -206,6 +207,13 @@ class RayEngine:
 
     def cancel(self, job: Job, force: bool, recursive: bool) -> None:
         ray.cancel(job.status, force=force, recursive=recursive)
+
+    def this_node(self) -> str:
+        return str(ray.get_runtime_context().get_node_id())
+
+    def run_on(self, node: str, function: Callable[..., object], *args: object) -> Native:
+        strategy = NodeAffinitySchedulingStrategy(node, soft=False)
+        return ray.remote(function).options(num_cpus=0, scheduling_strategy=strategy).remote(*args)
 
     # -- actors ----------------------------------------------------------------------------------------
 

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from rustray.model.ids import ClientNumber
+from rustray.wire.messages.specs import Position
 from rustray.wire.messages.tasks import Call, Printed, Result, StreamItem, TaskAnswer
 
 Native = Any
@@ -92,11 +93,23 @@ class Yielded:
 
 
 @dataclass(frozen=True)
+class Timed:
+    """A task with a time limit begins. `path` is the `wire.clock_file` of its worker on the machine `node`."""
+
+    node: str
+    path: str
+
+
+Event = Printed | Yielded | Timed | Position
+"""A `Position` reports that the task does not stop at its time limit."""
+
+
+@dataclass(frozen=True)
 class Events:
     """What a running task has sent. The first message may have no events. It shows that the task is running."""
 
     origin: Origin
-    events: Sequence[Printed | Yielded]
+    events: Sequence[Event]
 
 
 @dataclass(frozen=True)
@@ -105,7 +118,7 @@ class Status:
 
     answer: TaskAnswer
     sources: Sources
-    events: Sequence[Printed | Yielded]
+    events: Sequence[Event]
     sent: int
     began: float  # in seconds since the epoch
     seconds: float

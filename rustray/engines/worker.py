@@ -5,6 +5,7 @@ from __future__ import annotations
 import builtins
 import itertools
 import os
+import tempfile
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -19,18 +20,21 @@ from rustray.console.output import Output
 from rustray.engines import Engine
 from rustray.engines.backend import EngineBackend
 from rustray.engines.channel import EngineChannel
-from rustray.engines.records import Native, Promised, Request, Status
+from rustray.engines.records import Native, Promised, Request, Status, Timed
 from rustray.errors import ActorDiedError, error_packing
 from rustray.serialization.hooks import opened_files
+from rustray.system.processes import has_proc
+from rustray.wire.clock_file import ClockFile
 from rustray.wire.messages.client_node import ActorConstructed, ActorFailed
 from rustray.wire.messages.queries import ReadLine
-from rustray.wire.messages.specs import ActorSpec
+from rustray.wire.messages.specs import ActorSpec, Position
 from rustray.wire.messages.tasks import Failure, InStore, TaskAnswer
 from rustray.worker.actor import ActorHost
 from rustray.worker.channel import IDLE_SHARE, running
 from rustray.worker.executor import Executor, Exit, Find
 from rustray.worker.interruption import Interruption
 from rustray.worker.output import TaskOutput
+from rustray.worker.time_limits import Clocks
 
 
 class EngineWorker:
@@ -50,7 +54,9 @@ class EngineWorker:
         self._backend = EngineBackend(engine, info)
         session = self.session = Session(self._backend, Output(self.output.forward), hooks)
         self.interruption: Interruption = Interruption(threading.RLock(), session.objects.lock)
-        self.executor = Executor(session, self.interruption, self.output)
+        self._clocks = Clocks(self.interruption, _open_clock_file, self._on_stuck)
+        hooks.clock = self._clocks.of
+        self.executor = Executor(session, self.interruption, self.output, clocks=self._clocks)
         session.on_tick.append(self._tick)
         set_current(session)
         session.start(0.0)
@@ -58,7 +64,15 @@ class EngineWorker:
         # Without this, input() would read the standard input of the worker, which is closed or empty.
         builtins.input = lambda prompt="": session.requests.ask_driver(None, ReadLine(str(prompt), ""))
 
+    def _on_stuck(self, task: Running, position: Position) -> None:
+        """Without a process that could kill this worker, the task fails while its thread continues."""
+        if not self.engine.this_node() and isinstance(channel := task.channel, EngineChannel):
+            channel.send_now(position)
+            self.engine.release(channel.thread, ())
+
     def _tick(self) -> None:
+        self.interruption.tick()
+        self._clocks.tick()
         self.output.tick(time.monotonic())
         for channel in list(self._channels.values()):
             channel.send_events()
@@ -86,6 +100,8 @@ class EngineWorker:
         self._backend.store.add_sources(request.sources)
         channel = EngineChannel(self.engine, self._backend.store, next(self._leases), request)
         self._channels[channel.lease] = channel
+        if request.call.timeout and (node := self.engine.this_node()):
+            channel.send_now(Timed(node, self._clocks.file.path))
         return channel
 
     def close(self, channel: EngineChannel) -> Status:
@@ -115,6 +131,8 @@ class EngineWorker:
         task = Running(channel, request.call.number, request.name)
         if is_alone:
             self.interruption.current = task
+            if request.call.timeout:
+                self.interruption.install(accepts_others=True)
         try:
             channel.answer(*self.executor.run(channel, request.call, task, find))
         except Exit as end:
@@ -122,6 +140,14 @@ class EngineWorker:
             if end.answer is None:
                 raise
             channel.answer(end.answer, 0.0)
+
+
+def _open_clock_file() -> ClockFile:
+    fd, path = tempfile.mkstemp(prefix="rustray-clock-")
+    if has_proc():  # the file then ends with this process
+        os.unlink(path)
+        path = f"/proc/{os.getpid()}/fd/{fd}"
+    return ClockFile(fd, path)
 
 
 class _NoLog:
@@ -252,7 +278,7 @@ class HostedActor:
             error = error_packing.pack_system_error(ActorDiedError(text, actor_id=self.id), self.failure)
             channel.answer(TaskAnswer(request.call.number, Failure(error)), 0.0)
         elif not host.take(channel, [request.call]):
-            worker.run(channel, request, host.find, is_alone=False)
+            worker.run(channel, request, host.find, worker.engine.runs_one_task)
         return channel
 
     def finish(self, channel: EngineChannel, returns: int) -> list[object]:

@@ -7,8 +7,9 @@ data in attributes. So pickle can send the complete error to other processes.
 from __future__ import annotations
 
 import signal
+from collections.abc import Sequence
 
-from rustray.errors.task_error import RustRayError, TaskError
+from rustray.errors.task_error import Frame, RustRayError, TaskError
 
 __all__ = [
     "ActorAlreadyExistsError",
@@ -40,6 +41,7 @@ __all__ = [
     "SessionError",
     "TaskCancelledError",
     "TaskError",
+    "TaskTimeoutError",
     "TooManyOpenFilesError",
     "UnsupportedError",
     "VersionGoneError",
@@ -63,11 +65,31 @@ class TaskCancelledError(RustRayError):
         return cls(message, task_id=task_id)
 
 
+class TaskTimeoutError(RustRayError, TimeoutError):
+    """The task has run for longer than its option `timeout` allows.
+
+    Attributes
+    ----------
+    timeout: the limit in seconds.
+    frames: where the task stood, as (file, line, function). The outermost frame comes first.
+    summary: such as "timed out after 10 min, at solver.py:88 in step()".
+    element: in a map, the index of the element that was running. Otherwise None.
+    """
+
+    timeout = 0.0
+    frames: Sequence[Frame] = ()
+    summary = "timed out"
+    element: int | None = None
+
+
 class WorkerCrashedError(RustRayError):
     """The worker process ended while it was running the task.
 
     `exit_code` is the exit status, or the negative number of the signal, as in `subprocess`. None if it is unknown.
+    `element` is described at `TaskTimeoutError`. It is None if it is unknown.
     """
+
+    element: int | None = None
 
     def __init__(self, message: str, *, exit_code: int | None = None) -> None:
         super().__init__(message)
@@ -80,6 +102,8 @@ class WorkerExitedError(WorkerCrashedError):
 
 class OutOfMemoryError(RustRayError):
     """The task was killed because memory was full. It does not fit alone, or it has `max_retries=0`."""
+
+    element: int | None = None  # see `TaskTimeoutError`
 
 
 class ActorError(RustRayError):

@@ -17,7 +17,7 @@ import pickle
 from io import BytesIO
 from typing import NamedTuple
 
-from rustray.errors import ObjectLostError, OwnerDiedError, TaskCancelledError
+from rustray.errors import ObjectLostError, OwnerDiedError, TaskCancelledError, TaskTimeoutError
 from rustray.errors.exception_state import ExceptionState, create_exception, read_state
 from rustray.errors.task_error import (
     Caller,
@@ -247,8 +247,10 @@ def _picklable(value: object) -> object:
 
 
 def user_exception(data: bytes) -> BaseException | None:
-    """Return the exception that the user's code raised, or None for an error of RustRay."""
+    """Return the exception that the user's code raised, or its TaskTimeoutError. None for other errors of RustRay."""
     error = unpack_error(data)
+    if type(error) is TaskTimeoutError:
+        return error
     return plain_error(error).cause if isinstance(error, TaskError) else None
 
 

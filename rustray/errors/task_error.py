@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import os
 import types
+from itertools import dropwhile
 from types import TracebackType
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -155,6 +156,29 @@ _FIRST_FRAMES, _LAST_FRAMES = 20, 30  # of a longer stack, only these frames are
 _MAX_CHARACTERS = 100_000  # a message may contain a whole data set
 
 
+class Frame(NamedTuple):
+    """A line of a stack."""
+
+    file: str
+    line: int
+    function: str
+
+
+def is_rustray_file(file: str) -> bool:
+    return file.startswith(_RUSTRAY)
+
+
+def is_standard_file(file: str) -> bool:
+    return file.startswith((_STANDARD_LIBRARY, "<frozen ")) and "-packages" not in file
+
+
+def user_stack(frames: list[Frame]) -> list[Frame]:
+    """Return the frames of a task in the stack of a worker's thread. The outermost frame comes first."""
+    first = next((index for index, frame in enumerate(frames) if is_rustray_file(frame.file)), 0)
+    shown = [frame for frame in frames[first:] if not is_rustray_file(frame.file)]
+    return list(dropwhile(lambda frame: is_standard_file(frame.file), shown))[-_LAST_FRAMES:]
+
+
 def traceback_text(error: BaseException, hide_rustray: bool = False, hide_cause: bool = False) -> str:
     """Return the traceback of `error` and its causes, as Python prints it.
 
@@ -189,10 +213,9 @@ def without_rustray(trace: TracebackType | None) -> TracebackType | None:
     is_called_by_rustray = False
     while trace is not None:
         file = trace.tb_frame.f_code.co_filename
-        is_standard = file.startswith((_STANDARD_LIBRARY, "<frozen ")) and "-packages" not in file
-        if file.startswith(_RUSTRAY):
+        if is_rustray_file(file):
             is_called_by_rustray = True
-        elif not (is_called_by_rustray and is_standard):
+        elif not (is_called_by_rustray and is_standard_file(file)):
             is_called_by_rustray = False
             frames.append(trace)
         trace = trace.tb_next

@@ -177,6 +177,9 @@ class DriverSession:
                 options.max_retries,
                 options.retry_exceptions,
                 _no_signature,
+                None,
+                options.timeout,
+                self._session.tasks.limit_of(self._functions[digest], options.max_concurrency),
             )
         )
 

@@ -88,6 +88,14 @@ def amount(name: str, value: object) -> float:
     return value
 
 
+def seconds(name: str, value: object) -> float | None:
+    """Check a time limit. Infinity means None."""
+    value = plain(value)
+    if not is_number(value) or not value > 0:
+        raise refused(name, value, "a number of seconds > 0, or None for no limit")
+    return float(value) if value < MAX_AMOUNT else None
+
+
 def gpus(name: str, value: object) -> float:
     """Check a number of GPUs: a fraction of one GPU, or a whole number."""
     number = amount(name, value)

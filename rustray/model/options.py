@@ -193,6 +193,8 @@ class TaskOptions(_PlacementOptions):
     preemptible: whether the task may be suspended, and whether quick tasks may share its CPUs.
     _generator_backpressure_num_objects: a generator waits while it has this many untaken values. -1 means no limit.
     replicas: the number of nodes that keep a large result.
+    timeout: the limit of each task's running time, in seconds.
+    max_concurrency: how many tasks of the function from one process may run at once.
     cache: whether results are saved on disk and used again: see docs/cache.md.
     """
 
@@ -205,6 +207,8 @@ class TaskOptions(_PlacementOptions):
     preemptible: bool = _option(True, check.flag)
     _generator_backpressure_num_objects: int | None = _option(None, check.values_ahead)
     replicas: int = _option(1, check.count(least=1))
+    timeout: float | None = _option(None, check.seconds)
+    max_concurrency: int | None = _option(None, check.count(least=1))
     cache: bool = _option(False, check.flag)
 
 
@@ -258,6 +262,7 @@ class MethodOptions(_Options):
     max_task_retries: int | None = _option(None, check.count(least=-1))
     retry_exceptions: bool | tuple[type[BaseException], ...] | None = _option(None, check.exceptions)
     name: str | None = _option(None, check.text)
+    timeout: float | None = _option(None, check.seconds)
 
 
 QOS: dict[str, dict[str, Any]] = {

@@ -29,6 +29,7 @@ from rustray.node.neighbours import Neighbours
 from rustray.node.object_store import StoreService, default_spill_folder
 from rustray.node.relays import Relays
 from rustray.node.spawner import Spawner
+from rustray.node.time_limits import TimeLimits
 from rustray.node.worker_pool import WorkerLogs, WorkerPool
 from rustray.system.limits import can_open_files
 from rustray.wire.boundary import ErrorBoundary
@@ -101,6 +102,7 @@ class NodeAgent:
         messages = self.messages = ClientMessages(loop, name, folder, clients, store, self.outage, head)
         logs = WorkerLogs(os.path.join(folder, "logs"))
         pool = self.pool = WorkerPool(spawner, clients, messages.add_worker, logs, keep=max(2, cpus))
+        self.time_limits = TimeLimits(clients, pool)
         self.task_metrics = MetricsCollector(pool)
         self.queries = NodeQueries(clients, pool, store, self.named_objects, self.durable.refresh, head)
 
@@ -329,7 +331,7 @@ class NodeAgent:
             if lease in self.leases.here:
                 relay = worker.relays.get(lease)
                 self.leases.close(lease)
-                message = client_node.LeaseLost(lease, kind, text)
+                message = client_node.LeaseLost(lease, kind, text, worker.position)
                 if relay is not None:
                     self.relays.end(relay, message)
                 elif client:
@@ -359,6 +361,7 @@ class NodeAgent:
             if not self._waiting:
                 self.on_delayed("")
         self.pool.tick(time.monotonic())
+        self.time_limits.tick()
         self.relays.tick()
         self.neighbours.tick()
         self.pool.logs.limit([worker.log for worker in self.pool.workers.values()])

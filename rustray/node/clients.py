@@ -17,7 +17,7 @@ from rustray.wire.frames import SHORTAGE_PAUSE_S, Connection, ConnectionClosed, 
 from rustray.wire.messages import Message
 from rustray.wire.messages.client_node import ActorDead, SessionEnded, ToClient
 from rustray.wire.messages.directions import NodeToClient
-from rustray.wire.messages.specs import JobSpec
+from rustray.wire.messages.specs import JobSpec, Position
 
 log = logging.getLogger(__name__)
 
@@ -46,6 +46,7 @@ class WorkerProcess:
     client: ClientNumber
     setting: Setting
     log: str  # path
+    clock: str = ""  # the path of its `wire.clock_file`, which may not exist
     pid: int = 0  # 0 while there is no process
     leases: dict[LeaseNumber, ClientNumber] = field(
         default_factory=dict
@@ -57,6 +58,8 @@ class WorkerProcess:
     is_internal: bool = False  # it hosts an actor of RustRay itself, which the metrics leave out
     blocked: bool = False  # its task waits for other tasks
     suspended: bool = False
+    suspended_at: float = 0.0
+    position: Position | None = None  # of its task when it ended, if the task had a clock
     used: bool = False  # it had a lease or an actor, so code of the user may have run
     actor_end: str = ""  # why its actor has ended itself
     # (kind, text) if the node has ended the worker. The text completes the sentence "the worker ...".

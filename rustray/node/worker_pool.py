@@ -28,6 +28,7 @@ from rustray.node.zygote import JOB_VARIABLE
 from rustray.system.children import signal_group
 from rustray.system.files import write_private
 from rustray.system.processes import private_memory
+from rustray.wire.clock_file import add_suspension, clock_path, read_deadline
 from rustray.wire.messages.client_node import RetireWorker, Terminate
 from rustray.wire.messages.node_head import JobInfo
 from rustray.wire.messages.node_zygote import Fork
@@ -100,7 +101,8 @@ class WorkerPool:
     def start(self, setting: Setting, job: JobInfo) -> WorkerProcess:
         """Start a worker. It can receive tasks immediately: its sockets keep them until the process reads them."""
         client = self._clients.new_number()
-        worker = WorkerProcess(client, setting, self.logs.path(client))
+        clock = clock_path(os.path.dirname(self.logs.folder), client)
+        worker = WorkerProcess(client, setting, self.logs.path(client), clock)
         ours, theirs = socket.socketpair()
         env = worker_variables(os.environ, job.environment["env"])
         threads = str(setting.threads)
@@ -195,11 +197,14 @@ class WorkerPool:
     # -- signals ---------------------------------------------------------------------------------------
 
     def suspend(self, worker: WorkerProcess) -> None:
-        worker.suspended = True
+        if not worker.suspended:
+            worker.suspended, worker.suspended_at = True, time.monotonic()
         if worker.pid and not worker.exited:
             signal_group(worker.pid, signal.SIGSTOP)
 
     def resume(self, worker: WorkerProcess) -> None:
+        if worker.suspended:
+            add_suspension(worker.clock, time.monotonic() - worker.suspended_at)
         worker.suspended = False
         if worker.pid and not worker.exited:
             signal_group(worker.pid, signal.SIGCONT)
@@ -313,6 +318,9 @@ class WorkerPool:
         worker = self.workers.pop(client, None)
         if worker is not None:
             worker.exited = True
+            if worker.position is None and (reading := read_deadline(worker.clock)) is not None:
+                worker.position = reading[0].position([])
+            _remove(worker.clock)
             idle = self._idle.get(worker.setting)
             if idle and worker in idle:
                 idle.remove(worker)

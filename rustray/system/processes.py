@@ -33,7 +33,7 @@ class Place:
 
 
 @functools.cache
-def _has_proc() -> bool:
+def has_proc() -> bool:
     try:
         open("/proc/self/stat", "rb").close()
     except FileNotFoundError:
@@ -44,7 +44,7 @@ def _has_proc() -> bool:
 @functools.cache
 def this_place() -> Place:
     """Return the place of this process."""
-    if not _has_proc():
+    if not has_proc():
         return Place(_hardware_id() or socket.gethostname(), "")  # the name of a Mac changes with its network
     try:
         with open("/proc/sys/kernel/random/boot_id") as file:
@@ -69,7 +69,7 @@ def create_time(pid: int) -> float | None:
     A later process with the same pid has another number. Unlike `create_time` of psutil, the number stays the same when
     the clock is set.
     """
-    if not _has_proc():
+    if not has_proc():
         import psutil
 
         try:
@@ -146,7 +146,7 @@ def _has_opened_locked_file(pid: int) -> bool:
 
 def private_memory(pid: int) -> int:
     """Return the memory of a process in bytes, or 0 if it is unknown. Only Linux leaves out shared memory."""
-    if not _has_proc():
+    if not has_proc():
         import psutil
 
         with contextlib.suppress(psutil.Error, OSError):
@@ -168,7 +168,7 @@ def proportional_memory(pid: int) -> int:
 
 def descendants(pid: int) -> list[int]:
     """Return the children of a process, their children, and so on."""
-    if not (_has_proc() and os.path.exists("/proc/thread-self/children")):
+    if not (has_proc() and os.path.exists("/proc/thread-self/children")):
         import psutil  # it reads all processes of the machine
 
         with contextlib.suppress(psutil.Error, OSError):
@@ -185,7 +185,7 @@ def descendants(pid: int) -> list[int]:
 
 def own_memory() -> int:
     """Return the memory of this process in bytes, with shared memory. 0 if it is unknown."""
-    if not _has_proc():
+    if not has_proc():
         return private_memory(os.getpid())
     try:
         with open("/proc/self/statm", "rb") as file:

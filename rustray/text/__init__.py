@@ -168,6 +168,8 @@ def _task_text(state: str, facts: Facts) -> str:
             return f"is waiting, because {delayed_text(facts)}"
         case "infeasible":
             return f"cannot start: {infeasible_text(facts['lease'])}"
+        case "queued" if "max_concurrency" in facts:
+            return f"is waiting for earlier tasks, because it has max_concurrency={facts['max_concurrency']}"
         case "queued" if "leases" in facts:
             return f"is {place} for {counted(facts['leases'], 'busy worker')}"
         case "queued":

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import inspect
 import threading
+from collections.abc import Iterator
 from typing import Any, TypeVar
 
 from rustray.actor import ActorExit
@@ -184,16 +185,19 @@ async def _attempt(
         args, kwargs = await _await_thread(reading)
     else:
         args, kwargs = executor.arguments(call, lent)
-    value = find(call)(*args, **kwargs)
-    if inspect.isawaitable(value):
-        value = await value
+    with _time_limit(executor, call, task) if call.timeout else _NO_LIMIT:
+        value = find(call)(*args, **kwargs)
+        if inspect.isawaitable(value):
+            value = await value
     del args, kwargs
     if not inspect.isasyncgen(value):
         return executor.outcome(value, channel, call, task)
     results = executor.results(channel, call, task)
     try:
-        async for item in value:
-            if results.add(item):
+        while True:
+            with _time_limit(executor, call, task) if call.timeout else _NO_LIMIT:
+                item = await anext(value, results)
+            if item is results or results.add(item):
                 break
             while results.must_wait():
                 await asyncio.sleep(CONGESTED_PAUSE_S)
@@ -202,6 +206,27 @@ async def _attempt(
         if not results.packed:
             raise
         return results.with_failure(executor.pack_failure(error, task), {})
+
+
+_NO_LIMIT = contextlib.nullcontext()
+
+
+@contextlib.contextmanager
+def _time_limit(executor: Executor, call: Call, task: Running) -> Iterator[None]:
+    """Do the same as `Clock.run` for a coroutine."""
+    clock, loop, coroutine = executor.clock_of(task, call), asyncio.get_running_loop(), asyncio.current_task()
+    assert coroutine is not None
+    clock.cancel = lambda: loop.call_soon_threadsafe(lambda: clock.frames is not None and coroutine.cancel())
+    error = None
+    clock.start()
+    try:
+        yield
+    except BaseException as raised:
+        error = raised
+        raise
+    finally:
+        clock.stop()
+        clock.check(error)
 
 
 def _on_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:

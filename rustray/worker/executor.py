@@ -13,6 +13,7 @@ import time
 import traceback
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from types import GeneratorType
 from typing import Any, NoReturn
 
@@ -32,6 +33,7 @@ from rustray.errors import (
 from rustray.errors.error_packing import pack_error
 from rustray.model import ids
 from rustray.model.option_checks import type_text
+from rustray.system.programs import START_S
 from rustray.wire.messages.queries import IsMissing
 from rustray.wire.messages.tasks import (
     Call,
@@ -50,6 +52,7 @@ from rustray.worker.interruption import Interruption, WorkerStopped
 from rustray.worker.metrics import RunMetrics
 from rustray.worker.output import TaskOutput
 from rustray.worker.results import Results
+from rustray.worker.time_limits import Clock, Clocks
 
 Find = Callable[[Call], Callable[..., object]]
 """Returns the function or method that a call runs."""
@@ -114,6 +117,7 @@ class Executor:
     forked: True in a child process that a task has forked. It must not send results.
     keeps_resources: True after an actor's constructor. Calls keep their resources while they wait for lost arguments.
     retiring: True after the last call that `max_calls` allows. The process ends when its objects are no longer needed.
+    clocks: None if this process runs no tasks with time limits.
     """
 
     session: Session
@@ -124,6 +128,7 @@ class Executor:
     forked: bool = False
     keeps_resources: bool = False
     retiring: bool = False
+    clocks: Clocks | None = None
 
     def run(self, channel: Submitter, call: Call, task: Running, find: Find) -> tuple[TaskAnswer, float]:
         """Run a task. Return its answer, and its run time in seconds. Raise `Exit` if the task ends this process."""
@@ -139,6 +144,8 @@ class Executor:
         finally:
             if interruption.current is task:
                 interruption.allowed = False
+                if cancelled or interruption.interrupted is task:
+                    interruption.programs.end()
                 interruption.current = interruption.cancelled = None
             running.reset(token)
         return self.end(task, outcome, lent, start, cancelled)
@@ -157,6 +164,8 @@ class Executor:
         if self.forked:
             _exit_child()
         spent = time.perf_counter() - start
+        if spent > START_S and not self.keeps_resources:
+            self.interruption.programs.mark()
         if self.metrics is not None:
             failed = type(outcome) is not bytes and any(
                 isinstance(one, Failure) for one in results_of(outcome)
@@ -180,7 +189,10 @@ class Executor:
                     interruption.allowed = True
                     if interruption.cancelled is not None:  # cancelled while the arguments were read
                         interruption.tick()
-                value = function(*args, **kwargs) if kwargs else function(*args)
+                if call.timeout:
+                    value = self.clock_of(task, call).run(partial(function, *args, **kwargs))
+                else:
+                    value = function(*args, **kwargs) if kwargs else function(*args)
             finally:
                 interruption.allowed = False
                 if "rustray.integrations.matplotlib_backend" in sys.modules and self.output is not None:
@@ -195,6 +207,10 @@ class Executor:
         if call.returns == 1 and type(value) in NUMBERS:
             return pickle.dumps(value, 5)
         return self.outcome(value, channel, call, task)
+
+    def clock_of(self, task: Running, call: Call) -> Clock:
+        assert self.clocks is not None
+        return self.clocks.of(task, call.timeout)
 
     def _after_last_call(self, last: LastCall, channel: Submitter, call: Call, task: Running) -> Outcome:
         if last.error is not None:
@@ -314,7 +330,7 @@ class Executor:
                 while results.must_wait():
                     self.check_not_cancelled(task)
                     time.sleep(CONGESTED_PAUSE_S)  # the background thread sends in the meantime
-                value = next(iterator)
+                value = next(iterator) if task.clock is None else task.clock.run(next, iterator)
             except StopIteration:
                 return
             finally:
@@ -358,7 +374,8 @@ class Executor:
             raise Exit("", code, TaskAnswer(number, Failure(packed)))
         if is_cancellation(error, number):
             return cancellation(name)
-        if isinstance(error, RustRayError) and not error.__traceback__:
+        is_own_timeout = task.clock is not None and error is task.clock.error
+        if isinstance(error, RustRayError) and (is_own_timeout or not error.__traceback__):
             return Failure(error_packing.pack_system_error(error))
         return Failure(
             pack_error(error, name, pid=pid, task_id=ids.make_object_id(task.channel.client, number, 0))

@@ -1,16 +1,19 @@
 """Interrupts the task in the main thread of a worker.
 
-The main thread is interrupted with an exception, but only while the user's code runs. A cancelled task gets a
-KeyboardInterrupt. If the process must end, its task gets a `WorkerStopped`.
+The main thread is interrupted with an exception, but only while the user's code runs. A task that is cancelled or has
+reached its time limit gets a KeyboardInterrupt, and its programs get SIGINT. If the process must end, its task gets a
+`WorkerStopped`.
 """
 
 from __future__ import annotations
 
+import _thread
 import signal
 import threading
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from rustray.client.records import Running
+from rustray.system.programs import Programs
 from rustray.worker.channel import Channel
 
 
@@ -29,8 +32,14 @@ class Interruption:
     cancelled: int | None = None  # the number of the task to interrupt
     interrupted: Running | None = None  # the task that was interrupted last
     stopping: bool = False  # whether to interrupt any task, because the process must end
+    overdue: bool = False  # whether to interrupt the task, because it has reached its time limit
+    programs: Programs = field(default_factory=Programs)
+    _has_signalled: bool = False
+    _accepts_others: bool = False
 
-    def install(self) -> None:
+    def install(self, accepts_others: bool = False) -> None:
+        """With `accepts_others`, a SIGINT from other code raises KeyboardInterrupt. Ray cancels tasks in this way."""
+        self._accepts_others = accepts_others
         signal.signal(signal.SIGINT, self._on_signal)
 
     def cancel(self, channel: Channel, number: int) -> None:
@@ -39,7 +48,21 @@ class Interruption:
             if current is None or current.channel is not channel or current.number != number:
                 return
             self.cancelled = number
-        self._signal_main()
+            self._interrupt()  # with the lock, so that the next task cannot start a program meanwhile
+
+    def time_out(self) -> None:
+        self.overdue = True
+        self._interrupt()
+
+    def _interrupt(self) -> None:
+        programs = self.programs.find()  # first, because the interrupt may end their parents
+        if programs:
+            # `os.system` lets this process ignore SIGINT. The task sees this interrupt when the program has ended.
+            self._has_signalled = True
+            _thread.interrupt_main()
+            self.programs.interrupt(programs)
+        else:
+            self._signal_main()
 
     def stop(self) -> None:
         self.stopping = True
@@ -52,22 +75,33 @@ class Interruption:
 
     def tick(self) -> None:
         """Repeat a signal that arrived while RustRay's own code was running."""
-        if (self.cancelled is not None or self.stopping) and self.allowed:
+        if (self.cancelled is not None or self.stopping or self.overdue) and self.allowed:
             self._signal_main()
 
     def _signal_main(self) -> None:
-        if hasattr(signal, "pthread_kill"):
-            # A signal also ends a blocking call, such as `time.sleep`.
-            signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
+        self._has_signalled = True
+        # A signal also ends a blocking call, such as `time.sleep`.
+        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
 
     def _on_signal(self, _number: int, _frame: object) -> None:
         current, cancelled = self.current, self.cancelled
-        if current is None or not self.allowed or not (self.stopping or cancelled == current.number):
+        is_own, self._has_signalled = self._has_signalled, False
+        if self._accepts_others and not (is_own or self.overdue):
+            self.interrupted = current
+            raise KeyboardInterrupt
+        if (
+            current is None
+            or not self.allowed
+            or not (self.stopping or self.overdue or cancelled == current.number)
+        ):
             return
         if self._own_lock._is_owned():  # type: ignore[attr-defined]
             return  # `tick` repeats the signal
         if self.stopping:
             self.stopping = False  # interrupt only once, so that the task can clean up
             raise WorkerStopped(0)
+        self.overdue = False
+        if cancelled != current.number:
+            raise KeyboardInterrupt("the task has reached its time limit")
         self.cancelled, self.interrupted = None, current
         raise KeyboardInterrupt("the task was cancelled")

@@ -35,6 +35,7 @@ from rustray.runtime_env import set_warning_filters
 from rustray.serialization.hooks import opened_files
 from rustray.system.memory import return_free_memory
 from rustray.system.processes import peak_memory
+from rustray.wire.clock_file import ClockFile, clock_path
 from rustray.wire.frames import Connection
 from rustray.wire.messages import FieldError, Invalid, client_node
 from rustray.wire.messages.specs import ActorSpec
@@ -60,6 +61,7 @@ from rustray.worker.interruption import Interruption
 from rustray.worker.metrics import RunMetrics
 from rustray.worker.output import TaskOutput
 from rustray.worker.process_state import ProcessState
+from rustray.worker.time_limits import Clocks
 
 NO_THREAD = 75
 """Exit status of a worker that could not start its thread and has read nothing from its sockets (EX_TEMPFAIL)."""
@@ -93,6 +95,7 @@ class Worker:
             running=running.get,
             interrupted=lambda: self._interruption.interrupted,
             function_name=self._function_name,
+            clock=lambda task: self._clocks.of(task),
             lend=lambda: self._lending.lend(),
             publish=self._output.publish,
             on_background=self._flush,
@@ -115,10 +118,17 @@ class Worker:
             lambda: awaits_results(session),
         )
         self._metrics = RunMetrics(session.send)
-        self._executor = Executor(session, self._interruption, self._output, self._metrics)
+        self._clocks: Clocks = Clocks(self._interruption, self._open_clock_file)
+        self._executor = Executor(
+            session, self._interruption, self._output, self._metrics, clocks=self._clocks
+        )
         session.on_tick.append(self._tick)
         session.on_end.append(lambda: os._exit(1))  # no process can receive the results
         wait_warnings.attach(session, self._waits_for_tasks, self._interruption.place)
+
+    def _open_clock_file(self) -> ClockFile:
+        path = clock_path(self._session.info["folder"], self._session.client)
+        return ClockFile(os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600), path)
 
     def _waits_for_tasks(self) -> bool:
         """Return whether to warn about long waits. The cell server has its own warnings."""
@@ -338,6 +348,7 @@ class Worker:
     def _tick(self) -> None:
         now = time.monotonic()
         self._interruption.tick()
+        self._clocks.tick()
         self._collect_garbage()
         if self._executor.retiring and not self._is_needed():
             self._on_exit_when_idle()

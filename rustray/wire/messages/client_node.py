@@ -29,6 +29,7 @@ from rustray.wire.messages.specs import (
     JobSpec,
     Location,
     Payload,
+    Position,
     SessionInfo,
     check_error,
 )
@@ -175,6 +176,7 @@ class LeaseLost(NodeToClient):
     lease: LeaseNumber
     kind: str
     reason: str
+    position: Position | None = None
 
 
 class LeasePaused(NodeToClient):
@@ -406,6 +408,13 @@ class ActorConnected(NodeToClient):
 
     actor: Id
     worker: ClientNumber
+
+
+class CallOverdue(NodeToClient):
+    """The actor is killed, because a call of this client does not stop at its time limit."""
+
+    actor: Id
+    position: Position
 
 
 class ActorRestarting(NodeToClient):

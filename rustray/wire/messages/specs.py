@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Annotated, Any, Literal, NamedTuple, NotRequired, TypedDict
 
 from rustray.errors.error_packing import is_packed_error
+from rustray.errors.task_error import Frame
 from rustray.model.ids import ClientNumber, JobNumber, NodeNumber
 from rustray.model.option_checks import MOST_URGENT
 from rustray.model.resources import Match
@@ -37,6 +38,15 @@ class Location(NamedTuple):
     segment: Count
     offset: Count
     size: Count
+
+
+class Position(NamedTuple):
+    """Where the task `number` stood when its time or its worker ended: see `TaskTimeoutError`."""
+
+    number: Count
+    timeout: float
+    element: Count | None
+    frames: list[Frame]
 
 
 class Environment(TypedDict):

@@ -107,6 +107,8 @@ class Call(_Part):
     deps: tuple[Dependency, ...] = ()
     renamed: dict[bytes, bytes] | None = None
     """The new ids of references inside the arguments, if their objects were freed and computed again."""
+    timeout: float = 0.0
+    """The limit of its running time in seconds, or 0."""
 
 
 # -- an answer ---------------------------------------------------------------------------------------------
