@@ -122,13 +122,13 @@ def run(options: argparse.Namespace) -> int:
 def _status(query: queries.Querier, node: Process) -> Row:
     """Return the content for --json."""
     title = registry.cluster_of(node.folder)
-    leadership = query(queries.GetLeader())
+    leader = query(queries.ListHeads())[0]
     sample = (query(queries.ClusterSamples()) or [{}])[-1]  # the list is empty before the first measurement
     token_file = registry.token_file(registry.clusters().get(title, ()))
     return {
         "name": title if registry.is_name(title) else "",
-        "heads": _heads(node.heads, leadership["leader"]),
-        "epoch": leadership["epoch"],
+        "heads": _heads(node.heads, leader["address"]),
+        "epoch": leader["epoch"],
         "nodes": [
             {**{field: row.get(field) for field in NODE_FIELDS}, "alive": row.get("alive", True)}
             for row in query(queries.ListNodes(True))

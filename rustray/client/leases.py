@@ -23,6 +23,7 @@ from rustray.client.records import BLOCKED, CLOSED, OPEN, QUEUED, REVOKED, SENT,
 from rustray.client.task_queue import SchedulingClass, first_of
 from rustray.client.tasks import Tasks
 from rustray.errors import InfeasibleError, error_packing
+from rustray.metrics.functions import Measured
 from rustray.model.ids import ClientNumber, LeaseNumber, NodeNumber, node_of
 from rustray.text import byte_size
 from rustray.wire.frames import Connection
@@ -31,7 +32,6 @@ from rustray.wire.messages.client_node import (
     AddClass,
     ClassesUnused,
     KillWorker,
-    Measured,
     MeasuredRunTimes,
     MemoryLimited,
     ReturnLease,

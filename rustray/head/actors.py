@@ -230,7 +230,7 @@ class ActorRegistry(Part):
                     self._nodes.to_all(node_head.StopActor(actor, "kill", cause))
                 self.after_failure(actor, kill=True)
 
-        self._starts.submit_end(actor, commands.kill_actor(actor, cause, self._wall(), no_restart), killed)
+        self._starts.submit_end(actor, commands.kill_actor(actor, cause, no_restart), killed)
 
     def on_actor_unreferenced(self, message: client_node.ActorUnreferenced, _node: str) -> None:
         """No process has a handle to the actor. It ends after its current calls, unless it is detached."""
@@ -248,7 +248,7 @@ class ActorRegistry(Part):
                 self._nodes.to_node(node, node_head.StopActor(actor, "when_idle"))
 
         cause = "no process has a handle to it"
-        command = commands.actor_failed(actor, record.incarnation, cause, self._wall(), restart=False)
+        command = commands.actor_failed(actor, record.incarnation, cause, restart=False)
         self._starts.submit_end(actor, command, ended)
 
     def fail(
@@ -268,7 +268,7 @@ class ActorRegistry(Part):
 
         if incarnation is None:
             incarnation = record.incarnation
-        command = commands.actor_failed(actor, incarnation, cause, self._wall(), restart)
+        command = commands.actor_failed(actor, incarnation, cause, restart)
         self._starts.submit_end(actor, command, failed)
 
     def after_failure(self, actor: bytes, stop: bool = True, kill: bool = False) -> None:
@@ -344,7 +344,7 @@ class ActorRegistry(Part):
 
     def on_all_joined(self) -> None:
         """All nodes have reported. Start the actors that no node runs, and end the actors whose creator has ended."""
-        members = {node.number for node in self._state.nodes.values() if node.removed is None}
+        members = self._state.member_numbers()
         for record in list(self._state.actors.values()):
             if record.state != records.DEAD and ids.owner_node_of(record.id) not in members:
                 self.on_creator_ended(record)

@@ -97,10 +97,10 @@ def _mark_finished(table: dict[K, V], over: dict[K, None], key: K, maximum: int)
 
 
 @command(upkeep=1 / 8)
-def become_leader(state: ClusterState, head: str, time: float) -> Result:
+def become_leader(state: ClusterState, head: str) -> Result:
     """A head was elected. -> {"epoch": its number, one more than the previous leader's}."""
     state.epoch += 1
-    state.leader, state.leads_since = head, time
+    state.leader = head
     return {"epoch": state.epoch}
 
 
@@ -111,7 +111,6 @@ def add_node(
     address: str,
     total: Mapping[str, int],
     labels: Mapping[str, str],
-    time: float,
     number: NodeNumber = NO_NODE,
 ) -> Result:
     """A node joins. If it has a `number`, it joins again, and its record is updated.
@@ -128,9 +127,7 @@ def add_node(
         raise Refused("node_exists", f"the cluster already has a node {node!r}")
     state.removed_nodes.pop(node, None)
     state.last_node += 1
-    state.nodes[node] = NodeRecord(
-        node, NodeNumber(state.last_node), address, dict(total), dict(labels), time
-    )
+    state.nodes[node] = NodeRecord(node, NodeNumber(state.last_node), address, dict(total), dict(labels))
     return {"number": state.last_node}
 
 
@@ -147,7 +144,7 @@ def remove_node(state: ClusterState, node: str, time: float, cause: str = "") ->
     for actor in [
         each for each in state.actors.values() if each.state == records.ALIVE and each.node == node
     ]:
-        _restart_or_end(state, actor, reason, time)
+        _restart_or_end(state, actor, reason)
         result["restarting" if actor.state == records.RESTARTING else "dead"].append(actor.id)
     result["rescheduling"] = [group.id for group in state.groups.values() if node in group.nodes]
     for group in map(state.groups.__getitem__, result["rescheduling"]):
@@ -215,8 +212,8 @@ def end_job(state: ClusterState, job: JobNumber, time: float, cause: str = "") -
         if actor.job == job and not actor.detached and actor.state != records.DEAD
     ]
     for actor in killed:
-        _end_actor(state, actor, reason, time)
-    _remove_groups_of(state, job, b"", reason, time)
+        _end_actor(state, actor, reason)
+    _remove_groups_of(state, job, b"", reason)
     if not record.detached:
         _finish_job(state, record)
     return {"killed": [actor.id for actor in killed]}
@@ -322,22 +319,22 @@ def actor_alive(
 
 @command(upkeep=1 / 4)
 def actor_failed(
-    state: ClusterState, actor: bytes, incarnation: int, cause: str, time: float, restart: bool = True
+    state: ClusterState, actor: bytes, incarnation: int, cause: str, restart: bool = True
 ) -> Result:
     """The process of this incarnation has ended. The actor restarts if `restart` and its `max_restarts` allow it.
 
     -> {"state": "RESTARTING" or "DEAD", "incarnation": the next or the last one}.
     """
     record = _find_actor(state, actor, records.DEAD, incarnation)
-    _restart_or_end(state, record, cause, time, restart)
+    _restart_or_end(state, record, cause, restart)
     return {"state": record.state, "incarnation": record.incarnation}
 
 
 @command(upkeep=1 / 4)
-def kill_actor(state: ClusterState, actor: bytes, cause: str, time: float, no_restart: bool = True) -> Result:
+def kill_actor(state: ClusterState, actor: bytes, cause: str, no_restart: bool = True) -> Result:
     """Kill the current incarnation. -> the same result as `actor_failed`."""
     record = _find_actor(state, actor, records.DEAD, None)
-    _restart_or_end(state, record, cause, time, not no_restart)
+    _restart_or_end(state, record, cause, not no_restart)
     return {"state": record.state, "incarnation": record.incarnation}
 
 
@@ -355,13 +352,11 @@ def _find_actor(state: ClusterState, actor: bytes, new_state: str, incarnation: 
     return record
 
 
-def _restart_or_end(
-    state: ClusterState, actor: ActorRecord, cause: str, time: float, restart: bool = True
-) -> None:
+def _restart_or_end(state: ClusterState, actor: ActorRecord, cause: str, restart: bool = True) -> None:
     """The process of the actor has ended."""
     may_restart = restart and (actor.max_restarts < 0 or actor.restarts < actor.max_restarts)
     if not may_restart:
-        _end_actor(state, actor, cause, time)
+        _end_actor(state, actor, cause)
         return
     actor.state, actor.cause = records.RESTARTING, cause
     actor.restarts += 1
@@ -369,20 +364,20 @@ def _restart_or_end(
     actor.node, actor.worker, actor.pid = "", NO_CLIENT, 0
 
 
-def _end_actor(state: ClusterState, actor: ActorRecord, cause: str, time: float) -> None:
+def _end_actor(state: ClusterState, actor: ActorRecord, cause: str) -> None:
     """The actor is dead. Its placement groups end, and so does its job if this was the last detached actor."""
-    actor.state, actor.cause, actor.died = records.DEAD, cause, time
+    actor.state, actor.cause = records.DEAD, cause
     actor.node, actor.worker, actor.pid = "", NO_CLIENT, 0
     actor.spec = actor.arguments = b""
     if actor.name:
         del state.names[actor.namespace, actor.name]
-    _remove_groups_of(state, actor.job, actor.id, f"the actor that created it is dead: {cause}", time)
+    _remove_groups_of(state, actor.job, actor.id, f"the actor that created it is dead: {cause}")
     _mark_finished(state.actors, state.dead_actors, actor.id, DEAD_ACTORS_KEPT)
     if actor.detached:
         job = state.jobs[actor.job]
         job.detached -= 1
         if job.end is not None and not job.detached:
-            _remove_groups_of(state, job.id, b"", f"its job {job.id} has ended", time)
+            _remove_groups_of(state, job.id, b"", f"its job {job.id} has ended")
             _finish_job(state, job)
 
 
@@ -396,7 +391,6 @@ def create_group(
     job: JobNumber,
     bundles: Sequence[Mapping[str, int]],
     strategy: str,
-    time: float,
     *,
     selectors: Sequence[Mapping[str, str]] = (),
     actor: bytes = b"",
@@ -434,7 +428,6 @@ def create_group(
         bundles=[dict(bundle) for bundle in bundles],
         selectors=[dict(selector) for selector in selectors],
         detached=detached,
-        created=time,
         nodes=[""] * len(bundles),
     )
     if name:
@@ -455,12 +448,12 @@ def group_placed(state: ClusterState, group: bytes, nodes: Sequence[str]) -> Res
 
 
 @command(upkeep=1 / 4)
-def remove_group(state: ClusterState, group: bytes, cause: str, time: float) -> Result:
+def remove_group(state: ClusterState, group: bytes, cause: str) -> Result:
     """Remove a placement group. -> {"removed": False if it was removed before}."""
     record = _find_group(state, group)
     if record.state == records.REMOVED:
         return {"removed": False}
-    _remove_group(state, record, cause, time)
+    _remove_group(state, record, cause)
     return {"removed": True}
 
 
@@ -471,15 +464,15 @@ def _find_group(state: ClusterState, group: bytes) -> GroupRecord:
     return record
 
 
-def _remove_group(state: ClusterState, group: GroupRecord, cause: str, time: float) -> None:
-    group.state, group.cause, group.removed = records.REMOVED, cause, time
+def _remove_group(state: ClusterState, group: GroupRecord, cause: str) -> None:
+    group.state, group.cause = records.REMOVED, cause
     group.nodes = [""] * len(group.bundles)
     if group.name:
         del state.group_names[group.namespace, group.name]
     _mark_finished(state.groups, state.removed_groups, group.id, REMOVED_GROUPS_KEPT)
 
 
-def _remove_groups_of(state: ClusterState, job: JobNumber, actor: bytes, cause: str, time: float) -> None:
+def _remove_groups_of(state: ClusterState, job: JobNumber, actor: bytes, cause: str) -> None:
     """Remove the groups that an actor created, or with b"" the groups that no actor created. Detached groups stay."""
     for group in list(state.groups.values()):
         if (
@@ -488,7 +481,7 @@ def _remove_groups_of(state: ClusterState, job: JobNumber, actor: bytes, cause: 
             and not group.detached
             and group.state != records.REMOVED
         ):
-            _remove_group(state, group, cause, time)
+            _remove_group(state, group, cause)
             state.groups_removed.append(group.id)
 
 

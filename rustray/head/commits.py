@@ -29,9 +29,9 @@ from rustray.model.rows import HeadRow
 from rustray.scheduler.events import Event
 from rustray.scheduler.status import Status
 from rustray.wire.messages import Message
-from rustray.wire.messages.client_node import ActorArguments, Answer, Ask, CreateActor, ToClient
+from rustray.wire.messages.client_node import ActorArguments, Answer, Ask, CreateActor
 from rustray.wire.messages.directions import Acknowledged, HeadToNode, NodeToClient, Reported
-from rustray.wire.messages.node_head import StartJob
+from rustray.wire.messages.node_head import StartJob, ToClient
 from rustray.wire.messages.specs import NodeSpec
 
 log = logging.getLogger(__name__)

@@ -135,7 +135,7 @@ class NodeMembership(Part):
             if self._expected.pop(name, None) is not None and not self._expected:
                 self._settle()
 
-        command = commands.add_node(name, address, dict(total), labels, self._wall(), number)
+        command = commands.add_node(name, address, dict(total), labels, number)
         self._commits.submit_own(command, added, retry_on=())
 
     def _on_report(self, link: ConnectedNode, report: NodeReport) -> None:
@@ -167,7 +167,7 @@ class NodeMembership(Part):
             self.settled = True
             self._step(events.Recovered())
         if not self._expected:
-            members = {node.number for node in self._state.nodes.values() if node.removed is None}
+            members = self._state.member_numbers()
             for job in list(self._state.jobs.values()):
                 if job.end is None and ids.node_of(job.client) not in members:
                     self._jobs.end(job.id, "the node of its driver was lost")

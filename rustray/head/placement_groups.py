@@ -38,7 +38,7 @@ class PlacementGroups(Part):
             except Exception as error:  # the record of another version
                 log.exception("cannot restore placement group %s", group.id.hex())
                 cause = f"the new leader cannot read its description: {type(error).__name__}: {error}"
-                self._commits.submit(commands.remove_group(group.id, cause, self._wall()))
+                self._commits.submit(commands.remove_group(group.id, cause))
 
     def _add(self, group: records.GroupRecord) -> None:
         self._step(
@@ -72,7 +72,6 @@ class PlacementGroups(Part):
             job,
             [{name: round(amount * UNIT) for name, amount in bundle.items()} for bundle in spec["bundles"]],
             spec["strategy"],
-            self._wall(),
             selectors=spec["selectors"],
             actor=spec["actor"],
             name=spec["name"],
@@ -94,7 +93,7 @@ class PlacementGroups(Part):
             self.release((query.group,))
             answer(None)
 
-        self._commits.submit(commands.remove_group(query.group, "it was removed", self._wall()), removed)
+        self._commits.submit(commands.remove_group(query.group, "it was removed"), removed)
 
     def _find(self, query: FindGroup, answer: Responder) -> None:
         group = self._state.group_named(query.namespace, query.name)

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import itertools
+from collections.abc import Callable
 from dataclasses import asdict, dataclass, field
+
+from msgspec.structs import astuple
 
 from rustray.errors import ActorNotFoundError, OptionError, SessionError
 from rustray.head import commands, records
@@ -16,7 +19,7 @@ from rustray.head.records import Result
 from rustray.metrics.task_events import EventPage
 from rustray.model import ids
 from rustray.model.ids import ClientNumber, is_internal_name
-from rustray.model.rows import GoneNodeRow, HeadRow, LeaderRow, LinkRow, NodeRow, StoreRow, TaskCountRow
+from rustray.model.rows import GoneNodeRow, HeadRow, LinkRow, NodeRow, StoreRow, TaskCountRow
 from rustray.scheduler.fairness import ALLOTMENTS
 from rustray.scheduler.records import visible
 from rustray.wire.messages import Dispatcher, queries
@@ -26,6 +29,14 @@ from rustray.wire.messages.specs import Description, Row
 
 EMBEDDED_HEAD = "head"
 """The name of an embedded head in the answer to `ListLinks`. It has no address."""
+_KV_COMMANDS: dict[type, Callable[..., commands.Command]] = {
+    queries.KvPut: commands.kv_put,
+    queries.KvGet: commands.kv_get,
+    queries.KvDelete: commands.kv_delete,
+    queries.KvExists: commands.kv_exists,
+    queries.KvKeys: commands.kv_keys,
+}
+"""Each command has the fields of its query."""
 
 
 class Queries(Part):
@@ -47,38 +58,14 @@ class Queries(Part):
         self._metrics = metrics
         self.handlers = Dispatcher[[Responder]]()
         on, status = self.handlers.on, self._status
-        on(
-            queries.KvPut,
-            lambda put, answer: self._ask_log(
-                commands.kv_put(put.namespace, put.key, put.value, put.overwrite), answer
-            ),
-        )
-        on(
-            queries.KvGet,
-            lambda query, answer: self._ask_log(commands.kv_get(query.namespace, query.key), answer),
-        )
-        on(
-            queries.KvDelete,
-            lambda query, answer: self._ask_log(commands.kv_delete(query.namespace, query.key), answer),
-        )
-        on(
-            queries.KvExists,
-            lambda query, answer: self._ask_log(commands.kv_exists(query.namespace, query.key), answer),
-        )
-        on(
-            queries.KvKeys,
-            lambda query, answer: self._ask_log(commands.kv_keys(query.namespace, query.key), answer),
-        )
+        for kind in _KV_COMMANDS:
+            on(kind, self._on_kv)
         on(
             queries.GetResources,
             lambda _, answer: answer(queries.ClusterResources(status.total(), status.available())),
         )
         on(queries.ListNodes, lambda query, answer: answer(self.nodes(query.gateways)))
         on(queries.ListGoneNodes, lambda _, answer: answer(self.gone_nodes()))
-        on(
-            queries.GetLeader,
-            lambda _, answer: answer(LeaderRow(leader=self._state.leader, epoch=self._state.epoch)),
-        )
         on(queries.ListHeads, lambda _, answer: answer(self.heads()))
         on(queries.ListLinks, lambda _, answer: answer(self.network()))
         on(queries.ListActors, lambda _, answer: answer(self.actors()))
@@ -99,12 +86,12 @@ class Queries(Part):
             lambda query, answer: answer(metrics.functions.rows(query.histograms)),
         )
         on(queries.ListSeries, lambda _, answer: answer(metrics.custom.rows()))
-        on(queries.ListTaskEvents, lambda query, answer: answer(self.task_events(query.cursor, query.limit)))
+        on(queries.ListTaskEvents, lambda query, answer: answer(self.task_events(query.cursor)))
 
     def on_ask(self, ask: Ask, _node: str) -> None:
         self.handlers(ask.query, Responder(self._nodes, ask.client, ask.request))
 
-    def _ask_log(self, command: commands.Command, answer: Responder) -> None:
+    def _on_kv(self, query: queries.KvQuery[object], answer: Responder) -> None:
         """Answer with the only value of the command's result. Reads use the log too, so they see all earlier writes."""
 
         def done(result: Result) -> None:
@@ -113,6 +100,7 @@ class Queries(Part):
             else:
                 answer(*result.values())
 
+        command = _KV_COMMANDS[type(query)](*astuple(query))
         self._commits.submit(command, done, retry_on=())
 
     # -- nodes, jobs and actors ------------------------------------------------------------------------
@@ -210,9 +198,9 @@ class Queries(Part):
 
     # -- metrics ---------------------------------------------------------------------------------------
 
-    def task_events(self, cursor: int, limit: int) -> EventPage:
+    def task_events(self, cursor: int) -> EventPage:
         running = [task for tasks in self._metrics.running.values() for task in tasks]
-        return {**self._metrics.events.since(cursor, limit), "running": running}
+        return {**self._metrics.events.since(cursor), "running": running}
 
     def tasks(self) -> list[TaskCountRow]:
         names = {node.number: node.name for node in self._state.nodes.values()}

@@ -70,7 +70,6 @@ class NodeRecord:
     address: str
     total: dict[str, int]
     labels: dict[str, str]
-    added: float
     removed: float | None = None
     cause: str = ""
 
@@ -105,7 +104,6 @@ class ActorRecord:
     worker: ClientNumber = NO_CLIENT
     pid: int = 0
     cause: str = ""
-    died: float | None = None
 
 
 @dataclass(slots=True)
@@ -130,11 +128,9 @@ class GroupRecord:
     bundles: list[dict[str, int]]
     selectors: list[dict[str, str]]
     detached: bool
-    created: float
     nodes: list[str]
     state: str = PENDING
     cause: str = ""
-    removed: float | None = None
 
 
 Result = dict[str, Any]

@@ -10,7 +10,6 @@ import asyncio
 import logging
 import os
 import shutil
-import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -159,7 +158,7 @@ class HeadProcess(Daemon[HeadSettings]):
 
     def _become_leader(self, election: int) -> None:
         if self._replica is not None and self._replica.is_leader and election == self._elections:
-            op, payload = commands.become_leader(self._address, time.time())
+            op, payload = commands.become_leader(self._address)
             self._replica.submit(op, payload, lambda result: self._on_committed(election, result))
 
     def _on_committed(self, election: int, result: Result) -> None:

@@ -36,7 +36,7 @@ RESULTS_KEPT = 50_000
 """Maximum number of stored results. A node may need seconds to find the next leader, and then sends its messages again.
 In these seconds, a cluster commits fewer commands than this."""
 
-_VALUES = ("epoch", "leader", "leads_since", "last_node", "last_job", "kv")
+_VALUES = ("epoch", "leader", "last_node", "last_job", "kv")
 _RECORDS = {
     "jobs": (JobRecord, "id"),
     "nodes": (NodeRecord, "name"),
@@ -66,7 +66,6 @@ class ClusterState:
     def __init__(self) -> None:
         self.epoch = 0
         self.leader = ""
-        self.leads_since = 0.0
         self.last_node = 0
         self.last_job = 0
         self.jobs: dict[JobNumber, JobRecord] = {}

@@ -234,14 +234,10 @@ class VersionIndex:
             for version in record.versions
         }
 
-    def aliases_of(self, namespace: str, name: str, number: int, at: int = 0) -> list[str]:
-        """Return the aliases of a version as of the commit `at`. With 0, return the present ones."""
+    def aliases_of(self, namespace: str, name: str, number: int) -> list[str]:
+        """Return the present aliases of a version."""
         aliases = self.names[namespace, name].aliases
-        named = {
-            alias: [number for commit, number in history if not at or commit <= at]
-            for alias, history in aliases.items()
-        }
-        return [alias for alias, numbers in named.items() if numbers[-1:] == [number]]
+        return [alias for alias, history in aliases.items() if history[-1][1] == number]
 
     # -- changes ---------------------------------------------------------------------------------------
 
@@ -469,10 +465,10 @@ class VersionIndex:
 
     # -- snapshots -------------------------------------------------------------------------------------
 
-    def open_snapshot(self, client: ClientNumber, commit: int = 0) -> int:
-        """Open a snapshot of a commit, or of the last one if `commit` is 0. Return the snapshot's number."""
+    def open_snapshot(self, client: ClientNumber) -> int:
+        """Open a snapshot of the last commit. Return the snapshot's number."""
         self.last_snapshot += 1
-        self.snapshots[self.last_snapshot] = commit or self.commit, client
+        self.snapshots[self.last_snapshot] = self.commit, client
         return self.last_snapshot
 
     def close_snapshots(self, numbers: Iterable[int]) -> None:

@@ -71,6 +71,14 @@ class Owned(NamedTuple):
     retried: Count
 
 
+class Measured(NamedTuple):
+    """The number of finished tasks of a scheduling class, and their total run time."""
+
+    key: bytes
+    tasks: Count
+    seconds: Amount
+
+
 class Functions:
     """The metrics of all functions of a cluster. Times are in seconds since the epoch.
 

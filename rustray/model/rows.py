@@ -35,11 +35,6 @@ class GoneNodeRow(_NodeName):
     cause: str
 
 
-class LeaderRow(TypedDict):
-    leader: str
-    epoch: int
-
-
 class HeadRow(TypedDict):
     """The log knows all fields except `epoch`."""
 

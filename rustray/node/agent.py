@@ -177,7 +177,7 @@ class NodeAgent:
     def _head_handlers(self) -> Dispatcher[[]]:
         handlers = Dispatcher[[]]()
         on, classes, leases = handlers.on, self.classes, self.leases
-        on(client_node.ToClient, self.clients.on_to_client)
+        on(node_head.ToClient, self.clients.on_to_client)
         on(node_head.NodeUp, self.on_node_up)
         on(node_head.NodeDown, lambda message: self.neighbours.remove(message.number))
         on(node_head.JobStarted, self.jobs.on_started)
@@ -210,7 +210,7 @@ class NodeAgent:
 
     def _add_node_handlers(self) -> None:
         on = self.neighbours.handlers.on
-        on(client_node.ToClient, lambda message, _node: self.clients.on_to_client(message))
+        on(node_head.ToClient, lambda message, _node: self.clients.on_to_client(message))
         on(client_node.ReturnLease, self._on_remote_client)
         on(node_head.ClientGone, self._on_remote_client)
         on(client_node.KillWorker, self._on_remote_client)

@@ -15,8 +15,9 @@ from rustray.model.ids import NO_JOB, NODE_SHIFT, ClientNumber, JobNumber, Lease
 from rustray.node.neighbours import Neighbours
 from rustray.wire.frames import SHORTAGE_PAUSE_S, Connection, ConnectionClosed, InvalidFrame
 from rustray.wire.messages import Message
-from rustray.wire.messages.client_node import ActorDead, SessionEnded, ToClient
+from rustray.wire.messages.client_node import ActorDead, SessionEnded
 from rustray.wire.messages.directions import NodeToClient
+from rustray.wire.messages.node_head import ToClient
 from rustray.wire.messages.specs import JobSpec, Position
 
 log = logging.getLogger(__name__)

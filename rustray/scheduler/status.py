@@ -30,7 +30,7 @@ class Status:
         self.groups = groups
 
     def nodes(self) -> dict[str, Row]:
-        """Return "total", "available" (never below 0), "labels", the number of "leases", and "draining" of each node.
+        """Return "total", "available" (never below 0), the number of "leases", and "draining" of each node.
 
         Resources of idle leases count as available, because another client can have them immediately.
         """
@@ -48,7 +48,6 @@ class Status:
                         for name, units in node.free.items()
                     }
                 ),
-                "labels": dict(node.labels),
                 "leases": len(node.leases) + len(node.revoked) + len(node.suspended),
                 "draining": node.draining,
             }

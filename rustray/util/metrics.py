@@ -175,9 +175,8 @@ class Histogram(_Metric):
         if not boundaries or not all(bound > 0 for bound in boundaries):
             raise ValueError(f"boundaries={boundaries!r} is not allowed. Use one or more numbers above 0.")
         self.boundaries = list(boundaries)
-        self._bounds = tuple(
-            sorted({float(bound) for bound in boundaries} - {math.inf})
-        )  # the last bucket has no bound
+        # The last bucket has no bound anyway.
+        self._bounds = tuple(sorted({float(bound) for bound in boundaries} - {math.inf}))
 
     def observe(self, value: float, tags: Mapping[str, str] | None = None) -> None:
         """Count a value."""

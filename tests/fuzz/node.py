@@ -20,8 +20,9 @@ from rustray.model.structs import Id
 from rustray.wire.builds import VERSIONS
 from rustray.wire.channels import Channel, dial
 from rustray.wire.messages import Message, node_head
-from rustray.wire.messages.client_node import Answer, ToClient
+from rustray.wire.messages.client_node import Answer
 from rustray.wire.messages.directions import HeadToNode, NodeToHead
+from rustray.wire.messages.node_head import ToClient
 from rustray.wire.messages.specs import Amounts
 from rustray.wire.security import Security
 from tests.fuzz.reports import Report

@@ -17,7 +17,7 @@ def cluster(*more: Command) -> ClusterState:
     state = ClusterState()
     for command in (
         commands.start_job(DRIVER, "job", "ns", b"info", {}, 1.0),
-        commands.add_node("n1", "10.0.0.1:1", {"CPU": 10_000}, {"zone": "a"}, 1.0),
+        commands.add_node("n1", "10.0.0.1:1", {"CPU": 10_000}, {"zone": "a"}),
         *more,
     ):
         result = state.apply(*command)
@@ -42,7 +42,7 @@ def alive(actor: bytes = A, incarnation: int = 0, node: str = "n1") -> Command:
 
 
 def failed(actor: bytes = A, incarnation: int = 0, restart: bool = True) -> Command:
-    return commands.actor_failed(actor, incarnation, "segfault", 3.0, restart)
+    return commands.actor_failed(actor, incarnation, "segfault", restart)
 
 
 def error(state: ClusterState, command: Command) -> str:

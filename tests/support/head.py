@@ -11,7 +11,8 @@ from rustray.head.commits import LocalLog, Responder, Then
 from rustray.head.control_plane import Head
 from rustray.model import ids
 from rustray.wire.messages import Message, node_head
-from rustray.wire.messages.client_node import ActorDead, Answer, CreateActor, ToClient
+from rustray.wire.messages.client_node import ActorDead, Answer, CreateActor
+from rustray.wire.messages.node_head import ToClient
 from tests.support import invariants
 
 DRIVER, OTHER = ids.node_client(1) + 1, ids.node_client(1) + 2

@@ -3,14 +3,13 @@
 The node passes some of them on to the head. If such a message has the fields `client` and `job`, the node fills them.
 """
 
-from typing import TYPE_CHECKING, Literal, NamedTuple
+from typing import Literal
 
-from rustray.metrics.functions import Owned, Ran
+from rustray.metrics.functions import Measured, Owned, Ran
 from rustray.metrics.series import Series
 from rustray.metrics.task_events import Event, RunningTask
 from rustray.model.ids import NO_CLIENT, NO_JOB, ClientNumber, JobNumber, LeaseNumber, NodeNumber
-from rustray.model.structs import Amount, Count, Id, Int, Text
-from rustray.wire.messages import union_of
+from rustray.model.structs import Count, Id, Int, Text
 from rustray.wire.messages.directions import (
     Acknowledged,
     ClientToNode,
@@ -312,14 +311,6 @@ class NewSeries(ClientToNode, Reported):
     rows: list[Series]
 
 
-class Measured(NamedTuple):
-    """The number of finished tasks of a class, and their total run time."""
-
-    key: bytes
-    tasks: Count
-    seconds: Amount
-
-
 class MeasuredRunTimes(ClientToNode, Reported):
     """The run times of finished tasks."""
 
@@ -607,16 +598,3 @@ class RecoverObject(NodeToClient):
     """The value of this object is lost. The owner must run its task again."""
 
     object: Id
-
-
-if TYPE_CHECKING:
-    AnyToClient = NodeToClient
-else:
-    AnyToClient = union_of(NodeToClient)
-
-
-class ToClient(HeadToNode, NodeToNode):
-    """Pass a message to a client."""
-
-    client: ClientNumber
-    message: AnyToClient

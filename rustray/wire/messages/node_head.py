@@ -10,7 +10,14 @@ from rustray.model.rows import StoreRow
 from rustray.model.structs import Amount, Count, Id, Int, Number, Struct, Text
 from rustray.wire.messages import union_of
 from rustray.wire.messages.client_node import NeedLeases
-from rustray.wire.messages.directions import Acknowledged, HeadToNode, NodeToHead, NodeToNode, Reported
+from rustray.wire.messages.directions import (
+    Acknowledged,
+    HeadToNode,
+    NodeToClient,
+    NodeToHead,
+    NodeToNode,
+    Reported,
+)
 from rustray.wire.messages.specs import ActorSpec, ClassSpec, Environment, JobSpec, NodeSpec
 
 # -- the connection ----------------------------------------------------------------------------------------
@@ -485,8 +492,16 @@ class Gathered(Reported):
 
 if TYPE_CHECKING:
     AnyAcknowledged = Acknowledged
+    AnyToClient = NodeToClient
 else:
-    AnyAcknowledged = union_of(Acknowledged)
+    AnyAcknowledged, AnyToClient = union_of(Acknowledged), union_of(NodeToClient)
+
+
+class ToClient(HeadToNode, NodeToNode):
+    """Pass a message to a client."""
+
+    client: ClientNumber
+    message: AnyToClient
 
 
 class Numbered(NodeToHead):

@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING
 from rustray.model.ids import ClientNumber, NodeNumber
 from rustray.model.structs import Count, Id, Int
 from rustray.wire.messages import union_of
-from rustray.wire.messages.client_node import AnyToClient
 from rustray.wire.messages.directions import NodeToNode, StoreToStore
+from rustray.wire.messages.node_head import AnyToClient
 from rustray.wire.messages.specs import Payload
 
 

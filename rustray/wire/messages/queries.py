@@ -17,7 +17,7 @@ from typing import (
 )
 
 from rustray.metrics.series import Series
-from rustray.metrics.task_events import ANSWERED, EventPage
+from rustray.metrics.task_events import EventPage
 from rustray.model.durable import VersionInfo
 from rustray.model.ids import ClientNumber, JobNumber, NodeNumber
 from rustray.model.rows import (
@@ -25,7 +25,6 @@ from rustray.model.rows import (
     GoneNodeRow,
     GroupRow,
     HeadRow,
-    LeaderRow,
     LinkRow,
     NodeRow,
     StoreRow,
@@ -450,12 +449,8 @@ class GetResources(HeadQuery[ClusterResources]):
     call = "cluster_resources()"
 
 
-class GetLeader(HeadQuery[LeaderRow]):
-    """The address and the epoch of the leading head."""
-
-
 class ListHeads(HeadQuery[list[HeadRow]]):
-    """The state of all heads."""
+    """The state of all heads. The first row is the leader, which answers."""
 
 
 class ListLinks(HeadQuery[list[LinkRow]]):
@@ -545,7 +540,6 @@ class ListTaskEvents(HeadQuery[EventPage]):
     """The running tasks, and the finished tasks after `cursor`: 0 for all stored events, or -n for the newest n."""
 
     cursor: Int = 0
-    limit: Count = ANSWERED
 
 
 if TYPE_CHECKING:

@@ -69,7 +69,7 @@ def test_metrics_of_heads(cluster: Cluster, kept: list[Any]) -> None:
     assert {row["address"] for row in heads} == {head.address for head in cluster.heads}
     (leader,) = (row for row in heads if row["state"] == "leader")
     assert (
-        leader["address"] == query(queries.GetLeader())["leader"]
+        leader["address"] == query(queries.ListHeads())[0]["address"]
         and leader["term"] >= 1
         and leader["epoch"] >= 1
     )
@@ -83,7 +83,7 @@ def test_round_trip_times_and_traffic_between_nodes(kept: list[Any]) -> None:
     eventually(
         lambda: work.functions().get("size", {}).get("finished") == len(nodes)
     )  # later tests compare these numbers
-    leader = query(queries.GetLeader())["leader"]
+    leader = query(queries.ListHeads())[0]["address"]
 
     def links() -> Any:
         rows = {(row["from"], row["to"]): row for row in query(queries.ListLinks())}
@@ -139,10 +139,10 @@ def test_a_new_leader_has_the_metrics_of_the_previous_one(cluster: Cluster, kept
     cursor = query(queries.ListTaskEvents(0))["next"]
     counts = ("finished", "failed", "retried")
     before = {row["name"]: [row[name] for name in counts] for row in query(queries.ListFunctionMetrics())}
-    epoch = query(queries.GetLeader())["epoch"]
-    leader = query(queries.GetLeader())["leader"]
+    epoch = query(queries.ListHeads())[0]["epoch"]
+    leader = query(queries.ListHeads())[0]["address"]
     next(head for head in cluster.heads if head.address == leader).kill()
-    eventually(lambda: query(queries.GetLeader())["epoch"] > epoch)
+    eventually(lambda: query(queries.ListHeads())[0]["epoch"] > epoch)
     rustray.get([work.slow.remote() for _ in range(2)])
 
     def new_events() -> Any:

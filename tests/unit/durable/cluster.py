@@ -34,7 +34,6 @@ class Cluster:
             "address": "",
             "total": {"CPU": 1},
             "labels": {},
-            "time": 0.0,
         }
         number: int = self.apply("add_node", fields)["number"]
         self.nodes[number] = Reporter(folder)

@@ -11,7 +11,8 @@ from rustray.head.state import ClusterState
 from rustray.model import ids
 from rustray.model.durable import STALE, DurableRecord, DurableVersion
 from rustray.wire.messages import node_head, queries
-from rustray.wire.messages.client_node import Answer, Ask, ToClient
+from rustray.wire.messages.client_node import Answer, Ask
+from rustray.wire.messages.node_head import ToClient
 from tests.support.head import DRIVER, GIB, Bench
 from tests.unit.durable.cluster import fields_of
 

@@ -35,7 +35,7 @@ IN_STATE: dict[str, list[Command]] = {
     PENDING: [],
     ALIVE: [alive()],
     RESTARTING: [alive(), failed()],
-    DEAD: [commands.kill_actor(A, "killed", 3.0)],
+    DEAD: [commands.kill_actor(A, "killed")],
 }
 
 
@@ -101,11 +101,11 @@ def test_reports_about_an_old_incarnation_are_refused() -> None:
 
 def test_a_killed_actor_restarts_only_with_no_restart_false() -> None:
     state = cluster(register(max_restarts=5), alive())
-    again = commands.kill_actor(A, "killed", 3.0, no_restart=False)
+    again = commands.kill_actor(A, "killed", no_restart=False)
     assert state.apply(*again) == {"state": RESTARTING, "incarnation": 1}
-    assert state.apply(*commands.kill_actor(A, "killed", 3.0))["state"] == DEAD
-    assert error(state, commands.kill_actor(A, "killed", 3.0)) == "illegal_transition"
-    assert error(state, commands.kill_actor(B, "killed", 3.0)) == "unknown_actor"
+    assert state.apply(*commands.kill_actor(A, "killed"))["state"] == DEAD
+    assert error(state, commands.kill_actor(A, "killed")) == "illegal_transition"
+    assert error(state, commands.kill_actor(B, "killed")) == "unknown_actor"
 
 
 def test_a_name_is_unique_among_the_living_actors_of_a_namespace() -> None:
@@ -113,7 +113,7 @@ def test_a_name_is_unique_among_the_living_actors_of_a_namespace() -> None:
     taken = register(C, name="c", namespace="x")
     assert state.apply(*taken)["actor"] == A
     assert error(state, taken) == "name_taken"
-    state.apply(*commands.kill_actor(A, "killed", 3.0))
+    state.apply(*commands.kill_actor(A, "killed"))
     assert state.actor_named("x", "c") is None
     assert "error" not in state.apply(*taken)
 
@@ -138,5 +138,5 @@ def test_a_detached_actor_can_create_actors_after_its_driver_has_ended() -> None
     state.apply(*register(A, detached=True))
     state.apply(*commands.end_job(1, 5.0))
     assert state.apply(*register(B)) == {"incarnation": 0}
-    state.apply(*commands.kill_actor(A, "kill", 6.0))
+    state.apply(*commands.kill_actor(A, "kill"))
     assert error(state, register(bytes(16))) == "job_ended"

@@ -58,7 +58,7 @@ def test_a_name_is_reserved_until_the_actor_is_dead(bench: Bench) -> None:
     )
     assert isinstance(error_packing.unpack_error(value), ActorAlreadyExistsError)
     bench.create(request=8, registered="it", get_if_exists=True)
-    assert bench.received()[1] == client_node.ToClient(
+    assert bench.received()[1] == node_head.ToClient(
         DRIVER, client_node.Answer(8, (actor, {"name": "Counter"}))
     )
     bench.send(client_node.Ask(9, FindActor("it", "ns"), DRIVER))

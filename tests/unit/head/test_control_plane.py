@@ -12,7 +12,8 @@ from rustray.head.commits import LocalLog
 from rustray.head.control_plane import Head
 from rustray.head.nodes import NODE_TIMEOUT_S, SETTLE_S
 from rustray.wire.messages import node_head
-from rustray.wire.messages.client_node import Answer, Ask, ClassInfeasible, NeedLeases, ToClient
+from rustray.wire.messages.client_node import Answer, Ask, ClassInfeasible, NeedLeases
+from rustray.wire.messages.node_head import ToClient
 from rustray.wire.messages.queries import CommitVersions, FindInSnapshot, FindVersion, KvPut, OpenSnapshot
 from tests.support import invariants
 from tests.support.head import DRIVER, OTHER, Bench, ask_head, job_spec, node_spec, to_clients

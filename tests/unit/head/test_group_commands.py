@@ -20,8 +20,8 @@ def cluster(*more: Command) -> ClusterState:
     state = ClusterState()
     for command in (
         commands.start_job(1 << 28 | 1, "job", "ns", b"", {}, 1.0),
-        commands.add_node("n1", "", {"CPU": 10_000}, {}, 1.0),
-        commands.add_node("n2", "", {"CPU": 10_000}, {}, 1.0),
+        commands.add_node("n1", "", {"CPU": 10_000}, {}),
+        commands.add_node("n2", "", {"CPU": 10_000}, {}),
         *more,
     ):
         result = state.apply(*command)
@@ -31,7 +31,7 @@ def cluster(*more: Command) -> ClusterState:
 
 def create(group: bytes = G, **more: Any) -> Command:
     return commands.create_group(
-        group, 1, more.pop("bundles", TWO_CPUS), more.pop("strategy", "PACK"), 2.0, **more
+        group, 1, more.pop("bundles", TWO_CPUS), more.pop("strategy", "PACK"), **more
     )
 
 
@@ -55,9 +55,9 @@ def test_a_group_is_created_placed_and_removed() -> None:
     assert (group.state, group.nodes) == (CREATED, ["n1", "n2"])
     state.apply(*commands.group_placed(G, ["n2", "n1"]))
     assert (group.state, group.nodes) == (CREATED, ["n2", "n1"])
-    remove = commands.remove_group(G, "asked for", 3.0)
+    remove = commands.remove_group(G, "asked for")
     assert state.apply(*remove) == {"removed": True}
-    assert (group.state, group.nodes, group.removed) == (REMOVED, ["", ""], 3.0)
+    assert (group.state, group.nodes) == (REMOVED, ["", ""])
     assert state.apply(*remove) == {"removed": False} and state.group_named("ns", "g") is None
     assert error(state, placed) == "illegal_transition"
 
@@ -81,7 +81,7 @@ def test_a_group_ends_with_its_job_unless_it_is_detached() -> None:
 def test_a_group_ends_with_the_actor_that_created_it() -> None:
     state = cluster(register(detached=True, max_restarts=1), create(actor=A), create(H))
     assert state.apply(*commands.end_job(1, 3.0))["groups_removed"] == [H]
-    failed = [commands.actor_failed(A, n, "segfault", 4.0) for n in (0, 1)]
+    failed = [commands.actor_failed(A, n, "segfault") for n in (0, 1)]
     assert "groups_removed" not in state.apply(*failed[0])
     once = failed[1].once("op-1")
     assert state.apply(*once)["groups_removed"] == state.apply(*once)["groups_removed"] == [G]
@@ -91,7 +91,7 @@ def test_a_name_is_unique_in_its_namespace() -> None:
     state = cluster(create(name="g", namespace="ns"))
     again = create(H, name="g", namespace="ns")
     assert state.apply(*again)["group"] == G and error(state, again) == "name_taken"
-    state.apply(*commands.remove_group(G, "", 3.0))
+    state.apply(*commands.remove_group(G, ""))
     assert state.apply(*again) == {}
 
 
@@ -100,8 +100,8 @@ def test_a_name_is_unique_in_its_namespace() -> None:
     [
         (create(bundles=[]), "bad_payload"),
         (create(selectors=[{"zone": "a"}]), "bad_payload"),
-        (commands.create_group(G, 9, TWO_CPUS, "PACK", 1.0), "unknown_job"),
-        (commands.remove_group(G, "", 1.0), "unknown_group"),
+        (commands.create_group(G, 9, TWO_CPUS, "PACK"), "unknown_job"),
+        (commands.remove_group(G, ""), "unknown_group"),
         (commands.group_placed(H, ["n1", "n9"]), "unknown_node"),
     ],
 )

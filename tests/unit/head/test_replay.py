@@ -29,7 +29,7 @@ def random_log(seed: int, length: int) -> list[Command]:
             [
                 start(namespace=pick(["", "ns"])),
                 commands.end_job(job, time) if rng.random() < 0.2 else commands.kv_keys("ns"),
-                commands.add_node(node, "addr", {"CPU": 1}, {"a": "b"}, time, number=pick([0, 0, 1, 2])),
+                commands.add_node(node, "addr", {"CPU": 1}, {"a": "b"}, number=pick([0, 0, 1, 2])),
                 commands.remove_node(node, time, "lost")
                 if rng.random() < 0.4
                 else commands.kv_get("ns", b"k"),
@@ -44,20 +44,19 @@ def random_log(seed: int, length: int) -> list[Command]:
                 alive(actor, incarnation, node),
                 alive(actor, incarnation, node),
                 failed(actor, incarnation, restart=rng.random() < 0.8),
-                commands.kill_actor(actor, "kill", time, no_restart=rng.random() < 0.5),
+                commands.kill_actor(actor, "kill", no_restart=rng.random() < 0.5),
                 commands.create_group(
                     actor,
                     job,
                     [{"CPU": 1}, {}],
                     pick(["PACK", "SPREAD"]),
-                    time,
                     actor=pick([b"", bytes([n // 12 + 4]) * 16]),
                     name=pick(["", "x"]),
                     detached=rng.random() < 0.3,
                 ),
                 commands.group_placed(actor, [node, "n1"])
                 if rng.random() < 0.8
-                else commands.remove_group(actor, "removed", time),
+                else commands.remove_group(actor, "removed"),
                 commands.kv_put("ns", bytes([rng.randrange(5)]), b"v%d" % n),
                 commands.kv_delete("ns", bytes([rng.randrange(5)])),
             ]

@@ -44,16 +44,16 @@ def test_a_job_ends_with_its_actors_except_detached_ones() -> None:
     )
     assert state.apply(*commands.end_job(1, 5.0)) == {"killed": [A]}
     assert [state.actors[a].state for a in (A, B, C)] == [DEAD, PENDING, PENDING]
-    assert state.actors[A].died == 5.0 and "job 1" in state.actors[A].cause
+    assert "job 1" in state.actors[A].cause
     assert state.actor_named("", "keeper") is state.actors[B]
 
 
 def test_the_driver_info_is_kept_for_detached_actors() -> None:
     state = cluster(register(A, detached=True), register(B, detached=True))
     state.apply(*commands.end_job(1, 5.0))
-    state.apply(*commands.kill_actor(A, "killed", 6.0))
+    state.apply(*commands.kill_actor(A, "killed"))
     assert state.jobs[1].driver_info == b"info"
-    state.apply(*commands.kill_actor(B, "killed", 7.0))
+    state.apply(*commands.kill_actor(B, "killed"))
     assert state.jobs[1].driver_info == b""
     state = cluster()
     state.apply(*commands.end_job(1, 5.0))
@@ -62,27 +62,27 @@ def test_the_driver_info_is_kept_for_detached_actors() -> None:
 
 def test_each_leader_gets_a_new_epoch() -> None:
     state = ClusterState()
-    once = commands.become_leader("h1:1", 1.0).once("op-1")
+    once = commands.become_leader("h1:1").once("op-1")
     assert state.apply(*once) == state.apply(*once) == {"epoch": 1}
-    assert state.apply(*commands.become_leader("h2:1", 2.0)) == {"epoch": 2}
-    assert (state.epoch, state.leader, state.leads_since) == (2, "h2:1", 2.0)
+    assert state.apply(*commands.become_leader("h2:1")) == {"epoch": 2}
+    assert (state.epoch, state.leader) == (2, "h2:1")
 
 
 def test_a_node_joins_again_with_its_number() -> None:
     state = cluster()
-    again = commands.add_node("n1", "10.0.0.1:2", {"CPU": 20_000}, {}, 2.0, number=1)
+    again = commands.add_node("n1", "10.0.0.1:2", {"CPU": 20_000}, {}, number=1)
     assert state.apply(*again) == {"number": 1}
     assert (state.nodes["n1"].address, state.nodes["n1"].total) == ("10.0.0.1:2", {"CPU": 20_000})
-    assert error(state, commands.add_node("n1", "", {}, {}, 2.0, number=2)) == "node_removed"
+    assert error(state, commands.add_node("n1", "", {}, {}, number=2)) == "node_removed"
     state.apply(*commands.remove_node("n1", 3.0, "silent"))
     assert error(state, again) == "node_removed"
-    assert state.apply(*commands.add_node("n1", "", {}, {}, 4.0)) == {"number": 2}
+    assert state.apply(*commands.add_node("n1", "", {}, {})) == {"number": 2}
     assert state.nodes["n1"].number == 2
 
 
 def test_a_removed_node_gets_a_new_number() -> None:
     state = cluster()
-    again = commands.add_node("n1", "10.0.0.1:2", {}, {}, 3.0)
+    again = commands.add_node("n1", "10.0.0.1:2", {}, {})
     assert error(state, again) == "node_exists"
     assert state.apply(*commands.remove_node("n1", 2.0, "drained")) == {
         "restarting": [],
@@ -164,9 +164,9 @@ def test_only_the_latest_finished_records_are_kept(monkeypatch: pytest.MonkeyPat
     for n in range(10, 20):
         job = state.apply(*start().once(f"op-{n}"))["job"]
         state.apply(*register(bytes([n]) * 16, job=job))
-        state.apply(*commands.create_group(bytes([n]) * 16, job, [{}], "PACK", 1.0))
+        state.apply(*commands.create_group(bytes([n]) * 16, job, [{}], "PACK"))
         state.apply(*commands.end_job(job, 2.0))
-        state.apply(*commands.add_node(f"n{n}", "", {}, {}, 1.0))
+        state.apply(*commands.add_node(f"n{n}", "", {}, {}))
         state.apply(*commands.remove_node(f"n{n}", 2.0))
     assert list(state.jobs) == [1, 9, 10, 11]
     assert list(state.nodes) == ["n1", "n17", "n18", "n19"]
@@ -182,5 +182,5 @@ def test_a_job_with_a_detached_actor_is_kept(monkeypatch: pytest.MonkeyPatch) ->
         state.apply(*start())
         state.apply(*commands.end_job(job, 2.0))
     assert list(state.jobs) == [1, 4] and state.jobs[1].driver_info == b"info"
-    state.apply(*commands.kill_actor(A, "killed", 6.0))
+    state.apply(*commands.kill_actor(A, "killed"))
     assert list(state.jobs) == [1]

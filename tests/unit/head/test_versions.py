@@ -172,7 +172,7 @@ def test_a_snapshot_keeps_what_it_sees_until_it_is_closed() -> None:
 
 def test_the_snapshots_of_a_removed_node_end() -> None:
     cluster = Cluster()
-    added = cluster.apply("add_node", node="n", address="", total={}, labels={}, time=0.0)
+    added = cluster.apply("add_node", node="n", address="", total={}, labels={})
     cluster.snapshot(client=(added["number"] << 28) + 5)
     cluster.snapshot(client=(added["number"] + 1 << 28) + 5)
     cluster.apply("remove_node", node="n", time=0.0, cause="")

@@ -11,8 +11,8 @@ from rustray.head.metrics import NODE_COLUMNS, Samples
 from rustray.head.queries import NODES_ANSWER_S, QUICK_ANSWER_S
 from rustray.metrics.task_events import Event, RunningTask
 from rustray.wire.messages import queries
-from rustray.wire.messages.client_node import Answer, Ask, ToClient
-from rustray.wire.messages.node_head import Gather, Gathered, LinkUsage, TaskReport, UsageSample
+from rustray.wire.messages.client_node import Answer, Ask
+from rustray.wire.messages.node_head import Gather, Gathered, LinkUsage, TaskReport, ToClient, UsageSample
 from tests.support.head import DRIVER, GIB, Bench, ask_head, node_spec, to_clients
 from tests.unit.metrics.test_functions import owned, ran
 

@@ -12,7 +12,8 @@ from rustray.node.neighbours import RETRY_S, Neighbours, _Neighbour
 from rustray.node.relays import WINDOW, Relays
 from rustray.wire.channels import Channel, ChannelServer, dial
 from rustray.wire.messages import Message
-from rustray.wire.messages.client_node import HeadFound, LeaseLost, NewLease, ToClient
+from rustray.wire.messages.client_node import HeadFound, LeaseLost, NewLease
+from rustray.wire.messages.node_head import ToClient
 from rustray.wire.security import Security
 
 CLIENT = 7

@@ -13,8 +13,8 @@ from rustray.head.commits import LocalLog
 from rustray.head.control_plane import Head
 from rustray.wire.boundary import ErrorBoundary
 from rustray.wire.messages import FieldError, queries
-from rustray.wire.messages.client_node import AddClass, Answer, Ask, CreateActor, ToClient
-from rustray.wire.messages.node_head import ClassRefused, JobRefused, StartJob
+from rustray.wire.messages.client_node import AddClass, Answer, Ask, CreateActor
+from rustray.wire.messages.node_head import ClassRefused, JobRefused, StartJob, ToClient
 from rustray.wire.messages.queries import KvPut
 from tests.support import invariants
 from tests.support.head import DRIVER, OTHER, Bench, job_spec, node_spec, to_clients
@@ -100,7 +100,7 @@ def test_new_leader_ignores_invalid_records() -> None:
         ("start_job", job),
         (
             "create_group",
-            {**group, "bundles": [{"CPU": "1"}], "namespace": "", "detached": False, "time": time},
+            {**group, "bundles": [{"CPU": "1"}], "namespace": "", "detached": False},
         ),
         (
             "register_actor",
