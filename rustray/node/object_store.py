@@ -27,12 +27,10 @@ from rustray.store.records import (
     Delayed,
     Deliver,
     DropSegment,
-    Freed,
-    Granted,
     InvalidRequest,
     Pull,
-    Recover,
     Refused,
+    SendToClient,
     SendToNode,
     Spill,
 )
@@ -292,13 +290,8 @@ class StoreService:
         for action in actions:
             if type(action) is Deliver:
                 self._deliver(action)
-            elif type(action) is Freed:
-                self._send(action.owner, client_node.ObjectsFreed(action.oids))
-            elif type(action) is Granted:
-                block = client_node.Allocated(
-                    action.request, action.segment, action.offset, action.size, action.count
-                )
-                self._send(action.client, block)
+            elif type(action) is SendToClient:
+                self._send(action.client, action.message)
             elif type(action) is SendToNode:
                 to_nodes.setdefault(action.node, []).append(action.message)
             else:
@@ -334,8 +327,6 @@ class StoreService:
         elif isinstance(action, Delayed):
             request = action.request
             self._loop.call_later(ROOM_S, lambda: self.do(self.ledger.refuse(request)))
-        elif isinstance(action, Recover):
-            self._send(action.owner, client_node.RecoverObject(action.oid))
         elif isinstance(action, CreateSegment):
             if action.is_on_disk:
                 self._do_in_thread(partial(self._create, action))

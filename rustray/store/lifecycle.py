@@ -25,13 +25,13 @@ from rustray.store.records import (
     VALUE_LOST,
     Action,
     Deliver,
-    Freed,
-    Recover,
+    SendToClient,
     StoreClient,
     StoredObject,
 )
 from rustray.store.remote_copies import Copies, Pulls
 from rustray.store.room import Room
+from rustray.wire.messages.client_node import ObjectsFreed, RecoverObject
 from rustray.wire.messages.specs import Location, Payload
 
 
@@ -58,7 +58,9 @@ class Lifecycle:
         if table.disk.idle or table.memory.retired:
             self.room.drop_unusable()
         if self._freed:
-            self.table.out.extend(Freed(owner, oids) for owner, oids in self._freed.items())
+            self.table.out.extend(
+                SendToClient(owner, ObjectsFreed(oids)) for owner, oids in self._freed.items()
+            )
             self._freed = {}
         if table.nodes.own:
             self.holders.send_registrations()
@@ -109,7 +111,7 @@ class Lifecycle:
         """Ask the owner once to compute the value again."""
         if not entry.is_recovering:
             entry.is_recovering = True
-            self.table.out.append(Recover(entry.owner, entry.oid))
+            self.table.out.append(SendToClient(entry.owner, RecoverObject(entry.oid)))
 
     def _remove_value(self, entry: StoredObject) -> None:
         entry.payload = None

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from rustray.errors import OptionError
 from rustray.model.ids import NO_NODE, ClientNumber, NodeNumber, node_client
+from rustray.wire.messages.client_node import Allocated, ObjectsFreed, RecoverObject
 from rustray.wire.messages.directions import StoreToStore
 from rustray.wire.messages.specs import Location, Payload
 
@@ -184,18 +185,11 @@ class Action:
 
 
 @dataclass(frozen=True, slots=True)
-class Granted(Action):
-    """Give a block to the client that requested it. The client writes to it until it calls `seal` or `abandon`.
-
-    There are `count` adjacent blocks of `size` bytes.
-    """
+class SendToClient(Action):
+    """Send a message to a client of this node."""
 
     client: ClientNumber
-    request: int
-    segment: int
-    offset: int
-    size: int
-    count: int = 1
+    message: Allocated | ObjectsFreed | RecoverObject
 
 
 @dataclass(frozen=True, slots=True)
@@ -269,19 +263,3 @@ class Pull(Action):
     segment: int
     offset: int
     size: int
-
-
-@dataclass(frozen=True, slots=True)
-class Freed(Action):
-    """Report to the owner that these objects have no holders left and are removed from this node."""
-
-    owner: ClientNumber
-    oids: list[bytes]
-
-
-@dataclass(frozen=True, slots=True)
-class Recover(Action):
-    """Ask the owner to compute a lost object again."""
-
-    owner: ClientNumber
-    oid: bytes

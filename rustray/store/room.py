@@ -28,14 +28,15 @@ from rustray.store.records import (
     CreateSegment,
     Delayed,
     DropSegment,
-    Granted,
     InvalidRequest,
     Refused,
     Segment,
+    SendToClient,
     Spill,
     StoredObject,
 )
 from rustray.text import counted
+from rustray.wire.messages.client_node import Allocated
 
 if TYPE_CHECKING:
     from rustray.store.lifecycle import Lifecycle
@@ -252,7 +253,7 @@ class Room:
                     self.unsealed[request.client][segment, further.offset] = further
                     count += 1
             self._table.out.append(
-                Granted(request.client, request.number, segment, offset, block.size, count)
+                SendToClient(request.client, Allocated(request.number, segment, offset, block.size, count))
             )
         elif _is_cancelled(request):
             self._table.free(block)

@@ -8,7 +8,8 @@ from typing import Any
 from rustray.model.ids import make_object_id, node_client
 from rustray.store.allocator import MIB
 from rustray.store.ledger import ObjectLedger
-from rustray.store.records import Action, CreateSegment, DropSegment, Granted, Pull, SendToNode
+from rustray.store.records import Action, CreateSegment, DropSegment, Pull, SendToClient, SendToNode
+from rustray.wire.messages.client_node import Allocated
 from tests.support.ledger_checks import check_ledger
 
 A1, A2 = node_client(1) + 1, node_client(1) + 2
@@ -87,8 +88,8 @@ class Nodes:
         self, client: int, oid: bytes, contains: tuple[bytes, ...] = (), holder: int = 0, size: int = 1000
     ) -> list[Action]:
         [grant] = self.do("reserve", client, 7, size)
-        assert isinstance(grant, Granted)
-        place = grant.segment, grant.offset, size
+        assert isinstance(grant, SendToClient) and isinstance(grant.message, Allocated)
+        place = grant.message.segment, grant.message.offset, size
         return self.do("seal", client, oid, *place, contains, holder or client, False)
 
     def down(self, node: int) -> list[Action]:

@@ -16,11 +16,9 @@ from rustray.store.records import (
     Delayed,
     Deliver,
     DropSegment,
-    Freed,
-    Granted,
     Pull,
-    Recover,
     Refused,
+    SendToClient,
     SendToNode,
     Spill,
 )
@@ -104,8 +102,9 @@ class NodeSim:
 
     def do(self, actions: list[Action]) -> None:
         for action in actions:
-            self.world.seen[type(action).__name__] += 1
-            getattr(self, "on_" + type(action).__name__)(action)
+            name = type(action.message if isinstance(action, SendToClient) else action).__name__
+            self.world.seen[name] += 1
+            getattr(self, "on_" + name)(action)
         if self.world.random.random() < 0.02:
             check_ledger(self.ledger)
 
@@ -149,9 +148,9 @@ class NodeSim:
 
         self.jobs.append(job)
 
-    def on_Granted(self, action: Granted) -> None:
+    def on_Allocated(self, action: SendToClient) -> None:
         if action.client in self.processes:
-            self.processes[action.client].granted(action)
+            self.processes[action.client].granted(action.message)
 
     def on_Delayed(self, action: Delayed) -> None:
         self.jobs.append(lambda: self.ledger.refuse(action.request))
@@ -164,11 +163,11 @@ class NodeSim:
         if action.client in self.processes:
             self.processes[action.client].delivered(action)
 
-    def on_Freed(self, action: Freed) -> None:
-        if action.owner in self.processes:
-            for oid in action.oids:
-                self.processes[action.owner].on_freed(oid)
+    def on_ObjectsFreed(self, action: SendToClient) -> None:
+        if action.client in self.processes:
+            for oid in action.message.objects:
+                self.processes[action.client].on_freed(oid)
 
-    def on_Recover(self, action: Recover) -> None:
-        if action.owner in self.processes:
-            self.processes[action.owner].on_recover(action.oid)
+    def on_RecoverObject(self, action: SendToClient) -> None:
+        if action.client in self.processes:
+            self.processes[action.client].on_recover(action.message.object)

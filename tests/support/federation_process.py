@@ -6,7 +6,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Any
 
 from rustray.store.allocator import PAGE
-from rustray.store.records import Granted
+from rustray.wire.messages.client_node import Allocated
 from tests.support.federation_client import Client
 
 if TYPE_CHECKING:
@@ -64,7 +64,7 @@ class Process(Client):
             self.pins[content] += 1
         self.send("reserve", self.numbers, size)
 
-    def granted(self, grant: Granted) -> None:
+    def granted(self, grant: Allocated) -> None:
         oid, contains, task = self.requests.pop(grant.request)
         holder = self.number if task is None else task.owner.number
         tag = self.world.new_value(oid, contains)

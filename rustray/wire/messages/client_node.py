@@ -448,7 +448,7 @@ class Allocate(Request):
 
 
 class Allocated(Response):
-    """`count` adjacent blocks of `size` bytes are reserved."""
+    """`count` adjacent blocks of `size` bytes are reserved, until the client sends `Seal` or `Abandon`."""
 
     segment: Count
     offset: Count

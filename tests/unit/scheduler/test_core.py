@@ -367,7 +367,6 @@ def test_status_of_nodes_and_demands() -> None:
     assert status.nodes()["n1"] == {
         "total": {"CPU": 2.0, "memory": 8.0},
         "available": {"CPU": 0.0, "memory": 2.0},
-        "labels": {},
         "leases": 2,
         "draining": False,
     }

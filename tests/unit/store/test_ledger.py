@@ -14,11 +14,10 @@ from rustray.store.records import (
     CreateSegment,
     Deliver,
     DropSegment,
-    Freed,
-    Granted,
     InvalidRequest,
-    Recover,
+    SendToClient,
 )
+from rustray.wire.messages.client_node import Allocated, ObjectsFreed, RecoverObject
 from tests.support.ledger_checks import check_ledger
 
 A, B, C = 1, 2, 3
@@ -50,10 +49,10 @@ class Store:
         check_ledger(self.ledger)
         return result
 
-    def grant(self, client: int, size: int = 1000) -> Granted:
+    def grant(self, client: int, size: int = 1000) -> Allocated:
         [grant] = self.do("reserve", client, 7, size)
-        assert isinstance(grant, Granted)
-        return grant
+        assert grant.client == client and isinstance(grant.message, Allocated)
+        return grant.message
 
     def put(
         self,
@@ -87,7 +86,7 @@ def test_a_block_is_freed_after_the_last_release_and_the_last_reading(store: Sto
     assert store.do("release", B, [X]) == []
     assert store.do("want", C, X) == [Deliver(C, X, IN_BLOCK, (1, 0, 1000))]
     assert store.do("unread", C, X) == []
-    assert store.do("unread", B, X) == [Freed(A, [X])]
+    assert store.do("unread", B, X) == [SendToClient(A, ObjectsFreed([X]))]
     assert store.used() == store.ledger.stats()["objects"] == 0
 
 
@@ -129,7 +128,7 @@ def test_a_release_can_overtake_its_hold(store: Store) -> None:
     store.put(A, X)
     assert store.do("release", B, [X]) == []  # B got the ref from A directly, and has already released it
     assert store.do("hold_for", A, B, [X]) == []
-    assert store.do("release", A, [X]) == [Freed(A, [X])]
+    assert store.do("release", A, [X]) == [SendToClient(A, ObjectsFreed([X]))]
 
 
 def test_a_negative_count_keeps_an_object(store: Store) -> None:
@@ -139,18 +138,18 @@ def test_a_negative_count_keeps_an_object(store: Store) -> None:
     store.do("release", C, [X])
     store.do("release", A, [X])
     assert store.ledger.stats()["objects"] == 1
-    assert store.do("hold_for", A, B, [X]) == [Freed(A, [X])]
+    assert store.do("hold_for", A, B, [X]) == [SendToClient(A, ObjectsFreed([X]))]
 
 
 def test_a_hold_for_a_disconnected_client_is_ignored(store: Store) -> None:
     store.put(A, X)
     store.do("disconnect", B)
     store.do("hold_for", A, B, [X])
-    assert store.do("release", A, [X]) == [Freed(A, [X])]
+    assert store.do("release", A, [X]) == [SendToClient(A, ObjectsFreed([X]))]
 
 
 def test_a_value_without_references_is_freed(store: Store) -> None:
-    assert store.do("publish", A, X, 0, "value", ()) == [Freed(A, [X])]
+    assert store.do("publish", A, X, 0, "value", ()) == [SendToClient(A, ObjectsFreed([X]))]
     grant = store.grant(B)
     store.do("disconnect", A)
     assert store.do("seal", B, X, grant.segment, grant.offset, 1000, (), A) == [DropSegment(1)]
@@ -165,7 +164,7 @@ def test_a_value_holds_the_objects_that_it_contains(store: Store) -> None:
     store.do("release", A, [X, Y])
     assert store.ledger.stats()["objects"] == 3
     [freed] = store.do("release", A, [Z])
-    assert isinstance(freed, Freed) and sorted(freed.oids) == [X, Y, Z]
+    assert sorted(freed.message.objects) == [X, Y, Z]
     assert store.used() == 0
 
 
@@ -178,7 +177,7 @@ def test_a_long_chain_is_freed_without_recursion(store: Store) -> None:
     ledger.release(A, names[:-1])
     assert ledger.stats()["objects"] == 5000
     [freed] = store.do("release", A, names[-1:])
-    assert isinstance(freed, Freed) and len(freed.oids) == 5000
+    assert len(freed.message.objects) == 5000
 
 
 def test_each_owner_gets_one_message_about_freed_objects(store: Store) -> None:
@@ -188,7 +187,7 @@ def test_each_owner_gets_one_message_about_freed_objects(store: Store) -> None:
     for name in (mine, yours):
         store.put(B, name, holder=C)
     freed = store.do("release", C, [X, mine, Y, yours])
-    assert sorted((f.owner, sorted(f.oids)) for f in freed if isinstance(f, Freed)) == [
+    assert sorted((f.client, sorted(f.message.objects)) for f in freed if isinstance(f, SendToClient)) == [
         (A, [X, Y]),
         (B, [mine, yours]),
     ]
@@ -227,7 +226,7 @@ def test_everything_of_a_client_is_removed_when_it_disconnects(store: Store) -> 
     store.do("want", B, oid(C, 9))
     store.grant(B)
     store.do("release", A, [X])
-    assert store.do("disconnect", B) == [DropSegment(1), Freed(A, [X])]
+    assert store.do("disconnect", B) == [DropSegment(1), SendToClient(A, ObjectsFreed([X]))]
     stats = store.ledger.stats()
     assert stats["objects"] == stats["used"] == 0
 
@@ -236,7 +235,7 @@ def test_a_lost_object_is_recovered_once_and_delivered(store: Store) -> None:
     store.put(A, X)
     store.do("hold", B, [X])
     assert store.do("lose", X) == []
-    assert store.do("want", B, X) == [Recover(A, X)]
+    assert store.do("want", B, X) == [SendToClient(A, RecoverObject(X))]
     assert store.do("want", C, X) == []
     assert store.put(C, X, holder=A) == [
         Deliver(B, X, IN_BLOCK, (1, 0, 1000)),
@@ -245,7 +244,9 @@ def test_a_lost_object_is_recovered_once_and_delivered(store: Store) -> None:
     store.do("unread", B, X)
     store.do("unread", C, X)
     store.do("release", B, [X])
-    assert store.do("release", A, [X]) == [Freed(A, [X])], "the second seal adds no reference"
+    assert store.do("release", A, [X]) == [SendToClient(A, ObjectsFreed([X]))], (
+        "the second seal adds no reference"
+    )
 
 
 def test_a_lost_object_without_an_owner_is_an_error(store: Store) -> None:
@@ -271,7 +272,7 @@ def test_a_repeated_task_seals_again_and_adds_no_reference(store: Store) -> None
     store.do("disconnect", B)
     store.put(C, X, contains=(Z,), holder=A, reading=True)
     assert store.used() == PAGE, "the first block was freed"
-    assert store.do("release", A, [X]) == [DropSegment(1), Freed(A, [X])]
+    assert store.do("release", A, [X]) == [DropSegment(1), SendToClient(A, ObjectsFreed([X]))]
     assert store.used() == 0
 
 
@@ -290,7 +291,7 @@ def test_a_repeated_task_does_not_replace_a_block_that_is_being_read(store: Stor
 def test_an_owner_retracts_the_reference_from_a_dead_worker(store: Store) -> None:
     store.put(B, X, holder=A, reading=True)
     store.do("disconnect", B)
-    assert store.do("retract", A, [X, Y]) == [DropSegment(1), Freed(A, [X])]
+    assert store.do("retract", A, [X, Y]) == [DropSegment(1), SendToClient(A, ObjectsFreed([X]))]
     assert store.used() == 0
 
 
@@ -336,8 +337,8 @@ def test_a_repeated_task_does_not_free_a_block_that_the_owner_may_map(store: Sto
 def test_a_block_is_reused_if_the_owner_is_done_before_the_seal_arrives(store: Store) -> None:
     store.do("unread", A, X)
     store.do("release", A, [X])
-    assert store.put(B, X, holder=A, reading=True) == [Freed(A, [X])]
-    assert store.grant(B) == Granted(B, 7, 1, 0, PAGE)
+    assert store.put(B, X, holder=A, reading=True) == [SendToClient(A, ObjectsFreed([X]))]
+    assert store.grant(B) == Allocated(7, 1, 0, PAGE, 1)
 
 
 def test_a_client_can_only_write_to_its_own_blocks(store: Store) -> None:
@@ -365,21 +366,27 @@ def test_statistics(store: Store) -> None:
 def test_owners_are_asked_for_unknown_objects_that_clients_wait_for(store: Store) -> None:
     store.do("want", B, X)
     assert store.ledger.ask_owners() == [], "the owner is asked only at the second call"
-    assert store.ledger.ask_owners() == [Recover(A, X)]
+    assert store.ledger.ask_owners() == [SendToClient(A, RecoverObject(X))]
     assert store.ledger.ask_owners() == []
-    assert store.do("publish", A, X, 1, "lost", ()) == [Deliver(B, X, 1, "lost"), Freed(A, [X])]
+    assert store.do("publish", A, X, 1, "lost", ()) == [
+        Deliver(B, X, 1, "lost"),
+        SendToClient(A, ObjectsFreed([X])),
+    ]
     assert store.ledger.stats()["objects"] == 0
 
 
 def test_the_owner_is_asked_again_when_it_wants_a_lost_object(store: Store) -> None:
     store.put(A, X)
     store.do("lose", X)
-    assert store.do("want", B, X) == [Recover(A, X)]
-    assert store.do("want", A, X) == [Recover(A, X)]
+    assert store.do("want", B, X) == [SendToClient(A, RecoverObject(X))]
+    assert store.do("want", A, X) == [SendToClient(A, RecoverObject(X))]
 
 
 def test_a_lost_object_without_references_is_freed_despite_its_waiters(store: Store) -> None:
     store.put(A, X)
     store.do("lose", X)
     store.do("want", B, X)
-    assert store.do("release", A, [X]) == [Deliver(B, X, VALUE_LOST, "it had no references"), Freed(A, [X])]
+    assert store.do("release", A, [X]) == [
+        Deliver(B, X, VALUE_LOST, "it had no references"),
+        SendToClient(A, ObjectsFreed([X])),
+    ]

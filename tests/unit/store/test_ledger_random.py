@@ -23,13 +23,12 @@ from rustray.store.records import (
     Delayed,
     Deliver,
     DropSegment,
-    Freed,
-    Granted,
     InvalidRequest,
-    Recover,
     Refused,
+    SendToClient,
     Spill,
 )
+from rustray.wire.messages.client_node import Allocated
 from tests.support import seeds
 from tests.support.ledger_checks import check_ledger, ledger_stats
 
@@ -69,8 +68,9 @@ class Node:
 
     def do(self, actions: list[Action]) -> None:
         for action in actions:
-            self.seen[type(action).__name__] += 1
-            getattr(self, "on_" + type(action).__name__)(action)
+            name = type(action.message if isinstance(action, SendToClient) else action).__name__
+            self.seen[name] += 1
+            getattr(self, "on_" + name)(action)
         check_ledger(self.ledger)
         for client in self.clients.values():
             for oid, location in client.readings:
@@ -98,8 +98,8 @@ class Node:
 
         self.jobs.append(job)
 
-    def on_Granted(self, action: Granted) -> None:
-        self.clients[action.client].granted(action)
+    def on_Allocated(self, action: SendToClient) -> None:
+        self.clients[action.client].granted(action.message)
 
     def on_Delayed(self, action: Delayed) -> None:
         self.jobs.append(lambda: self.ledger.refuse(action.request))
@@ -114,13 +114,13 @@ class Node:
         if action.status == IN_BLOCK:
             client.readings.append((action.oid, action.payload))
 
-    def on_Freed(self, action: Freed) -> None:
-        client = self.clients[action.owner]
-        for oid in action.oids:
+    def on_ObjectsFreed(self, action: SendToClient) -> None:
+        client = self.clients[action.client]
+        for oid in action.message.objects:
             client.pending.discard(oid)
 
-    def on_Recover(self, action: Recover) -> None:
-        self.clients[action.owner].to_recover.append(action.oid)
+    def on_RecoverObject(self, action: SendToClient) -> None:
+        self.clients[action.client].to_recover.append(action.message.object)
 
 
 class Process:
@@ -160,7 +160,7 @@ class Process:
         self.requests[number] = (oid, self.older_refs(oid), holder)
         self.send("reserve", number, size)
 
-    def granted(self, grant: Granted) -> None:
+    def granted(self, grant: Allocated) -> None:
         oid, contains, holder = self.requests.pop(grant.request)
         if self.node.random.random() < 0.1:
             self.send("abandon", grant.segment, grant.offset)
@@ -325,5 +325,5 @@ def test_random_events_leave_no_open_requests_and_no_objects(seed: int) -> None:
     drain(node)
     stats = ledger_stats(node.ledger)
     assert stats["objects"] == stats["used"] == stats["reserved"] == stats["spilled_bytes"] == 0
-    kinds = {"Granted", "Spill", "DropSegment", "Delayed", "Refused", "Freed", "Deliver"}
+    kinds = {"Allocated", "Spill", "DropSegment", "Delayed", "Refused", "ObjectsFreed", "Deliver"}
     assert kinds <= node.seen.keys(), "some actions never happened"

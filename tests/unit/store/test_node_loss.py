@@ -7,8 +7,8 @@ import pytest
 from rustray.model.ids import node_client
 from rustray.store.allocator import MIB
 from rustray.store.ledger import ObjectLedger
-from rustray.store.records import IN_BLOCK, OWNER_DIED, Deliver, Freed, Recover, SendToNode
-from rustray.wire.messages.client_node import Want
+from rustray.store.records import IN_BLOCK, OWNER_DIED, Deliver, SendToClient, SendToNode
+from rustray.wire.messages.client_node import ObjectsFreed, RecoverObject, Want
 from tests.support.federation_bench import A1, A2, B1, B2, C1, Nodes, X, Z, hold
 
 
@@ -45,7 +45,7 @@ def test_the_registration_of_a_lost_node_ends(nodes: Nodes) -> None:
     hold(nodes, A1, X)
     nodes.do("hold_for", A1, B1, [X])
     nodes.do("release", A1, [X])
-    assert nodes.down(2) == [Freed(A1, [X])]
+    assert nodes.down(2) == [SendToClient(A1, ObjectsFreed([X]))]
 
 
 def test_references_that_a_lost_node_has_passed_on_remain_valid(nodes: Nodes) -> None:
@@ -83,7 +83,7 @@ def test_the_record_of_a_lost_node_is_removed_with_its_last_object(nodes: Nodes)
 def test_the_owner_recovers_objects_of_a_lost_node(nodes: Nodes) -> None:
     nodes.put(B1, X, holder=A1)
     assert nodes.down(2) == []
-    assert nodes.do("want", C1, X) == [Recover(A1, X)]
+    assert nodes.do("want", C1, X) == [SendToClient(A1, RecoverObject(X))]
     [delivered] = nodes.put(A2, X, holder=A1)
     assert isinstance(delivered, Deliver) and delivered.client == C1
 

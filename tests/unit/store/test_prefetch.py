@@ -7,8 +7,8 @@ import pytest
 from rustray.model.ids import make_object_id, node_client
 from rustray.store.allocator import MIB
 from rustray.store.lifecycle import MAX_PREFETCHES
-from rustray.store.records import IN_BLOCK, Action, Deliver, Freed, Spill
-from rustray.wire.messages.client_node import Want
+from rustray.store.records import IN_BLOCK, Action, Deliver, SendToClient, Spill
+from rustray.wire.messages.client_node import ObjectsFreed, Want
 from tests.support.federation_bench import Nodes
 
 A1, B1 = node_client(1) + 1, node_client(2) + 1
@@ -36,14 +36,14 @@ def test_a_prefetched_object_is_available_at_once(nodes: Nodes) -> None:
     assert isinstance(delivered, Deliver) and delivered.status == IN_BLOCK
     assert nodes.messages == []
     nodes.do("unread", B1, X)
-    assert nodes.do("release", A1, [X]) == [Freed(A1, [X])]
+    assert nodes.do("release", A1, [X]) == [SendToClient(A1, ObjectsFreed([X]))]
     assert nodes.knows(X) == set()
 
 
 def test_a_prefetched_object_is_freed_with_its_last_reference(nodes: Nodes) -> None:
     nodes.put(A1, X, size=MIB)
     hint(nodes, 2, X)
-    assert nodes.do("release", A1, [X]) == [Freed(A1, [X])]
+    assert nodes.do("release", A1, [X]) == [SendToClient(A1, ObjectsFreed([X]))]
     assert nodes.knows(X) == set() and nodes.ledgers[2].stats()["used"] == 0
 
 

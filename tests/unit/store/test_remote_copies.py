@@ -8,7 +8,8 @@ import pytest
 
 from rustray.model.ids import make_object_id, node_client
 from rustray.store.allocator import MIB
-from rustray.store.records import IN_BLOCK, STORE_FULL, Delayed, Deliver, Freed, Pull, Recover, Spill
+from rustray.store.records import IN_BLOCK, STORE_FULL, Delayed, Deliver, Pull, SendToClient, Spill
+from rustray.wire.messages.client_node import ObjectsFreed, RecoverObject
 from tests.support.federation_bench import A1, A2, B1, B2, C1, Nodes, X, Y, Z, hold
 
 
@@ -22,7 +23,7 @@ def test_a_reference_on_another_node_keeps_an_object(nodes: Nodes) -> None:
     nodes.do("hold_for", A1, B1, [X])
     assert nodes.do("release", A1, [X]) == []
     assert nodes.do("want", B1, X) == [Deliver(B1, X, 0, "value")]
-    assert nodes.do("release", B1, [X]) == [Freed(A1, [X])]
+    assert nodes.do("release", B1, [X]) == [SendToClient(A1, ObjectsFreed([X]))]
     assert nodes.knows(X) == set()
 
 
@@ -32,7 +33,7 @@ def test_a_release_can_overtake_the_hold_from_another_node(nodes: Nodes) -> None
     nodes.send("release", B1, [X])  # B1 got the ref from A1 directly, and has already released it
     nodes.send("release", A1, [X])
     assert nodes.actions == []
-    assert nodes.settle() == [Freed(A1, [X])]
+    assert nodes.settle() == [SendToClient(A1, ObjectsFreed([X]))]
 
 
 def test_a_reference_is_protected_on_its_way_between_two_other_nodes(nodes: Nodes) -> None:
@@ -48,7 +49,7 @@ def test_a_reference_is_protected_on_its_way_between_two_other_nodes(nodes: Node
     nodes.deliver(2, 1)
     assert nodes.actions == []
     assert nodes.do("want", C1, X) == [Deliver(C1, X, 0, "value")]
-    assert nodes.do("release", C1, [X]) == [Freed(A1, [X])]
+    assert nodes.do("release", C1, [X]) == [SendToClient(A1, ObjectsFreed([X]))]
 
 
 def test_a_reference_for_a_disconnected_client_is_dropped(nodes: Nodes) -> None:
@@ -57,7 +58,7 @@ def test_a_reference_for_a_disconnected_client_is_dropped(nodes: Nodes) -> None:
     nodes.do("disconnect", C1)
     nodes.do("hold_for", B1, C1, [X])
     nodes.do("release", B1, [X])
-    assert nodes.do("release", A1, [X]) == [Freed(A1, [X])]
+    assert nodes.do("release", A1, [X]) == [SendToClient(A1, ObjectsFreed([X]))]
     assert nodes.knows(X) == set()
 
 
@@ -68,7 +69,7 @@ def test_a_result_from_another_node_gets_one_reference(nodes: Nodes) -> None:
     assert isinstance(delivered, Deliver) and delivered.status == IN_BLOCK
     nodes.do("unread", A1, X)
     assert nodes.knows(X) == {1, 2}
-    assert nodes.do("release", A1, [X]) == [Freed(A1, [X])]
+    assert nodes.do("release", A1, [X]) == [SendToClient(A1, ObjectsFreed([X]))]
     assert nodes.knows(X) == set()
     assert all(ledger.stats()["used"] == 0 for ledger in nodes.ledgers.values())
 
@@ -76,13 +77,13 @@ def test_a_result_from_another_node_gets_one_reference(nodes: Nodes) -> None:
 def test_a_repeated_task_can_seal_on_another_node(nodes: Nodes) -> None:
     nodes.put(B1, X, holder=A1)
     nodes.put(C1, X, holder=A1)
-    assert nodes.do("release", A1, [X]) == [Freed(A1, [X])]
+    assert nodes.do("release", A1, [X]) == [SendToClient(A1, ObjectsFreed([X]))]
     assert nodes.knows(X) == set()
 
 
 def test_the_reference_of_a_failed_task_is_retracted(nodes: Nodes) -> None:
     nodes.put(B1, X, holder=A1)
-    assert nodes.do("retract", A1, [X]) == [Freed(A1, [X])]
+    assert nodes.do("retract", A1, [X]) == [SendToClient(A1, ObjectsFreed([X]))]
     assert nodes.knows(X) == set()
 
 
@@ -112,7 +113,7 @@ def test_a_node_pulls_from_the_node_with_the_copy(nodes: Nodes) -> None:
         "HaveCopy",
     }
     nodes.do("unread", C1, X)
-    assert nodes.do("release", A1, [X]) == [Freed(A1, [X])]
+    assert nodes.do("release", A1, [X]) == [SendToClient(A1, ObjectsFreed([X]))]
     assert nodes.knows(X) == set()
 
 
@@ -151,9 +152,9 @@ def test_a_copy_holds_the_objects_that_it_contains(nodes: Nodes) -> None:
     nodes.do("want", C1, X)
     nodes.do("hold", C1, [Z])  # the client found the ref in X
     nodes.do("unread", C1, X)
-    assert nodes.do("release", A1, [X]) == [Freed(A1, [X])]
+    assert nodes.do("release", A1, [X]) == [SendToClient(A1, ObjectsFreed([X]))]
     assert nodes.do("want", C1, Z) == [Deliver(C1, Z, 0, "value")]
-    assert nodes.do("release", C1, [Z]) == [Freed(B1, [Z])]
+    assert nodes.do("release", C1, [Z]) == [SendToClient(B1, ObjectsFreed([Z]))]
 
 
 def test_refs_in_a_small_value_are_protected_until_the_client_holds_them(nodes: Nodes) -> None:
@@ -165,9 +166,9 @@ def test_refs_in_a_small_value_are_protected_until_the_client_holds_them(nodes: 
     assert nodes.do("want", C1, X) == [Deliver(C1, X, 0, "list")]
     nodes.send("release", A1, [X])  # X is freed before C1 holds Z
     nodes.deliver(1, 2)
-    assert nodes.actions == [Freed(A1, [X])] and nodes.messages[-1] == "Release"
+    assert nodes.actions == [SendToClient(A1, ObjectsFreed([X]))] and nodes.messages[-1] == "Release"
     nodes.send("hold", C1, [Z])
-    assert nodes.settle() == [Freed(A1, [X])]
+    assert nodes.settle() == [SendToClient(A1, ObjectsFreed([X]))]
     assert nodes.do("want", C1, Z) == [Deliver(C1, Z, 0, "value")]
 
 
@@ -234,15 +235,15 @@ def test_an_actor_keeps_references_to_its_arguments(nodes: Nodes) -> None:
     hold(nodes, A1, Y, "the actor", (X,))
     nodes.do("release", A1, [X])
     nodes.do("borrow", B1, Y, [X])
-    assert nodes.do("release", A1, [Y]) == [Freed(A1, [Y])]
+    assert nodes.do("release", A1, [Y]) == [SendToClient(A1, ObjectsFreed([Y]))]
     assert nodes.do("want", B1, X) == [Deliver(B1, X, 0, "value")]
-    assert nodes.do("release", B1, [X]) == [Freed(A1, [X])]
+    assert nodes.do("release", B1, [X]) == [SendToClient(A1, ObjectsFreed([X]))]
 
 
 def test_a_copy_that_is_being_read_remains_when_the_object_is_freed(nodes: Nodes) -> None:
     nodes.put(A1, X)
     nodes.do("want", B1, X)  # an argument of its task, which it reads a little longer than the task runs
-    assert nodes.do("release", A1, [X]) == [Freed(A1, [X])]
+    assert nodes.do("release", A1, [X]) == [SendToClient(A1, ObjectsFreed([X]))]
     assert nodes.knows(X) == {2}
     nodes.do("unread", B1, X)
     assert nodes.knows(X) == set()
@@ -285,5 +286,5 @@ def test_the_owner_recovers_an_object_that_cannot_be_pulled(nodes: Nodes) -> Non
     [pull] = nodes.ledgers[1].federation.receive(2, [message])
     assert isinstance(pull, Pull) and pull.node == 2
     nodes.carry_out(1, nodes.ledgers[1].federation.pull_failed(X, "no way"))
-    assert nodes.settle() == [Recover(A1, X)]
+    assert nodes.settle() == [SendToClient(A1, RecoverObject(X))]
     assert nodes.knows(X) == {1}, "the other node dropped its copy"

@@ -31,7 +31,7 @@ MESSAGES = {
     "DropCopies",
     "Spill",
     "Pull",
-    "Freed",
+    "ObjectsFreed",
     "status -3",
 }
 

@@ -13,11 +13,11 @@ from rustray.store.records import (
     Delayed,
     Deliver,
     DropSegment,
-    Freed,
-    Granted,
     Refused,
+    SendToClient,
     Spill,
 )
+from rustray.wire.messages.client_node import Allocated, ObjectsFreed
 from tests.support.ledger_checks import check_ledger, ledger_stats
 
 A, B = 1, 2
@@ -54,11 +54,11 @@ class Store:
                 rest += self.run("segment_ready", action.segment)
         return rest
 
-    def grant(self, size: int, client: int = A) -> Granted:
+    def grant(self, size: int, client: int = A) -> Allocated:
         """Request a block, for which there is room."""
         [grant] = self.run("reserve", client, 0, size)
-        assert isinstance(grant, Granted)
-        return grant
+        assert grant.client == client and isinstance(grant.message, Allocated)
+        return grant.message
 
     def put(self, number: int, size: int = MIB, client: int = A) -> tuple[int, int, int]:
         grant = self.grant(size, client)
@@ -74,10 +74,10 @@ def test_a_client_gets_several_adjacent_blocks() -> None:
     store = Store(64 * MIB)
     first = store.grant(1000)
     store.do("abandon", A, first.segment, first.offset)
-    assert store.do("reserve", A, 1, 5000, 3) == [Granted(A, 1, first.segment, 0, 8192, 3)]
+    assert store.do("reserve", A, 1, 5000, 3) == [SendToClient(A, Allocated(1, first.segment, 0, 8192, 3))]
     store.do("seal", A, oid(1), first.segment, 8192, 5000, (), A, False)
     store.do("release", A, [oid(1)])
-    assert store.do("reserve", B, 1, 5000) == [Granted(B, 1, first.segment, 8192, 8192)]
+    assert store.do("reserve", B, 1, 5000) == [SendToClient(B, Allocated(1, first.segment, 8192, 8192, 1))]
     store.do("disconnect", A)
     store.do("abandon", B, first.segment, 8192)
     assert store.stat("used") == 0
@@ -86,9 +86,9 @@ def test_a_client_gets_several_adjacent_blocks() -> None:
 def test_a_client_gets_fewer_blocks_if_memory_is_scarce() -> None:
     store = Store(8 * MIB)
     [granted] = store.run("reserve", A, 1, MIB // 8, 3)
-    assert isinstance(granted, Granted) and granted.count == 3
+    assert granted.message.count == 3
     [granted] = store.run("reserve", A, 2, MIB // 8, 100)
-    assert isinstance(granted, Granted) and granted.count == 5
+    assert granted.message.count == 5
 
 
 def test_a_request_waits_for_its_segment() -> None:
@@ -96,7 +96,10 @@ def test_a_request_waits_for_its_segment() -> None:
     assert store.do("reserve", A, 1, 1000) == [CreateSegment(1, 8 * MIB)]
     assert store.do("reserve", B, 2, 1000) == []  # both blocks fit into the same segment
     first, second = store.do("segment_ready", 1)
-    assert (first, second) == (Granted(A, 1, 1, 0, 4096), Granted(B, 2, 1, 4096, 4096))
+    assert (first, second) == (
+        SendToClient(A, Allocated(1, 1, 0, 4096, 1)),
+        SendToClient(B, Allocated(2, 1, 4096, 4096, 1)),
+    )
 
 
 def test_free_segments_are_reused() -> None:
@@ -123,12 +126,14 @@ def test_the_least_recently_used_object_is_spilled() -> None:
     store.do("unread", B, oid(1))
     assert store.do("reserve", A, 1, SIZE) == [CreateSegment(5, SIZE, True), CreateSegment(6, SIZE, True)]
     assert store.do("segment_ready", 5) == [Spill(oid(2), 2, 0, SIZE, 5, 0)]
-    assert store.do("segment_ready", 6) == [Granted(A, 1, 6, 0, SIZE)], (
+    assert store.do("segment_ready", 6) == [SendToClient(A, Allocated(1, 6, 0, SIZE, 1))], (
         "the request does not wait for the spill"
     )
-    assert store.run("reserve", A, 2, SIZE) == [Granted(A, 2, 7, 0, SIZE)], "one spill at a time is enough"
+    assert store.run("reserve", A, 2, SIZE) == [SendToClient(A, Allocated(2, 7, 0, SIZE, 1))], (
+        "one spill at a time is enough"
+    )
     assert store.do("spilled", oid(2)) == []
-    assert store.do("reserve", A, 3, SIZE) == [Granted(A, 3, 2, 0, SIZE)]
+    assert store.do("reserve", A, 3, SIZE) == [SendToClient(A, Allocated(3, 2, 0, SIZE, 1))]
 
 
 def test_a_spilled_object_is_read_from_disk_and_needs_no_memory() -> None:
@@ -139,7 +144,7 @@ def test_a_spilled_object_is_read_from_disk_and_needs_no_memory() -> None:
     for _ in range(2):
         assert store.do("want", B, oid(1)) == [Deliver(B, oid(1), IN_BLOCK, (2, 0, SIZE))]
         store.do("unread", B, oid(1))
-    assert store.do("release", A, [oid(1)]) == [DropSegment(2), Freed(A, [oid(1)])]
+    assert store.do("release", A, [oid(1)]) == [DropSegment(2), SendToClient(A, ObjectsFreed([oid(1)]))]
 
 
 def test_an_object_larger_than_the_memory_is_on_disk() -> None:
@@ -178,8 +183,8 @@ def test_small_blocks_on_disk_share_a_file() -> None:
     store.do("want", A, oid(1))
     first, second = store.put(2, 1000), store.put(3, 1000)
     assert first == (2, 0, 1000) and second == (2, 4096, 1000)
-    assert store.do("release", A, [oid(2)]) == [Freed(A, [oid(2)])]
-    assert store.do("release", A, [oid(3)]) == [DropSegment(2), Freed(A, [oid(3)])]
+    assert store.do("release", A, [oid(2)]) == [SendToClient(A, ObjectsFreed([oid(2)]))]
+    assert store.do("release", A, [oid(3)]) == [DropSegment(2), SendToClient(A, ObjectsFreed([oid(3)]))]
 
 
 def test_the_holder_of_a_sealed_block_is_a_reader() -> None:
@@ -219,7 +224,7 @@ def test_a_release_during_a_spill_frees_the_block_afterwards() -> None:
     store.put(2, SIZE)
     store.run("reserve", A, 1, SIZE)
     assert store.do("release", A, [oid(1)]) == []
-    assert store.do("spilled", oid(1)) == [DropSegment(3), Freed(A, [oid(1)])]
+    assert store.do("spilled", oid(1)) == [DropSegment(3), SendToClient(A, ObjectsFreed([oid(1)]))]
     assert store.grant(SIZE).segment == 1
 
 
@@ -256,9 +261,11 @@ def test_delayed_requests_are_served_in_order() -> None:
     for number in (1, 2):
         assert isinstance(store.run("reserve", B, number, SIZE)[-1], Delayed)
     actions = store.run("abandon", A, first.segment, first.offset)
-    assert actions[0] == Granted(B, 1, first.segment, 0, SIZE) and isinstance(actions[-1], Delayed)
+    assert actions[0] == SendToClient(B, Allocated(1, first.segment, 0, SIZE, 1)) and isinstance(
+        actions[-1], Delayed
+    )
     dropped, granted = store.run("disconnect", A)
-    assert dropped == DropSegment(second.segment) and isinstance(granted, Granted) and granted.request == 2
+    assert dropped == DropSegment(second.segment) and granted.message.request == 2
 
 
 def test_a_retired_block_is_not_evicted_for_its_range() -> None:
@@ -302,7 +309,7 @@ def test_adjacent_objects_are_spilled_if_every_segment_is_being_read() -> None:
     for number in range(0, 64, 8):
         store.do("want", B, oid(number))  # one in each segment
     actions = store.run("reserve", A, 1, MIB // 4)
-    assert isinstance(actions.pop(), Granted)
+    assert isinstance(actions.pop().message, Allocated)
     assert actions and all(isinstance(action, Spill) for action in actions)
     store.do("spilled", oid(1))
     assert store.grant(MIB // 4).segment == 1
@@ -313,11 +320,14 @@ def test_a_segment_that_cannot_be_created_is_replaced_by_spilling_or_by_the_disk
     store.put(1, 20 * MIB)
     assert store.do("reserve", A, 1, 20 * MIB) == [CreateSegment(2, 20 * MIB)]
     spill, granted = store.run("segment_failed", 2, "no memory")
-    assert (spill, granted) == (Spill(oid(1), 1, 0, 20 * MIB, 3, 0), Granted(A, 1, 4, 0, 20 * MIB))
+    assert (spill, granted) == (
+        Spill(oid(1), 1, 0, 20 * MIB, 3, 0),
+        SendToClient(A, Allocated(1, 4, 0, 20 * MIB, 1)),
+    )
     assert store.do("spilled", oid(1)) == []
-    assert store.do("reserve", A, 2, 20 * MIB) == [Granted(A, 2, 1, 0, 20 * MIB)]
+    assert store.do("reserve", A, 2, 20 * MIB) == [SendToClient(A, Allocated(2, 1, 0, 20 * MIB, 1))]
     assert store.do("reserve", A, 3, 20 * MIB) == [CreateSegment(5, 20 * MIB)], "the next request tries again"
-    assert store.run("segment_failed", 5, "no memory") == [Granted(A, 3, 6, 0, 20 * MIB)]
+    assert store.run("segment_failed", 5, "no memory") == [SendToClient(A, Allocated(3, 6, 0, 20 * MIB, 1))]
     assert store.stat("spilled_bytes") == 60 * MIB
 
 
@@ -337,4 +347,4 @@ def test_a_client_disconnects_before_its_segment_is_ready() -> None:
     store.do("reserve", B, 1, 20 * MIB)
     assert store.do("disconnect", B) == []
     assert store.do("segment_ready", 1) == []
-    assert store.do("reserve", A, 1, 20 * MIB) == [Granted(A, 1, 1, 0, 20 * MIB)]
+    assert store.do("reserve", A, 1, 20 * MIB) == [SendToClient(A, Allocated(1, 1, 0, 20 * MIB, 1))]
