@@ -7,13 +7,16 @@ from collections.abc import Iterable, Mapping
 from contextlib import ExitStack
 from typing import Any
 
+from msgspec.structs import astuple
+
 from rustray.errors import DurableStoreError
 from rustray.head import version_commands
 from rustray.head.state import ClusterState
 from rustray.head.versions import Selector, new_change
 from rustray.node.durable_values import Reporter
 from rustray.store.shared_memory import create_segment
-from rustray.wire.frames import Message
+from rustray.wire.messages import Message
+from rustray.wire.messages.node_head import DurableRecords
 
 KEEP = 3
 
@@ -50,11 +53,11 @@ class Cluster:
         return result
 
     def receive(self, node: int, messages: Iterable[Message]) -> None:
-        for op, *fields in messages:
-            if op == "durable_records":
-                self.apply(*version_commands.report_store(node, *fields))
+        for message in messages:
+            if isinstance(message, DurableRecords):
+                self.apply(*version_commands.report_store(node, *astuple(message)))
             else:
-                self.apply(*version_commands.end_write(*fields))
+                self.apply(*version_commands.end_write(*astuple(message)))
 
     def refresh(self) -> None:
         for number, node in self.nodes.items():

@@ -23,6 +23,7 @@ from hypothesis import strategies as st
 
 from rustray.errors import DurableStoreError
 from rustray.head.state import ClusterState
+from rustray.wire.messages.node_head import DurableWritten
 from tests.unit.durable.cluster import KEEP, Cluster
 from tests.unit.durable.disk import Disk, failing_disk
 
@@ -103,7 +104,7 @@ class World:
         had_reserve = os.path.exists(f"{self.folder}/reserve") and os.path.getsize(f"{self.folder}/reserve")
         messages = cluster.write()
         has_happened, disk.countdown = disk.countdown < 0 and fault != "full" and bool(fault), -1
-        (outcome,) = (message[2] for message in messages if message[0] == "durable_written")
+        (outcome,) = (message.outcome for message in messages if isinstance(message, DurableWritten))
         if disk.image is not None:
             disk.restore(disk.image)
             for each in (0, 1) if fault == "power" else (which,):
