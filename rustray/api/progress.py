@@ -7,8 +7,7 @@ import threading
 import time
 import uuid
 from collections.abc import Callable, Collection, Iterable
-from dataclasses import dataclass
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from rustray.api.core import wait
 from rustray.client.objects import ObjectRef
@@ -134,8 +133,7 @@ RunTimes = dict[bytes, float]
 """Mean run time in seconds by scheduling class."""
 
 
-@dataclass(frozen=True)
-class Count:
+class Count(NamedTuple):
     """The number of tasks in each state."""
 
     total: int

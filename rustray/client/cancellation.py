@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from typing import NamedTuple
 
 from rustray.client.records import Task
 from rustray.client.session import Session
@@ -18,8 +18,7 @@ KILL_S = 0.8
 CHECK_EVERY_S = 0.01
 
 
-@dataclass(frozen=True)
-class Stopped:
+class Stopped(NamedTuple):
     """The numbers of stopped tasks, grouped by how they ended. `left` tasks are still running.
 
     `functions` has the names of the functions that are still running, without the methods of actors.

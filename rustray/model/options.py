@@ -103,7 +103,9 @@ class _Options:
         """Raise OptionError if two options exclude each other."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(
+    frozen=True, slots=True, init=False, repr=False, eq=False
+)  # only the subclasses need these methods
 class _PlacementOptions(_Options):
     """The options that tasks and actors share.
 

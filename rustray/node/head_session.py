@@ -15,11 +15,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from enum import StrEnum
 from math import inf
 
 from rustray.model.ids import NO_NODE, NodeNumber
+from rustray.model.structs import Struct
 from rustray.wire.messages import Message
 from rustray.wire.messages.directions import Acknowledged, NodeToHead
 from rustray.wire.messages.node_head import Ack, Epoch, Join, Joined, JoinRefused, Numbered, Ping, Pong
@@ -46,42 +46,35 @@ class SessionState(StrEnum):
     OVER = "over"
 
 
-@dataclass(frozen=True, slots=True)
-class Dial:
+class Dial(Struct, frozen=True):
     """Open a channel to the head at `address`. Report the result with `on_open`, `on_unavailable` or `on_refused`."""
 
     address: str
 
 
-@dataclass(frozen=True, slots=True)
-class Send:
+class Send(Struct, frozen=True):
     messages: tuple[NodeToHead, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Close:
+class Close(Struct, frozen=True):
     """Close the open channel, or cancel the dial."""
 
 
-@dataclass(frozen=True, slots=True)
-class DeliverMessage:
+class DeliverMessage(Struct, frozen=True):
     message: Message
 
 
-@dataclass(frozen=True, slots=True)
-class Lost:
+class Lost(Struct, frozen=True):
     """The node has no head. Running tasks continue, and requests to the head wait."""
 
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
-class Removed:
+class Removed(Struct, frozen=True):
     """The cluster has removed this node. It must end its workers, forget everything, and join as a new node."""
 
 
-@dataclass(frozen=True, slots=True)
-class Refused:
+class Refused(Struct, frozen=True):
     """The cluster will never accept this node. `differs` is "token", "version", or "" for other reasons."""
 
     reason: str

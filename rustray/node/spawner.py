@@ -28,7 +28,6 @@ from rustray.system.children import end_children, signal_group
 from rustray.wire.builds import changed_files
 from rustray.wire.frames import Connection
 from rustray.wire.messages import Message, node_zygote
-from rustray.worker.process import NO_THREAD
 
 log = logging.getLogger(__name__)
 
@@ -141,7 +140,7 @@ class Spawner:
     def _on_exited(self, worker: ClientNumber, pid: int, exit_code: int) -> None:
         self._pids.pop(worker, None)
         try:
-            if exit_code == NO_THREAD and worker in self._requests:
+            if exit_code == node_zygote.NO_THREAD and worker in self._requests:
                 self._events.on_forked(worker, 0)
                 self._wait(worker, f"{os.strerror(errno.EAGAIN)} ({_LIMIT})")
                 return

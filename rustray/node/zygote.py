@@ -56,7 +56,6 @@ def start() -> tuple[int, socket.socket]:
     if not is_fork_safe():
         return start_another()
     adopt_orphans()  # if the zygote is killed, this process must kill the workers
-    _preload()
     ours, theirs = socket.socketpair()
     pid = os.fork()
     if pid == 0:
@@ -81,7 +80,6 @@ def main() -> None:
     """Run a zygote. Its standard input is the socket to the node."""
     sock = socket.socket(fileno=os.dup(0))
     os.set_inheritable(sock.fileno(), False)
-    _preload()
     Zygote(sock).run()
 
 
@@ -113,6 +111,7 @@ class Zygote:
         os.set_blocking(self._wake_reader, False)
         signal.signal(signal.SIGCHLD, lambda _number, _frame: None)
         signal.set_wakeup_fd(self._wake_writer)
+        _preload()  # meanwhile, the node imports its own modules
         gc.freeze()
         gc.enable()
         while True:

@@ -6,10 +6,10 @@ Some of them are messages, which the head passes on between the scheduler and a 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
 
 from rustray.model.ids import ClientNumber, JobNumber, LeaseNumber
 from rustray.model.resources import Match, Resources
+from rustray.model.structs import Struct
 from rustray.wire.codec import from_plain
 from rustray.wire.messages.client_node import MemoryLimited as MemoryLimited
 from rustray.wire.messages.client_node import Revoke as Revoke
@@ -29,8 +29,7 @@ from rustray.wire.messages.specs import ConstraintSpec
 ANY_BUNDLE = -1
 
 
-@dataclass(frozen=True, slots=True)
-class Constraint:
+class Constraint(Struct, frozen=True):
     """Requirements on a node besides resources.
 
     Parameters
@@ -67,8 +66,7 @@ class Constraint:
 ANYWHERE = Constraint()
 
 
-@dataclass(frozen=True, slots=True)
-class LeaseAdopted:
+class LeaseAdopted(Struct, frozen=True):
     """A node still has a lease that an earlier leader granted.
 
     The event is ignored if the class or the node is unknown, or if the lease is known already.
@@ -87,8 +85,7 @@ class LeaseAdopted:
     suspended: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class NodeAdded:
+class NodeAdded(Struct, frozen=True):
     """A node joined. If the name is known already, the node was restarted and its leases are lost.
 
     Attributes
@@ -100,29 +97,26 @@ class NodeAdded:
 
     node: str
     total: Resources
-    labels: Mapping[str, str] = field(default_factory=dict)
+    labels: Mapping[str, str] = {}
     leases: tuple[LeaseAdopted, ...] = ()
     memory_room: float = float("inf")
 
 
-@dataclass(frozen=True, slots=True)
-class NodeDraining:
+class NodeDraining(Struct, frozen=True):
     """A node will leave. It receives no new leases, and its leases are revoked. Actors stay until they are moved."""
 
     node: str
 
 
-@dataclass(frozen=True, slots=True)
-class NodeMemory:
+class NodeMemory(Struct, frozen=True):
     """The bytes that all tasks of a node may use together, and their present sizes."""
 
     node: str
     room: int
-    sizes: Mapping[LeaseNumber, WorkerSize] = field(default_factory=dict)
+    sizes: Mapping[LeaseNumber, WorkerSize] = {}
 
 
-@dataclass(frozen=True, slots=True)
-class JobAdded:
+class JobAdded(Struct, frozen=True):
     """A job started, or its options changed. Without this event, a job has the default options.
 
     Attributes
@@ -141,15 +135,13 @@ class JobAdded:
     priority: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class NodeRemoved:
+class NodeRemoved(Struct, frozen=True):
     """A node left or died. Its leases are lost."""
 
     node: str
 
 
-@dataclass(frozen=True, slots=True)
-class ClassAdded:
+class ClassAdded(Struct, frozen=True):
     """A job has a new scheduling class. The event is ignored if the class is known already.
 
     Attributes
@@ -177,8 +169,7 @@ class ClassAdded:
     constraint: Constraint = ANYWHERE
 
 
-@dataclass(frozen=True, slots=True)
-class EstimateChanged:
+class EstimateChanged(Struct, frozen=True):
     """The expected run time (or None) and memory (or 0) of a class changed."""
 
     key: bytes
@@ -186,15 +177,13 @@ class EstimateChanged:
     memory: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class ClassUnused:
+class ClassUnused(Struct, frozen=True):
     """A job no longer uses a class. The event is ignored if the class still has a demand or a lease."""
 
     key: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class DemandChanged:
+class DemandChanged(Struct, frozen=True):
     """The number of leases of a class that a client could use now, including the leases that it has.
 
     Leases above this number are idle. The client keeps them until another demand needs them.
@@ -208,22 +197,19 @@ class DemandChanged:
     near: Mapping[str, int] | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class OrdersLost:
+class OrdersLost(Struct, frozen=True):
     """The connection to the node or client of a lease was interrupted. Unanswered requests are sent again."""
 
     lease: LeaseNumber
 
 
-@dataclass(frozen=True, slots=True)
-class JobEnded:
+class JobEnded(Struct, frozen=True):
     """A job ended. Its classes, demands, leases and placement groups end too."""
 
     job: JobNumber
 
 
-@dataclass(frozen=True, slots=True)
-class PlacementGroupAdded:
+class PlacementGroupAdded(Struct, frozen=True):
     """A job wants to reserve bundles of resources together. Classes whose constraint names the group run in them.
 
     Attributes
@@ -242,20 +228,17 @@ class PlacementGroupAdded:
     nodes: tuple[str, ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class PlacementGroupRemoved:
+class PlacementGroupRemoved(Struct, frozen=True):
     """A placement group was removed. Its running tasks are killed, and its waiting tasks fail."""
 
     group: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Recovered:
+class Recovered(Struct, frozen=True):
     """A new leader knows the leases of the nodes. A scheduler created with `recovering` starts to grant leases."""
 
 
-@dataclass(frozen=True, slots=True)
-class Tick:
+class Tick(Struct, frozen=True):
     """Time passed. Send this every 50 to 100 ms, and at `Scheduler.next_wake` if that is sooner."""
 
 
@@ -286,11 +269,9 @@ Event = (
 
 
 # -- actions -----------------------------------------------------------------------------------------------
-# These classes are not frozen, because Python creates frozen instances four times more slowly.
 
 
-@dataclass(slots=True)
-class Infeasible:
+class Infeasible(Struct):
     """Report that no node could ever run the class, even if the node were empty.
 
     This is reported once for each class and client until the demand changes. The demand remains, and is served when a
@@ -311,8 +292,7 @@ class Infeasible:
     reason: str = ""
 
 
-@dataclass(slots=True)
-class GroupPlaced:
+class GroupPlaced(Struct):
     """Report that all bundles of a placement group are reserved. `nodes` has the node of each bundle."""
 
     group: bytes

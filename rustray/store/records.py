@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from rustray.errors import OptionError
 from rustray.model.ids import NO_NODE, ClientNumber, NodeNumber, node_client
+from rustray.model.structs import Struct
 from rustray.wire.messages.client_node import Allocated, ObjectsFreed, RecoverObject
 from rustray.wire.messages.directions import StoreToStore
 from rustray.wire.messages.specs import Location, Payload
@@ -178,13 +179,10 @@ STORE_FULL = -4
 """There is no room for the value on this node. The payload is the reason as text. A later `want` tries again."""
 
 
-class Action:
+class Action(Struct):
     """The base class of all actions."""
 
-    __slots__ = ()
 
-
-@dataclass(frozen=True, slots=True)
 class SendToClient(Action):
     """Send a message to a client of this node."""
 
@@ -192,14 +190,12 @@ class SendToClient(Action):
     message: Allocated | ObjectsFreed | RecoverObject
 
 
-@dataclass(frozen=True, slots=True)
 class Delayed(Action):
     """Memory and disk are full, so a request waits until space is released. After a while, call `refuse`."""
 
     request: BlockRequest
 
 
-@dataclass(frozen=True, slots=True)
 class Refused(Action):
     """Report to the client that there is no room for its request."""
 
@@ -208,7 +204,6 @@ class Refused(Action):
     text: str
 
 
-@dataclass(frozen=True, slots=True)
 class CreateSegment(Action):
     """Create a segment, then call `segment_ready` or `segment_failed`."""
 
@@ -217,14 +212,12 @@ class CreateSegment(Action):
     is_on_disk: bool = False
 
 
-@dataclass(frozen=True, slots=True)
 class DropSegment(Action):
     """Close a segment, and notify the clients that have mapped it. None of its blocks is in use."""
 
     segment: int
 
 
-@dataclass(frozen=True, slots=True)
 class Spill(Action):
     """Copy a value to a block on disk, then call `spilled` or `spill_failed`. The value does not change until then."""
 
@@ -236,7 +229,6 @@ class Spill(Action):
     disk_offset: int
 
 
-@dataclass(frozen=True, slots=True)
 class Deliver(Action):
     """Answer a client's `want`. With the status IN_BLOCK, the client reads the block until it sends `unread`."""
 
@@ -246,7 +238,6 @@ class Deliver(Action):
     payload: Payload | Location | str
 
 
-@dataclass(frozen=True, slots=True)
 class SendToNode(Action):
     """Send a message to the ledger of another node (`federation.py`). Messages must arrive in this order."""
 
@@ -254,7 +245,6 @@ class SendToNode(Action):
     message: StoreToStore
 
 
-@dataclass(frozen=True, slots=True)
 class Pull(Action):
     """Copy an object from another node into a block here, then call `pulled` or `pull_failed`."""
 

@@ -12,11 +12,10 @@ import resource
 import socket
 import sys
 from collections.abc import Callable
-from dataclasses import dataclass
+from typing import NamedTuple
 
 
-@dataclass(frozen=True, slots=True)
-class Place:
+class Place(NamedTuple):
     """A machine and a namespace of process ids. Process ids can only be compared within the same place."""
 
     host: str

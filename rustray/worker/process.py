@@ -38,6 +38,7 @@ from rustray.system.processes import peak_memory
 from rustray.wire.clock_file import ClockFile, clock_path
 from rustray.wire.frames import Connection
 from rustray.wire.messages import FieldError, Invalid, client_node
+from rustray.wire.messages.node_zygote import NO_THREAD
 from rustray.wire.messages.specs import ActorSpec
 from rustray.wire.messages.tasks import (
     Call,
@@ -63,8 +64,6 @@ from rustray.worker.output import TaskOutput
 from rustray.worker.process_state import ProcessState
 from rustray.worker.time_limits import Clocks
 
-NO_THREAD = 75
-"""Exit status of a worker that could not start its thread and has read nothing from its sockets (EX_TEMPFAIL)."""
 LAST_SEND_S = 2.0
 """Seconds within which the sockets must take the last messages of a worker that ends."""
 COLLECT_BYTES = 16 << 20

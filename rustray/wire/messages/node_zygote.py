@@ -4,6 +4,9 @@ from rustray.model.ids import ClientNumber
 from rustray.wire.messages import Message
 from rustray.wire.messages.specs import Environment
 
+NO_THREAD = 75
+"""Exit status of a worker that could not start its thread and has read nothing from its sockets (EX_TEMPFAIL)."""
+
 
 class NodeToZygote(Message):
     """From a node to its zygote."""

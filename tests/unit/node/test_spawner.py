@@ -13,8 +13,7 @@ import pytest
 
 from rustray.node.spawner import MAX_PAUSE_S, Spawner
 from rustray.wire.frames import Connection
-from rustray.wire.messages.node_zygote import Fork, Forked, NodeToZygote, NotForked, WorkerExited
-from rustray.worker.process import NO_THREAD
+from rustray.wire.messages.node_zygote import NO_THREAD, Fork, Forked, NodeToZygote, NotForked, WorkerExited
 from tests.support.head import job_spec
 
 
