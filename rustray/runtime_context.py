@@ -67,7 +67,7 @@ class RuntimeContext:
             raise RuntimeError("is_canceled() works only in tasks and in methods of actors.")
         if hooks.hosted_actor is None:
             return task is hooks.interrupted()
-        if hooks.hosted_actor[1]["asynchronous"]:
+        if hooks.hosted_actor.spec["asynchronous"]:
             raise RuntimeError(
                 "is_canceled() does not work in an actor with async methods. Catch asyncio.CancelledError instead."
             )
@@ -75,22 +75,22 @@ class RuntimeContext:
 
     def get_placement_group_id(self) -> str | None:
         group = self._session.hooks.placement_group
-        return None if group is None else group[0].hex()
+        return None if group is None else group.id.hex()
 
     @property
     def should_capture_child_tasks_in_placement_group(self) -> bool:
         """Whether new tasks and actors of this code run in its placement group."""
         group = self._session.hooks.placement_group
-        return group is not None and bool(group[1])
+        return group is not None and group.captures_children
 
     def get_actor_id(self) -> str | None:
         actor = self._session.hooks.hosted_actor
-        return None if actor is None else actor[0].hex()
+        return None if actor is None else actor.id.hex()
 
     def get_actor_name(self) -> str | None:
         """Return the name for `get_actor`, or "" if the actor has none."""
         actor = self._session.hooks.hosted_actor
-        return None if actor is None else actor[1]["registered"]
+        return None if actor is None else actor.spec["registered"]
 
     @property
     def current_actor(self) -> ActorHandle:
@@ -98,7 +98,7 @@ class RuntimeContext:
         actor = self._session.hooks.hosted_actor
         if actor is None:
             raise RuntimeError("current_actor does not exist, because this code does not run in an actor.")
-        return ActorHandle.of(self._session, actor[0], actor[1]["handle"])
+        return ActorHandle.of(self._session, actor.id, actor.spec["handle"])
 
     @property
     def namespace(self) -> str:
@@ -109,12 +109,12 @@ class RuntimeContext:
     def was_current_actor_reconstructed(self) -> bool:
         """Whether the actor that runs this code was restarted."""
         actor = self._session.hooks.hosted_actor
-        return actor is not None and actor[1].get("incarnation", 0) > 0
+        return actor is not None and actor.spec.get("incarnation", 0) > 0
 
     def get_assigned_resources(self) -> dict[str, float]:
         """Return the resources of the running task or actor, or {} in a driver."""
         if self._session.hooks.hosted_actor is not None:
-            return dict(self._session.hooks.hosted_actor[1]["resources"])
+            return dict(self._session.hooks.hosted_actor.spec["resources"])
         task = self._session.hooks.running()
         return {} if task is None else dict(task.channel.resources)
 

@@ -34,7 +34,7 @@ from rustray.model.options import ActorOptions, MethodOptions, NumReturns
 from rustray.serialization.annotations import lazy_signature
 from rustray.wire.messages.client_node import ActorArguments, ActorFailed, ActorUnreferenced, CreateActor
 from rustray.wire.messages.queries import FoundActor
-from rustray.wire.messages.specs import ActorSpec
+from rustray.wire.messages.specs import ActorSpec, HandleSpec
 from rustray.wire.messages.tasks import Call
 
 if TYPE_CHECKING:
@@ -302,7 +302,7 @@ def create_actor(
     return made
 
 
-def describe_handle(cls: ClassFacts, options: ActorOptions) -> dict[str, Any]:
+def describe_handle(cls: ClassFacts, options: ActorOptions) -> HandleSpec:
     """Return what each handle of an actor knows. Raises OptionError if the options do not fit the class."""
     for name, method in cls.methods.items():
         _check_group(cls.name, name, method.group, options.concurrency_groups)
@@ -450,7 +450,7 @@ class ActorHandle(Generic[T_co]):
     `weak` handle, which `get_actor` returns, does not keep the actor alive.
     """
 
-    def __init__(self, session: Session, entry: Entry, handle: dict[str, Any], weak: bool = False) -> None:
+    def __init__(self, session: Session, entry: Entry, handle: HandleSpec, weak: bool = False) -> None:
         self._session = session
         self._weak = weak
         self._handle = handle
@@ -461,7 +461,7 @@ class ActorHandle(Generic[T_co]):
             self._channel: ActorTarget = session.actors.channel(entry, handle)
 
     @classmethod
-    def of(cls, session: Session, actor: bytes, handle: dict[str, Any], weak: bool = False) -> ActorHandle:
+    def of(cls, session: Session, actor: bytes, handle: HandleSpec, weak: bool = False) -> ActorHandle:
         with session.objects.lock:
             return cls(session, session.actors.entry_of(actor, weak), handle, weak)
 
@@ -521,5 +521,5 @@ ActorProxy: TypeAlias = ActorHandle[T_co] | type[T_co]
 """The annotation for a handle whose calls are type-checked. The methods that are called need ``@rustray.method``."""
 
 
-def _load_handle(actor: bytes, handle: dict[str, Any], weak: bool) -> ActorHandle:
+def _load_handle(actor: bytes, handle: HandleSpec, weak: bool) -> ActorHandle:
     return ActorHandle.of(current(), actor, handle, weak)

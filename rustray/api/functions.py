@@ -8,7 +8,7 @@ import os
 import sys
 from collections.abc import Callable, Mapping
 from types import CodeType
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
 from rustray import runtime_env as runtime_envs
 from rustray import serialization
@@ -25,7 +25,7 @@ from rustray.model.options import ActorOptions, TaskOptions
 from rustray.model.strategies import PlacementGroupSchedulingStrategy, constraint_of
 from rustray.serialization.bindings import Bindings
 from rustray.system.files import module_path
-from rustray.wire.messages.specs import ClassSpec, ConstraintSpec, Environment, PlacingSpec
+from rustray.wire.messages.specs import ClassSpec, Environment, InGroup, PlacingSpec
 from rustray.wire.security import TOKEN_VARIABLE
 
 KEY_BYTES = 16
@@ -261,13 +261,13 @@ def placement_fields(session: Session, options: TaskOptions | ActorOptions) -> P
         strategy.check_fits(options.resource_request())
         if strategy.placement_group is not None:
             group = strategy.placement_group.id.binary()
-            spec["group"] = group, strategy.placement_group_capture_child_tasks
+            spec["group"] = InGroup(group, strategy.placement_group_capture_child_tasks)
     elif strategy is None and not constraint:
-        if session.hooks.placement_group is not None and session.hooks.placement_group[1]:
-            constraint = {"group": session.hooks.placement_group[0]}
+        if session.hooks.placement_group is not None and session.hooks.placement_group.captures_children:
+            constraint = {"group": session.hooks.placement_group.id}
             spec["group"] = session.hooks.placement_group
     if constraint:
-        spec["constraint"] = cast(ConstraintSpec, constraint)
+        spec["constraint"] = constraint
     if options.priority:
         spec["priority"] = options.priority
     if isinstance(options, TaskOptions):

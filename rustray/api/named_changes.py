@@ -1,4 +1,4 @@
-"""The two steps that change named values: store the bytes of the values, and commit their versions."""
+"""Stores the bytes of named values. A `CommitVersions` query then makes them versions of their names."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ import os
 import sys
 from collections.abc import Mapping, Sequence
 from hashlib import blake2b
-from typing import Any
 
 from rustray import serialization
 from rustray.client.objects import ObjectRef
 from rustray.client.records import inline, packed_size
 from rustray.client.session import Session, serialize_with_objects
 from rustray.errors import OptionError, SessionError
+from rustray.model.durable import VersionInfo
 from rustray.model.ids import NodeNumber, node_of
 from rustray.wire.messages import queries
 
@@ -96,27 +96,13 @@ def _store(
     return fields | {"object": stored.binary()}, stored
 
 
-def _environment(session: Session, pickled: bytes) -> dict[str, Any]:
+def _environment(session: Session, pickled: bytes) -> VersionInfo:
     """Describe the process that stores a value, for the process that will read it."""
     origin = session.info.get("notebook") or session.info["namespace"]
-    info = serialization.versions_for(pickled) | {"origin": origin}
+    info = serialization.versions_for(pickled)
+    info["origin"] = origin
     if "cloudpickle" in sys.modules:
         from rustray.serialization.classes import class_digests
 
         info["classes"] = class_digests(pickled)
     return info
-
-
-def commit(
-    session: Session,
-    namespace: str,
-    snapshot: int = 0,
-    reads: Sequence[tuple[str, queries.Selector, int]] = (),
-    prefixes: Sequence[str] = (),
-    puts: Sequence[tuple[str, int, queries.NewVersion]] = (),
-    deletes: Sequence[tuple[str, int]] = (),
-    aliases: Sequence[tuple[str, str, int]] = (),
-) -> queries.Committed:
-    """Commit changes. Wait until changes of durable values are on disk. Return the commit's result."""
-    changes = (list(reads), list(prefixes), list(puts), list(deletes), list(aliases))
-    return session.requests.query(queries.CommitVersions(namespace, session.client, snapshot, *changes))

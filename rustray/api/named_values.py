@@ -64,9 +64,11 @@ def put(
     if durable is None or replicas is None:  # like the newest version
         (like,) = session.requests.query(queries.FindSafety(namespace, [name]))
         durable, replicas = like.durable if durable is None else durable, replicas or like.replicas
-    reads = [] if expect is None else [(name, None, option_checks.count(least=0)("expect", expect))]
+    expect = None if expect is None else option_checks.count(least=0)("expect", expect)
+    reads = [] if expect is None else [queries.Read(name=name, selector=None, number=expect)]
     (fields,), (ref,) = named_changes.store_all(session, {name: value}, [(durable, replicas)])
-    named_changes.commit(session, namespace, reads=reads, puts=[(name, keep, fields)])
+    puts = [queries.Put(name=name, keep=keep, version=fields)]
+    session.requests.query(queries.CommitVersions(namespace, session.client, reads=reads, puts=puts))
     return ref
 
 
@@ -136,8 +138,9 @@ def alias(name: str, alias: str, version: int, *, namespace: str | None = None) 
     ObjectNotFoundError: there is no such version.
     """
     number = option_checks.count(least=1)("version", version)
-    change = _name(name), option_checks.text("alias", alias), number
-    named_changes.commit(current(), _checked_namespace(namespace), aliases=[change])
+    rows = [queries.Alias(name=_name(name), alias=option_checks.text("alias", alias), number=number)]
+    session, namespace = current(), _checked_namespace(namespace)
+    session.requests.query(queries.CommitVersions(namespace, session.client, aliases=rows))
 
 
 def delete(name: str, *, version: int | None = None, namespace: str | None = None) -> None:
@@ -148,7 +151,9 @@ def delete(name: str, *, version: int | None = None, namespace: str | None = Non
     ObjectNotFoundError: there is no such name or version.
     """
     number = 0 if version is None else option_checks.count(least=1)("version", version)
-    named_changes.commit(current(), _checked_namespace(namespace), deletes=[(_name(name), number)])
+    session, namespace = current(), _checked_namespace(namespace)
+    rows = [queries.NamedVersion(name=_name(name), number=number)]
+    session.requests.query(queries.CommitVersions(namespace, session.client, deletes=rows))
 
 
 class Snapshot(Mapping[str, Any]):
@@ -260,7 +265,7 @@ class Transaction(Snapshot, MutableMapping[str, Any]):
 
     def __init__(self, session: Session, namespace: str | None = None) -> None:
         super().__init__(session, namespace)
-        self._reads: dict[tuple[str, Selector], int] = {}
+        self._reads: dict[tuple[str, Selector], queries.Read] = {}
         self._prefixes: set[str] = set()
         self._changes: dict[str, object] = {}
 
@@ -271,27 +276,28 @@ class Transaction(Snapshot, MutableMapping[str, Any]):
             self.close()
 
     def _commit(self) -> None:
-        deletes = [(name, 0) for name, value in self._changes.items() if value is _DELETED]
+        deleted = [name for name, value in self._changes.items() if value is _DELETED]
         values = {name: value for name, value in self._changes.items() if value is not _DELETED}
         try:
-            changed = [*values, *(name for name, _all in deletes)]
-            copies = self._session.requests.query(queries.FindSafety(self._namespace, changed))
+            copies = self._session.requests.query(queries.FindSafety(self._namespace, [*values, *deleted]))
             versions, _refs = named_changes.store_all(self._session, values, copies[: len(values)])
         except BaseException:
             self.close()
             raise
-        puts = [(name, 0, fields) for name, fields in zip(values, versions, strict=True)]
         number, self._number = self._number, 0
         self._ahead.clear()
-        reads = [(name, version, found) for (name, version), found in self._reads.items()]
-        result = named_changes.commit(
-            self._session, self._namespace, number, reads, sorted(self._prefixes), puts, deletes
-        )
-        self.commit = result["commit"]
+        query = queries.CommitVersions(self._namespace, self._session.client, number)
+        query.reads, query.prefixes = list(self._reads.values()), sorted(self._prefixes)
+        query.puts = [
+            {"name": name, "keep": 0, "version": new} for name, new in zip(values, versions, strict=True)
+        ]
+        query.deletes = [{"name": name, "number": 0} for name in deleted]
+        self.commit = self._session.requests.query(query)["commit"]
 
     def _find(self, name: str, version: Selector) -> queries.VersionRow | None:
         found = super()._find(name, version)
-        self._reads[name, version] = found["version"] if found is not None else 0
+        number = found["version"] if found is not None else 0
+        self._reads[name, version] = {"name": name, "selector": version, "number": number}
         return found
 
     def _checked(self, key: str | tuple[str, int | str]) -> queries.VersionRow:

@@ -523,7 +523,7 @@ class Actors:
     def entry_of(self, actor: bytes, weak: bool = False) -> Entry:
         """Return the entry that counts this process's handles to an actor. The caller has the lock."""
         hosted = self._hooks.hosted_actor
-        if not weak and (hosted is None or hosted[0] != actor):
+        if not weak and (hosted is None or hosted.id != actor):
             return self.sharing.entry_of(actor)
         # Handles of an actor to itself are weak too. Otherwise the actor would never end.
         if actor not in self._weak:

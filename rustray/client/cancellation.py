@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Callable, Iterable
-from typing import NamedTuple
+from dataclasses import dataclass
 
 from rustray.client.records import Task
 from rustray.client.session import Session
@@ -18,7 +18,8 @@ KILL_S = 0.8
 CHECK_EVERY_S = 0.01
 
 
-class Stopped(NamedTuple):
+@dataclass(frozen=True)
+class Stopped:
     """The numbers of stopped tasks, grouped by how they ended. `left` tasks are still running.
 
     `functions` has the names of the functions that are still running, without the methods of actors.

@@ -26,7 +26,6 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, islice
-from typing import Any
 
 from rustray.client.actors import ActorChannel
 from rustray.client.functions import call_name
@@ -188,7 +187,9 @@ class MetricsReporter:
                 _add_calls(present, channel)
             self._add_waiting(present)
             rows = [
-                _row(name, function, ([], 0.0, 0, 0, 0))
+                Owned(
+                    name, function.waiting, dict(function.running), dict(function.suspended), {}, 0.0, 0, 0, 0
+                )
                 for name, function in present.items()
                 if function.waiting or function.running or function.suspended
             ]
@@ -200,8 +201,8 @@ class MetricsReporter:
                 for method, metrics in channel.metrics.items()
             )
             for name, metrics in (*of_classes, *of_methods):
-                if (counters := metrics.take()) is not None:
-                    rows.append(_row(name, _UnfinishedTasks(), counters))
+                if (row := metrics.take(name)) is not None:
+                    rows.append(row)
         if rows or self._had_tasks:
             self._send(TasksOwned(rows))
         self._had_tasks = has_tasks
@@ -238,8 +239,3 @@ def _add_calls(present: dict[str, _UnfinishedTasks], channel: ActorChannel) -> N
     if running:
         function.running[ids.node_of(channel.worker)] += running
     function.waiting += unanswered - running
-
-
-def _row(name: str, function: _UnfinishedTasks, counters: tuple[Any, ...]) -> Owned:
-    running, suspended = list(function.running.items()), list(function.suspended.items())
-    return Owned(name, function.waiting, running, suspended, *counters)

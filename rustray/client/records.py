@@ -10,14 +10,15 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from rustray import serialization
+from rustray.metrics.functions import Owned
 from rustray.metrics.histogram import Histogram
 from rustray.model.ids import NO_NODE, ClientNumber, NodeNumber
 from rustray.model.options import NumReturns
 from rustray.wire.messages import Dispatcher
-from rustray.wire.messages.specs import ActorSpec, Description
+from rustray.wire.messages.specs import ActorSpec, Description, InGroup
 from rustray.wire.messages.tasks import (
     Call,
     Dependency,
@@ -295,11 +296,11 @@ class TaskMetrics:
         """
         self.waits.add(max(0.0, now - elapsed - first.submitted), count)
 
-    def take(self) -> tuple[Any, ...] | None:
-        """Return (waits, waited, failed, cancelled, retried) since the last call, or None if nothing has happened."""
+    def take(self, name: str) -> Owned | None:
+        """Return the counters since the last call, or None if nothing has happened."""
         if not (self.waits.count or self.failed or self.cancelled or self.retried):
             return None
-        taken = (*self.waits.take(), self.failed, self.cancelled, self.retried)
+        taken = Owned(name, 0, {}, {}, *self.waits.take(), self.failed, self.cancelled, self.retried)
         self.failed = self.cancelled = self.retried = 0
         return taken
 
@@ -452,6 +453,11 @@ class Running:
     clock: Clock | None = None  # only with a time limit, or in a batch of elements
 
 
+class OwnActor(NamedTuple):
+    id: bytes
+    spec: ActorSpec
+
+
 @dataclass(eq=False, slots=True)
 class WorkerHooks:
     """The functions and the state that a worker process adds to its session. A driver has the defaults.
@@ -474,7 +480,7 @@ class WorkerHooks:
     on_background: Callable[[], None] = lambda: None  # the background thread starts to poll
     handlers: Dispatcher[[]] = field(default_factory=Dispatcher)  # for messages from the node
     on_exit_actor: Callable[[], None] = lambda: None  # the hosted actor has called `exit_actor`
-    hosted_actor: tuple[bytes, ActorSpec] | None = None  # id and specification
-    placement_group: tuple[bytes, bool] | None = None  # its id, and whether it captures child tasks
+    hosted_actor: OwnActor | None = None
+    placement_group: InGroup | None = None
     cancelled_calls: set[tuple[int, int]] = field(default_factory=set)
     """Calls of the hosted actor that were cancelled while they ran, by client and number."""

@@ -12,28 +12,13 @@ from __future__ import annotations
 import functools
 import os
 import sys
-from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from collections.abc import Callable
 
+from rustray.wire.messages.specs import Changes as Changes
 from rustray.wire.security import TOKEN_VARIABLE
 
 revision = 0
 """Increases whenever the directory or a variable of this process may have changed."""
-
-
-class Changes(NamedTuple):
-    """How the surroundings of a call differ from the surroundings in which the workers of its job start."""
-
-    folder: str = ""
-    """The new working directory, or "" if it has not changed."""
-    old_folder: str = ""
-    """The directory that it replaces. Workers on another machine may have neither of them."""
-    imports_from_folder: bool = False
-    """Whether `import` searches the new working directory, as it does in a notebook."""
-    variables: Sequence[tuple[str, str | None]] = ()
-    """The names and the new values. A deleted variable has None."""
-    settings: str = ""
-    """The settings of libraries: see `integrations.call_settings`."""
 
 
 UNCHANGED = Changes()

@@ -18,7 +18,8 @@ import errno
 import marshal
 import os
 import struct
-from collections.abc import Collection
+from collections.abc import Callable, Collection
+from operator import itemgetter
 from pathlib import Path
 from typing import Any, NamedTuple
 from zlib import crc32
@@ -28,7 +29,10 @@ from rustray.system.files import allocate, sync_file, sync_folder
 
 SEGMENT_BYTES = 4 << 20
 
-Entry = tuple[bytes, int, int]  # command, index, term
+Entry = tuple[bytes, int, int]
+"""Command, index and term. PySyncObj creates these tuples."""
+index_of: Callable[[Entry], int] = itemgetter(1)
+term_of: Callable[[Entry], int] = itemgetter(2)
 
 _NO_SPACE = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)  # EFBIG: the file is larger than RLIMIT_FSIZE
 
@@ -80,16 +84,19 @@ class Journal:
 
     @property
     def first_index(self) -> int:
-        return self._entries[0][1]
+        return index_of(self._entries[0])
 
     @property
     def last_index(self) -> int:
-        return self._entries[-1][1]
+        return index_of(self._entries[-1])
 
     def term_at(self, index: int) -> int | None:
         """Return the term of the entry with this index. None if the journal does not have the entry."""
         position = index - self.first_index if self._entries else -1
-        return self._entries[position][2] if 0 <= position < len(self._entries) else None
+        return term_of(self._entries[position]) if 0 <= position < len(self._entries) else None
+
+    def has(self, entry: Entry) -> bool:
+        return self.term_at(index_of(entry)) == term_of(entry)
 
     def stored(self, name: str) -> Any:
         """Return a value that `store` has stored, or None."""
@@ -108,11 +115,11 @@ class Journal:
         writing a snapshot and shortening the journal. Raises ClusterStateError if entries after the snapshot are
         missing.
         """
-        if self._entries and self.first_index > last[1]:
-            text = f"it begins with entry {self.first_index}, but the snapshot ends with {last[1]}"
+        if self._entries and self.first_index > index_of(last):
+            text = f"it begins with entry {self.first_index}, but the snapshot ends with {index_of(last)}"
             raise ClusterStateError.damaged(str(self.folder), text)
-        if self.term_at(last[1]) == last[2] and self.term_at(before[1]) == before[2]:
-            self.deleteEntriesTo(before[1] - self.first_index)
+        if self.has(last) and self.has(before):
+            self.deleteEntriesTo(index_of(before) - self.first_index)
         else:
             self.clear()
             self.add(*before)
@@ -266,7 +273,7 @@ class Journal:
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:
         if entryFrom < len(self._entries):
-            self._add_record(TRUNCATE, self._entries[entryFrom][1])
+            self._add_record(TRUNCATE, index_of(self._entries[entryFrom]))
             del self._entries[entryFrom:]
 
     def deleteEntriesTo(self, entryTo: int) -> None:

@@ -15,6 +15,8 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from rustray.consensus.journal import index_of, term_of
+
 _inet_pton, _inet_ntop = socket.inet_pton, socket.inet_ntop
 _unpickler: Any = pickle._Unpickler
 _dispatch = dict(_unpickler.dispatch)
@@ -55,10 +57,10 @@ class Raft(SyncObj):  # type: ignore[misc]
         self._on_entry = on_entry
         self._SyncObj__raftLog = journal
         self._SyncObj__serializer = snapshots
-        term, last_term = journal.getCurrentTerm(), journal[-1][2]
+        term, last_term = journal.getCurrentTerm(), term_of(journal[-1])
         self._SyncObj__raftCurrentTerm = max(term, last_term)
         self._SyncObj__votedForNodeId = journal.getVotedForNodeId() if term >= last_term else None
-        self._SyncObj__raftCommitIndex = folder.snapshot.last[1] if folder.snapshot else 1
+        self._SyncObj__raftCommitIndex = index_of(folder.snapshot.last) if folder.snapshot else 1
 
     def _SyncObj__doApplyCommand(self, command: bytes) -> None:
         self._on_entry(command)

@@ -30,7 +30,7 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import IO, Any, NamedTuple
 
-from rustray.consensus.journal import Entry, Journal, JournalFull
+from rustray.consensus.journal import Entry, Journal, JournalFull, index_of
 from rustray.consensus.membership import BLANK, Membership
 from rustray.errors import ClusterStartError, ClusterStateError
 from rustray.system.files import sync_file, sync_folder
@@ -124,11 +124,15 @@ class Snapshots:
         _nothing, last, before, _cluster = data
         self._entries, self._id, self._state = (before, last), id, None
         self._status = _SERIALIZING
-        self._request(last[1])
+        self._request(index_of(last))
 
     def provide(self, index: int, state: object) -> None:
         """Receive the requested state after the entry `index`."""
-        if self._status == _SERIALIZING and self._entries is not None and self._entries[1][1] == index:
+        if (
+            self._status == _SERIALIZING
+            and self._entries is not None
+            and index_of(self._entries[-1]) == index
+        ):
             self._state = state
 
     def checkSerializing(self) -> tuple[int, int | None]:
@@ -191,7 +195,7 @@ class Snapshots:
             new.unlink(missing_ok=True)
             _log.warning("ignored a snapshot from the leader: %s", error)
             return False
-        if self._journal.term_at(snapshot.last[1]) == snapshot.last[2]:
+        if self._journal.has(snapshot.last):
             return False
         self._status, self._state = _NOT_SERIALIZING, None  # the head's own next snapshot would be older
         self._replace_with(new)

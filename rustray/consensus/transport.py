@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from rustray.consensus.journal import VOTES, Disk, Entry, Journal
+from rustray.consensus.journal import VOTES, Disk, Entry, Journal, index_of, term_of
 from rustray.consensus.links import ERROR, READ, REFUSED, PeerConnection, SecureLink
 from rustray.consensus.membership import BLANK, HelloRefused, Membership
 from rustray.consensus.pysyncobj import Raft, TCPNode, Transport
@@ -264,7 +264,7 @@ class RaftTransport(Transport):  # type: ignore[misc]
             self._greet_all()
 
     def _has_room(self, entries: list[Entry]) -> bool:
-        if not entries or not self._journal.full or entries[-1][1] <= self._journal.last_index:
+        if not entries or not self._journal.full or index_of(entries[-1]) <= self._journal.last_index:
             return True
         size = sum(len(command) for command, _index, _term in entries)
         return self._journal.room - size / self._journal.segment_bytes > VOTES
@@ -389,7 +389,7 @@ def sanitize_append(message: Mapping[str, Any], log: Journal, committed: int) ->
         return dict(message, commit_index=0), None  # PySyncObj requests earlier entries
     match_index = previous + len(entries)
     if previous < log.first_index:  # these entries were committed long ago, so they are equal
-        entries = [entry for entry in entries if entry[1] > log.first_index]
+        entries = [entry for entry in entries if index_of(entry) > log.first_index]
         previous = log.first_index
         match_index = max(match_index, previous)
     elif log.term_at(previous) != previous_term:
@@ -397,14 +397,16 @@ def sanitize_append(message: Mapping[str, Any], log: Journal, committed: int) ->
             raise Diverged(f"the leader has another entry {previous}, with term {previous_term}")
         return dict(message, commit_index=0), None  # PySyncObj requests the entry before
     equal = 0
-    while equal < len(entries) and log.term_at(entries[equal][1]) == entries[equal][2]:
-        previous = entries[equal][1]
+    while equal < len(entries) and log.has(entries[equal]):
+        previous = index_of(entries[equal])
         equal += 1
     entries = entries[equal:]
     if not entries:
         previous = log.last_index  # PySyncObj deletes all entries after `previous`
-    elif entries[0][1] <= log.last_index and entries[0][1] <= committed:
-        raise Diverged(f"the leader has another entry {entries[0][1]}, with term {entries[0][2]}")
+    elif index_of(entries[0]) <= log.last_index and index_of(entries[0]) <= committed:
+        raise Diverged(
+            f"the leader has another entry {index_of(entries[0])}, with term {term_of(entries[0])}"
+        )
     sanitized = dict(
         message,
         prevLogIdx=previous,

@@ -13,7 +13,7 @@ from functools import lru_cache
 from typing import NoReturn
 
 from rustray import serialization
-from rustray.client.records import Running, WorkerHooks
+from rustray.client.records import OwnActor, Running, WorkerHooks
 from rustray.client.session import Session, set_current
 from rustray.client.tasks import results_of
 from rustray.console.output import Output
@@ -241,7 +241,7 @@ class HostedActor:
             lambda _code: None,
         )
         if worker.engine.runs_one_task:  # otherwise the process also runs tasks and other actors
-            worker.session.hooks.hosted_actor = actor, spec
+            worker.session.hooks.hosted_actor = OwnActor(actor, spec)
         self.is_concurrent = self._host.is_concurrent
         if spec["asynchronous"]:  # the thread runs the event loop of the actor
             threading.Thread(target=self._create, name="rustray-actor", daemon=True).start()

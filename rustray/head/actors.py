@@ -13,7 +13,7 @@ from rustray.head.jobs import Jobs
 from rustray.head.records import Result
 from rustray.model import ids
 from rustray.model.ids import ClientNumber, JobNumber
-from rustray.wire.codec import from_plain
+from rustray.wire.codec import from_plain, to_plain
 from rustray.wire.messages import client_node, node_head
 from rustray.wire.messages.queries import FoundActor
 from rustray.wire.messages.specs import ActorSpec
@@ -55,7 +55,7 @@ class ActorRegistry(Part):
             actor,
             job,
             spec["name"],
-            marshal.dumps(dict(spec)),
+            marshal.dumps(to_plain(spec)),  # type: ignore[arg-type]
             self._wall(),
             name=spec["registered"],
             namespace=spec["namespace"],

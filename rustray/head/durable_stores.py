@@ -7,9 +7,9 @@ from rustray.head import version_commands
 from rustray.head.commits import ConnectedNode, Part, Responder, Shared, Then
 from rustray.head.records import Result
 from rustray.head.versions import Change, Name, new_change
-from rustray.model.ids import node_of
+from rustray.model.ids import ClientNumber, node_of
 from rustray.wire.messages import Dispatcher, node_head
-from rustray.wire.messages.queries import LoadVersion
+from rustray.wire.messages.queries import CommitVersions, LoadVersion
 
 CHECK_S = 1.0
 """Seconds between two searches for values whose store has left the cluster."""
@@ -100,7 +100,7 @@ class DurableStores(Part):
             ]
             if not (stranded := {(each.key, each.store) for each in versions}) <= self._rewritten:
                 self._rewritten |= stranded
-                change = new_change(namespace, self._wall(), rewrites=[name])
+                change = new_change(CommitVersions(namespace, ClientNumber(0)), self._wall(), rewrites=[name])
                 self._commits.submit_own(version_commands.commit_versions(change))
 
     # -- loads

@@ -68,7 +68,7 @@ class DurableState:
 
     def queued_objects(self) -> dict[bytes, list[NodeNumber]]:
         """Return the objects of the waiting commits, with the nodes that keep them."""
-        puts = [fields for change in self.queue.values() for _name, _keep, fields in change["puts"]]
+        puts = [put["version"] for change in self.queue.values() for put in change["puts"]]
         return {fields["object"]: fields["nodes"] for fields in puts}
 
 
@@ -162,14 +162,13 @@ def forget_removed_nodes(state: ClusterState) -> None:
 
 def _names(change: Change) -> list[str]:
     """Return the names that a commit changes."""
-    names = [name for name, _number in change["deletes"]] + [name for name, _keep, _fields in change["puts"]]
-    names += [name for name, _alias, _number in change["aliases"]]
+    names = [row["name"] for rows in (change["deletes"], change["puts"], change["aliases"]) for row in rows]
     return list(dict.fromkeys([*names, *change["rewrites"]]))
 
 
 def _is_durable(index: VersionIndex, change: Change) -> bool:
     names = [index.names.get((change["namespace"], name), Name()) for name in _names(change)]
-    return any(fields["key"] for _name, _keep, fields in change["puts"]) or any(
+    return any(put["version"]["key"] for put in change["puts"]) or any(
         version.key and not version.ended for name in names for version in name.versions
     )
 
@@ -223,12 +222,12 @@ def _plan(state: ClusterState, change: Change, store: str) -> Write:
     namespace, names, prefixes = change["namespace"], _names(change), list(change["prefixes"])
     after = index.copy_of(namespace, names)
     after.apply(change, members)
-    read = [name for name, _selector, _number in change["reads"]]
+    read = [row["name"] for row in change["reads"]]
     for prefix in prefixes:
         read += [name for space, name in durable.times if space == namespace and name.startswith(prefix)]
     known = {name: durable.times.get((namespace, name), 0.0) for name in (*names, *read)}
     snapshots = [commit for number, (commit, _) in index.snapshots.items() if number != change["snapshot"]]
-    records, objects, load = [], [], []
+    records, objects, load = [], {}, dict[bytes, str]()
     for name in names:
         new = after.names.get((namespace, name), Name())
         entries = []
@@ -236,7 +235,7 @@ def _plan(state: ClusterState, change: Change, store: str) -> Write:
             if version.key:
                 is_missing = not version.store or durable.is_stranded(version, members)
                 if is_missing:
-                    objects.append((version.key, version.object))
+                    objects[version.key] = version.object
                 place = "" if is_missing or version.store == store else version.store
                 entries.append(_entry(version, place, after.aliases_of(namespace, name, version.number)))
         old = [
@@ -245,12 +244,12 @@ def _plan(state: ClusterState, change: Change, store: str) -> Write:
             if each.key and not each.ended
         ]
         numbers = {entry["number"] for entry in entries}
-        load += [
-            (name, version.key)
+        load |= {
+            version.key: name
             for version in old
             if version.number not in numbers and version.store == store and members.isdisjoint(version.nodes)
             if any(map(version.exists, snapshots))
-        ]
+        }
         if entries or old:
             # A rewrite must not win against a change that another cluster has made in the old store.
             time = max(0.0 if name in change["rewrites"] else change["time"], known[name] + 1e-6)

@@ -22,7 +22,7 @@ from rustray.head.commits import Part, Responder, Shared, refusal
 from rustray.head.durable_stores import DurableStores
 from rustray.head.records import Result
 from rustray.head.versions import Name, Version, new_change
-from rustray.model.ids import ClientNumber, NodeNumber, node_client, node_of, owner_node_of
+from rustray.model.ids import ClientNumber, NodeNumber, node_client, owner_node_of
 from rustray.wire.messages import Dispatcher, node_head, queries
 
 WAIT_S = 2.0
@@ -61,14 +61,12 @@ class VersionQueries(Part):
     # -- changes ---------------------------------------------------------------------------------------
 
     def _commit(self, query: queries.CommitVersions, answer: Responder) -> None:
-        changes = query.reads, query.prefixes, query.puts, query.deletes, query.aliases
-        change = new_change(query.namespace, self._wall(), query.snapshot, *changes)
-        change["node"] = node_of(query.client)
+        change = new_change(query, self._wall())
 
         def done(result: Result) -> None:
             if "error" in result:
                 needed = self._state.versions.nodes_of_objects()  # an unknown outcome may be a commit
-                objects = [(put["object"], put["nodes"]) for _name, _keep, put in change["puts"]]
+                objects = [(put["version"]["object"], put["version"]["nodes"]) for put in query.puts]
                 self.objects.release([(oid, nodes) for oid, nodes in objects if oid and oid not in needed])
             _answer(answer, result, lambda: {name: result[name] for name in ("commit", "versions")})
 

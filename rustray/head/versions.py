@@ -17,8 +17,8 @@ from typing import Any, TypedDict
 
 from rustray.head.records import Refused, Result
 from rustray.model.durable import DurableRecord, VersionInfo
-from rustray.model.ids import NO_NODE, ClientNumber, NodeNumber, node_of
-from rustray.wire.messages.queries import NewVersion, Selector
+from rustray.model.ids import ClientNumber, NodeNumber, node_of
+from rustray.wire.messages.queries import Alias, CommitVersions, NamedVersion, NewVersion, Put, Read, Selector
 from rustray.wire.messages.specs import Payload
 
 KEPT_VERSIONS = 10
@@ -29,11 +29,8 @@ class Change(TypedDict):
     """A transaction, or one change without a transaction.
 
     snapshot: the snapshot of the transaction, or 0.
-    reads: name, selector, and the number of the version that was found, or 0.
     prefixes: the prefixes with which names were listed.
-    puts: name, how many versions to keep, and fields of `Version`.
-    deletes: name and version. 0: the whole name.
-    aliases: name, alias and version.
+    deletes: the number 0 stands for the whole name.
     rewrites: names that stay as they are, but are written to a durable store again.
     node: the node of the client, or 0.
     """
@@ -41,37 +38,27 @@ class Change(TypedDict):
     namespace: str
     time: float
     snapshot: int
-    reads: Sequence[tuple[str, Selector, int]]
+    reads: Sequence[Read]
     prefixes: Sequence[str]
-    puts: Sequence[tuple[str, int, NewVersion]]
-    deletes: Sequence[tuple[str, int]]
-    aliases: Sequence[tuple[str, str, int]]
+    puts: Sequence[Put]
+    deletes: Sequence[NamedVersion]
+    aliases: Sequence[Alias]
     rewrites: Sequence[str]
     node: NodeNumber
 
 
-def new_change(
-    namespace: str,
-    time: float,
-    snapshot: int = 0,
-    reads: Sequence[tuple[str, Selector, int]] = (),
-    prefixes: Sequence[str] = (),
-    puts: Sequence[tuple[str, int, NewVersion]] = (),
-    deletes: Sequence[tuple[str, int]] = (),
-    aliases: Sequence[tuple[str, str, int]] = (),
-    rewrites: Sequence[str] = (),
-) -> Change:
+def new_change(query: CommitVersions, time: float, rewrites: Sequence[str] = ()) -> Change:
     return {
-        "namespace": namespace,
+        "namespace": query.namespace,
         "time": time,
-        "snapshot": snapshot,
-        "reads": reads,
-        "prefixes": prefixes,
-        "puts": puts,
-        "deletes": deletes,
-        "aliases": aliases,
+        "snapshot": query.snapshot,
+        "reads": query.reads,
+        "prefixes": query.prefixes,
+        "puts": query.puts,
+        "deletes": query.deletes,
+        "aliases": query.aliases,
         "rewrites": rewrites,
-        "node": NO_NODE,
+        "node": node_of(query.client),
     }
 
 
@@ -247,8 +234,9 @@ class VersionIndex:
         if snapshot and snapshot not in self.snapshots:
             raise Refused("snapshot_closed", "the snapshot of the transaction is closed")
         began = self.snapshots[snapshot][0] if snapshot else self.commit
-        for name, selector, number in change["reads"]:
-            version = self.find(namespace, name, selector)
+        for read in change["reads"]:
+            name, number = read["name"], read["number"]
+            version = self.find(namespace, name, read["selector"])
             current = version.number if version is not None else 0
             if current != number:
                 if not number:
@@ -262,7 +250,8 @@ class VersionIndex:
             for (space, name), record in self.names.items():
                 if space == namespace and record.listed > began and name.startswith(prefix):
                     raise Refused("conflict", f"the name {name!r} was added or deleted", name=name, version=0)
-        for name, number in (*change["deletes"], *((name, number) for name, _, number in change["aliases"])):
+        for row in (*change["deletes"], *change["aliases"]):
+            name, number = row["name"], row["number"]
             if self.find(namespace, name, number or None) is None:
                 if self.find(namespace, name) is None:
                     text = f"No value is named {name!r}. rustray.names() lists all names."
@@ -274,15 +263,17 @@ class VersionIndex:
         """Apply a valid change as the next commit. `members` are the nodes of the cluster."""
         namespace = change["namespace"]
         self.commit += 1
-        for name, number in change["deletes"]:
-            self.delete(namespace, name, number)
+        for row in change["deletes"]:
+            self.delete(namespace, row["name"], row["number"])
         versions = {
-            name: self.put(namespace, name, keep, change["time"], fields, members)
-            for name, keep, fields in change["puts"]
+            put["name"]: self.put(
+                namespace, put["name"], put["keep"], change["time"], put["version"], members
+            )
+            for put in change["puts"]
         }
-        for name, alias, number in change["aliases"]:
-            self.set_alias(namespace, name, alias, number)
-        changed = [name for name, _number in change["deletes"]] + [row[0] for row in change["aliases"]]
+        for row in change["aliases"]:
+            self.set_alias(namespace, row["name"], row["alias"], row["number"])
+        changed = [row["name"] for row in (*change["deletes"], *change["aliases"])]
         for name in dict.fromkeys([*versions, *changed]):
             self.prune(namespace, name)
         return {"commit": self.commit, "versions": versions}
@@ -493,10 +484,8 @@ class VersionIndex:
         """Return a copy as plain values."""
         return {
             "commit": self.commit,
-            "names": [
-                *((*key, asdict(record)) for key, record in self.names.items()),
-                *((*key, asdict(Name(last))) for key, last in self.deleted.items()),
-            ],
+            "names": {key: asdict(record) for key, record in self.names.items()},
+            "deleted": dict(self.deleted),
             "snapshots": dict(self.snapshots),
             "last_snapshot": self.last_snapshot,
             "replaced": list(self.replaced),
@@ -506,16 +495,11 @@ class VersionIndex:
     def from_dict(cls, saved: Mapping[str, Any]) -> VersionIndex:
         """Return the index from the result of `to_dict`."""
         index = cls()
-        for name in ("commit", "last_snapshot"):
+        for name in ("commit", "deleted", "snapshots", "last_snapshot", "replaced"):
             setattr(index, name, saved[name])
-        index.replaced = [tuple(each) for each in saved["replaced"]]
-        index.snapshots = {number: tuple(each) for number, each in saved["snapshots"].items()}
-        for namespace, name, fields in saved["names"]:
+        for key, fields in saved["names"].items():
             versions = [Version(**version) for version in fields["versions"]]
-            if not versions:
-                index.deleted[namespace, name] = fields["last"]
-                continue
-            index.names[namespace, name] = Name(**{**fields, "versions": versions})
-            index._retained[namespace, name] = None
+            index.names[key] = Name(**{**fields, "versions": versions})
+            index._retained[key] = None
         index._sorted = sorted(index.names)
         return index

@@ -54,7 +54,7 @@ class Owned(NamedTuple):
     Attributes
     ----------
     waiting: number of tasks that have not started.
-    running, suspended: (number of the node, number of workers) of the workers that run these tasks.
+    running, suspended: by node, the number of workers that run these tasks.
     waits: number of tasks by bucket of SECONDS, from submission to start.
     waited: sum of these waiting times.
     retried: number of runs that failed and were repeated.
@@ -62,8 +62,8 @@ class Owned(NamedTuple):
 
     name: str
     waiting: Count
-    running: list[tuple[NodeNumber, Count]]
-    suspended: list[tuple[NodeNumber, Count]]
+    running: dict[NodeNumber, Count]
+    suspended: dict[NodeNumber, Count]
     waits: Sparse
     waited: Amount
     failed: Count
@@ -179,7 +179,7 @@ class Functions:
         running: Counter[str] = Counter()
         waiting: Counter[str] = Counter()
         for name, row in self._now():
-            running[name] += sum(count for _node, count in (*row.running, *row.suspended))
+            running[name] += sum(row.running.values()) + sum(row.suspended.values())
             waiting[name] += row.waiting
         functions = [*reversed(self._metrics.items())]
         if self._other.last:
@@ -191,7 +191,7 @@ class Functions:
         counts: Counter[tuple[str, str, str]] = Counter()
         for name, row in self._now():
             for state, places in (("running", row.running), ("suspended", row.suspended)):
-                for node, count in places:
+                for node, count in places.items():
                     counts[name, state, names.get(node, "")] += count
             counts[name, "waiting", ""] += row.waiting
         return [
@@ -206,9 +206,10 @@ class Functions:
 
 
 class PackedMetrics(NamedTuple):
-    """The attributes of `FunctionMetrics`, as heads send them to each other. A histogram has its counts and its sum."""
+    """The attributes of `FunctionMetrics`, as heads send them to each other."""
 
-    histograms: dict[str, tuple[Sparse, float]]
+    histograms: dict[str, Sparse]
+    sums: dict[str, float]
     numbers: dict[str, int | float]
 
 
@@ -234,13 +235,14 @@ class FunctionMetrics:
         self.peak = 0
 
     def pack(self) -> PackedMetrics:
-        histograms = {name: (getattr(self, name).sparse(), getattr(self, name).sum) for name in _HISTOGRAMS}
-        return PackedMetrics(histograms, {name: getattr(self, name) for name in (*_COUNTS, *_MOST)})
+        histograms = {name: getattr(self, name).sparse() for name in _HISTOGRAMS}
+        sums = {name: getattr(self, name).sum for name in _HISTOGRAMS}
+        return PackedMetrics(histograms, sums, {name: getattr(self, name) for name in (*_COUNTS, *_MOST)})
 
     def add(self, packed: PackedMetrics) -> FunctionMetrics:
         """Add the result of `pack` to these metrics."""
         for name in _HISTOGRAMS:
-            getattr(self, name).merge(*packed.histograms[name])
+            getattr(self, name).merge(packed.histograms[name], packed.sums[name])
         for name in _COUNTS:
             setattr(self, name, getattr(self, name) + packed.numbers[name])
         for name in _MOST:

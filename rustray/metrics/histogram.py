@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Annotated
 
 from rustray.model.structs import Count, Meta
@@ -13,8 +13,8 @@ SECONDS = tuple(float(f"{10 ** (k / 4 - 5):.3g}") for k in range(33))
 BYTES = tuple(float(1 << k) for k in range(20, 42))
 """Upper bounds from 1 MiB to 2 TiB. Each is twice the previous one."""
 
-Sparse = list[tuple[Annotated[int, Meta(ge=0, le=len(SECONDS))], Count]]
-"""(index of the bucket, count) of the buckets that are not empty. Processes send histograms in this form."""
+Sparse = dict[Annotated[int, Meta(ge=0, le=len(SECONDS))], Count]
+"""The counts of the buckets that are not empty, by index. Processes send histograms in this form."""
 
 
 class Histogram:
@@ -40,15 +40,15 @@ class Histogram:
         self.count += times
         self.sum += value * times
 
-    def merge(self, counts: Iterable[tuple[int, int]], total: float) -> None:
+    def merge(self, counts: Sparse, total: float) -> None:
         """Add the counts and the sum of another histogram with the same bounds."""
-        for bucket, times in counts:
+        for bucket, times in counts.items():
             self.counts[bucket] += times
             self.count += times
         self.sum += total
 
     def sparse(self) -> Sparse:
-        return [(bucket, times) for bucket, times in enumerate(self.counts) if times]
+        return {bucket: times for bucket, times in enumerate(self.counts) if times}
 
     def take(self) -> tuple[Sparse, float]:
         """Return (counts, sum) and reset the histogram."""

@@ -2,10 +2,18 @@
 
 from __future__ import annotations
 
-from typing import Any, TypedDict
+from typing import TypedDict
 
-VersionInfo = dict[str, Any]
-"""Details that the writer of a version has added, such as its Python version and its namespace ("origin")."""
+
+class VersionInfo(TypedDict, total=False):
+    """What the writer of a version has added: its versions, its namespace (`origin`), and hashes of its classes."""
+
+    python: str
+    packages: dict[str, str]
+    origin: str
+    later_origins: list[str]
+    classes: dict[str, bytes]
+    has_refs: bool
 
 
 class DurableVersion(TypedDict):
@@ -47,20 +55,20 @@ class Write(TypedDict):
 
     number: counts the writes of a cluster.
     store: the id of the store, or "" if it does not exist yet.
-    objects: the key and the object of each value that the store does not have yet.
+    objects: by key, the object of each value that the store does not have yet.
     known: for each name that the commit depends on, the time of the record that the cluster knows, or 0.
     prefixes: the commit depends on all names with these prefixes.
-    load: the name and the key of values that the commit removes, but that an open snapshot may still read.
+    load: by key, the names of values that the commit removes, but that an open snapshot may still read.
     """
 
     number: int
     store: str
     namespace: str
     records: list[DurableRecord]
-    objects: list[tuple[bytes, bytes]]
+    objects: dict[bytes, bytes]
     known: dict[str, float]
     prefixes: list[str]
-    load: list[tuple[str, bytes]]
+    load: dict[bytes, str]
 
 
 WRITTEN, STALE, FAILED, UNKNOWN = "written", "stale", "failed", "unknown"

@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Iterable, Mapping
-from typing import Annotated, NoReturn
+from typing import Annotated, NamedTuple, NoReturn
 
 from rustray.model.structs import Meta, Text
 
@@ -107,7 +107,7 @@ def _units(name: str, amount: float) -> int:
 
 # -- labels --------------------------------------------------------------------------------------------------
 # Users write a label selector as in Ray: {key: "value" | "!value" | "in(a, b)" | "!in(a, b)"}. `parse_selector`
-# converts it to a list of *matches*, which are tuples (key, operator, values):
+# converts it to a list of *matches* with these operators:
 #
 # - IN: the node has the label with one of the values;
 # - NOT_IN: the node does not have the label, or has another value;
@@ -118,7 +118,12 @@ IN, NOT_IN, EXISTS, ABSENT = "in", "not in", "exists", "absent"
 NODE_ID = "ray.io/node-id"
 """The label that contains the name of the node. Every node has it."""
 
-Match = tuple[Text, Annotated[str, Meta(pattern=r"^(in|not in|exists|absent)\Z")], tuple[Text, ...]]
+
+class Match(NamedTuple):
+    key: Text
+    operator: Annotated[str, Meta(pattern=r"^(in|not in|exists|absent)\Z")]
+    values: tuple[Text, ...]
+
 
 _WORD = r"[a-zA-Z0-9](?:[a-zA-Z0-9_.-]{0,61}[a-zA-Z0-9])?"
 _PREFIX = r"[a-zA-Z0-9](?:[a-zA-Z0-9.-]{0,251}[a-zA-Z0-9])?"
@@ -158,7 +163,7 @@ def parse_selector(selector: Mapping[str, str]) -> list[Match]:
             )
         negated, _in, several, single = parsed.groups()
         values = tuple(several.replace(" ", "").split(",")) if several else (single or "",)
-        matches.append((key, NOT_IN if negated else IN, values))
+        matches.append(Match(key, NOT_IN if negated else IN, values))
     return matches
 
 

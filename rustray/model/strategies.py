@@ -6,12 +6,13 @@ Names and meaning are the same as in Ray Core. `constraint_of` converts the valu
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Protocol
+from typing import Protocol, TypedDict
 
 from rustray.errors import OptionError
 from rustray.model.ids import PlacementGroupID
 from rustray.model.option_checks import plain, refused
 from rustray.model.resources import ABSENT, EXISTS, IN, NOT_IN, Match, check_key, parse_selector
+from rustray.model.structs import Int, Text
 
 DEFAULT, SPREAD = "DEFAULT", "SPREAD"
 
@@ -216,16 +217,28 @@ def check_fallbacks(name: str, value: object) -> tuple[dict[str, str], ...]:
     return tuple(check_label_selector(name, choice["label_selector"]) for choice in value)
 
 
+class ConstraintSpec(TypedDict, total=False):
+    """The fields of `scheduler.events.Constraint` that differ from their defaults."""
+
+    spread: bool
+    node: Text
+    soft: bool
+    hard: Sequence[Match]
+    preferred: Sequence[Match]
+    group: bytes
+    bundle: Int
+    fallbacks: Sequence[Sequence[Match]]
+
+
 def constraint_of(
     strategy: Strategy, selector: Mapping[str, str], fallbacks: Sequence[Mapping[str, str]] = ()
-) -> dict[str, Any]:
-    """Return the fields of `scheduler.events.Constraint` that differ from their defaults."""
-    constraint: dict[str, Any] = {}
+) -> ConstraintSpec:
+    constraint: ConstraintSpec = {}
     hard, others = parse_selector(selector), [*map(parse_selector, fallbacks)]
     if strategy == SPREAD:
         constraint["spread"] = True
     elif isinstance(strategy, NodeAffinitySchedulingStrategy):
-        constraint.update({"node": strategy.node_id, **({"soft": True} if strategy.soft else {})})
+        constraint = {"node": strategy.node_id, "soft": True} if strategy.soft else {"node": strategy.node_id}
     elif isinstance(strategy, NodeLabelSchedulingStrategy):
         hard, *others = (matches + _matches(strategy.hard) for matches in (hard, *others))
         if strategy.soft:
@@ -242,6 +255,6 @@ def constraint_of(
 
 def _matches(expressions: Expressions) -> list[Match]:
     return [
-        (plain(key), _OPERATORS[type(expression)], tuple(getattr(expression, "values", ())))
+        Match(plain(key), _OPERATORS[type(expression)], tuple(getattr(expression, "values", ())))
         for key, expression in expressions.items()
     ]

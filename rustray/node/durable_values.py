@@ -83,7 +83,7 @@ class Reporter:
         """Prepare the new values of a write. Return them, or the reason for the failure."""
         values: list[StagedValue] = []
         try:
-            for (key, _oid), place in zip(write["objects"], places, strict=True):
+            for key, place in zip(write["objects"], places, strict=True):
                 if place is None:
                     raise RustRayError("The node could not get a value from another node. Store it again.")
                 values.append(self.store.stage(key, *place))
@@ -178,16 +178,16 @@ class DurableValues:
         if write["number"] <= self._last_write:
             return  # a new leader has repeated it, and receives the answer to the first message
         self._last_write = write["number"]
-        self._loading.update(key for _name, key in write["load"])
-        oids = [oid for _key, oid in write["objects"]]
+        self._loading.update(write["load"])
+        oids = list(write["objects"].values())
         self._named.read_all(oids, lambda places: self._value_thread.submit(self._stage, write, places))
 
     def _stage(self, write: Write, places: Sequence[FileRange | None]) -> None:
-        for name, key in write["load"]:
+        for key, name in write["load"].items():
             self._load(node_head.DurableLoad(write["namespace"], name, key))
         staged = self._reporter.stage(write, places)
         self._index_thread.submit(lambda: self._send(self._reporter.commit(write, staged)))
-        for (_key, oid), place in zip(write["objects"], places, strict=True):
+        for oid, place in zip(write["objects"].values(), places, strict=True):
             if place is not None:
                 self._in_loop(self._named.end_reading, oid)
 

@@ -43,7 +43,7 @@ class MetricsCollector:
         pid = worker.pid if worker is not None else 0
         for row in message.rows:
             if not is_internal_code(row.name):
-                self.ran += sum(count for _bucket, count in row.runs)
+                self.ran += sum(row.runs.values())
                 self.errors += row.errors
             if row.runs and worker is not None:
                 worker.task_since = time.monotonic()
@@ -62,10 +62,10 @@ class MetricsCollector:
         present = []
         for row in message.rows:
             if row.waits or row.failed or row.cancelled or row.retried:
-                self._owned.append(row._replace(waiting=0, running=[], suspended=[]))
+                self._owned.append(row._replace(waiting=0, running={}, suspended={}))
                 del self._owned[:-HELD]
             if row.waiting or row.running or row.suspended:
-                present.append(row._replace(waits=[], waited=0.0, failed=0, cancelled=0, retried=0))
+                present.append(row._replace(waits={}, waited=0.0, failed=0, cancelled=0, retried=0))
         self._changed = True
         if present:
             self._present[client] = present

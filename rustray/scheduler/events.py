@@ -9,6 +9,7 @@ from collections.abc import Mapping
 
 from rustray.model.ids import ClientNumber, JobNumber, LeaseNumber
 from rustray.model.resources import Match, Resources
+from rustray.model.strategies import ConstraintSpec
 from rustray.model.structs import Struct
 from rustray.wire.codec import from_plain
 from rustray.wire.messages.client_node import MemoryLimited as MemoryLimited
@@ -24,7 +25,6 @@ from rustray.wire.messages.node_head import LeaseUnblocked as LeaseUnblocked
 from rustray.wire.messages.node_head import Resume as Resume
 from rustray.wire.messages.node_head import Suspend as Suspend
 from rustray.wire.messages.node_head import WorkerSize as WorkerSize
-from rustray.wire.messages.specs import ConstraintSpec
 
 ANY_BUNDLE = -1
 

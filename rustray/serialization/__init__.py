@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from rustray.errors import DeserializationError, SerializationError
+from rustray.model.durable import VersionInfo
 from rustray.serialization.hooks import (
     CommonArray,
     collecting,
@@ -246,7 +247,7 @@ def _deserialization_error(error: Exception) -> Exception:
     )
 
 
-def versions_for(pickled: bytes) -> dict[str, Any]:
+def versions_for(pickled: bytes) -> VersionInfo:
     """Return the versions of Python and of the packages that a pickle needs, for the process that will restore it."""
     beginning = pickled[:_SEARCHED]
     packages = {}
@@ -258,7 +259,7 @@ def versions_for(pickled: bytes) -> dict[str, Any]:
     return {"python": sys.version.split()[0], "packages": packages}
 
 
-def version_differences(stored: Mapping[str, Any]) -> str:
+def version_differences(stored: VersionInfo) -> str:
     """Return which of the versions from `versions_for` differ in this process, as text."""
     differences = []
     for name, version in {"Python": stored["python"], **stored["packages"]}.items():

@@ -128,7 +128,7 @@ def placement_group(
         "name": name,
         "namespace": session.info["namespace"],
         "detached": detached,
-        "actor": hosted[0] if hosted is not None else b"",
+        "actor": hosted.id if hosted is not None else b"",
     }
     session.requests.query(CreateGroup(group, session.info["job"], spec))
     return PlacementGroup(group, requested)
@@ -166,7 +166,7 @@ def placement_group_table(placement_group: PlacementGroup | None = None) -> dict
 def get_current_placement_group() -> PlacementGroup | None:
     """Return the group in which the calling task or actor runs, or None if there is none."""
     group = current().hooks.placement_group
-    return PlacementGroup(group[0]) if group is not None else None
+    return PlacementGroup(group.id) if group is not None else None
 
 
 def _row(group: PlacementGroup) -> GroupRow:

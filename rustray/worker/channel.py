@@ -20,6 +20,7 @@ from rustray.model.ids import NO_CLIENT, ClientNumber
 from rustray.model.waiters import Waiters
 from rustray.wire.frames import Connection
 from rustray.wire.messages.client_node import ActorLog, HoldFor, SlotLent
+from rustray.wire.messages.specs import InGroup
 from rustray.wire.messages.tasks import (
     Call,
     Printed,
@@ -73,7 +74,6 @@ class Channel:
     """Sends results and output in batches to the holder of a worker's lease, or to a caller of its actor.
 
     `client` is the submitter, which owns the results. `resources` are reserved for each task, such as {"CPU": 1.0}.
-    `group` is described at `WorkerHooks.placement_group`.
     """
 
     lease: int
@@ -81,7 +81,7 @@ class Channel:
     connection: Connection
     page: LeasePage
     resources: dict[str, float]
-    group: tuple[bytes, bool] | None
+    group: InGroup | None
     to_node: Callable[..., None] = lambda _message: None
     before_results: Callable[[], None] = lambda: None
     """Called before results are sent. Reports large results to the node."""

@@ -54,11 +54,11 @@ class _FunctionRuns:
         """Return the runs since the previous report as a `Ran`, or None if there are none."""
         counts, seconds, cpu, errors, stopped = self.reported
         now = list(self.counts), self.seconds, self.cpu, self.errors, self.stopped
-        runs = [
-            (bucket, count - before)
+        runs = {
+            bucket: count - before
             for bucket, (count, before) in enumerate(zip(now[0], counts, strict=True))
             if count != before
-        ]
+        }
         if not runs and now[4] == stopped and now[2] - cpu < NOTABLE_CPU_S:
             return None
         self.reported = now

@@ -23,7 +23,7 @@ from typing import Any, NoReturn
 from rustray.client.cancellation import awaits_results
 from rustray.client.functions import call_name
 from rustray.client.node_backend import NodeBackend
-from rustray.client.records import Running, WorkerHooks
+from rustray.client.records import OwnActor, Running, WorkerHooks
 from rustray.client.session import Session, set_current
 from rustray.client.surroundings import Changes, Surroundings
 from rustray.console import wait_warnings
@@ -386,10 +386,10 @@ class Worker:
             OwnerChannel(self._session.send, actor, spec["name"]),
             self._leave,
             self._exit_soon,
-            lambda: self._state.enter(Changes(*spec["surroundings"])),
+            lambda: self._state.enter(spec["surroundings"]),
         )
         self._metrics.idle_title = spec["name"]
-        self._hooks.hosted_actor = (actor, spec)
+        self._hooks.hosted_actor = OwnActor(actor, spec)
         self._hooks.on_exit_actor = host.on_exit_actor
         self._hooks.placement_group = spec.get("group")
         with self._inbox.lock:

@@ -12,6 +12,7 @@ from rustray.wire.builds import VERSIONS
 from rustray.wire.messages.client_node import ActorArguments, Ask, CreateActor, Hello
 from rustray.wire.messages.directions import NodeToClient
 from rustray.wire.messages.queries import FindActor, KvPut
+from rustray.wire.messages.specs import Changes
 from tests.simulation.clients import Session
 from tests.simulation.clock import VirtualLoop
 from tests.simulation.machine import Connection
@@ -28,7 +29,6 @@ HANDLE = {
     "retries": 0,
     "concurrent": False,
     "out_of_order": False,
-    "groups": [],
     "max_pending": -1,
 }
 NAMESPACE = "sim"
@@ -210,7 +210,7 @@ class SimulatedDriver:
             "concurrency": 1,
             "groups": {},
             "asynchronous": False,
-            "surroundings": ("", "", False, (), ""),
+            "surroundings": Changes(),
             **({"arguments": args} if complete else {}),
         }
         self.cluster.checks.on_actor_created(self, actor, spec)

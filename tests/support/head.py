@@ -13,6 +13,7 @@ from rustray.model import ids
 from rustray.wire.messages import Message, node_head
 from rustray.wire.messages.client_node import ActorDead, Answer, CreateActor
 from rustray.wire.messages.node_head import ToClient
+from rustray.wire.messages.specs import Changes
 from tests.support import invariants
 
 DRIVER, OTHER = ids.node_client(1) + 1, ids.node_client(1) + 2
@@ -21,6 +22,15 @@ GIB = float(2**30)
 
 PACKED = pack_system_error(SessionError("an error of the test"))
 ENVIRONMENT = {"env": {}, "cwd": "/", "sys_path": [], "runtime_env": None, "warnings": None}
+HANDLE = {
+    "limits": {"": 1},
+    "name": "Counter",
+    "methods": {},
+    "retries": 0,
+    "concurrent": False,
+    "out_of_order": False,
+    "max_pending": -1,
+}
 
 
 def job_spec(fields: dict[str, Any]) -> Any:
@@ -110,10 +120,10 @@ class Bench:
             "concurrency": 1,
             "groups": {},
             "asynchronous": False,
-            "surroundings": ("", "", False, (), ""),
+            "surroundings": Changes(),
             "code": b"",
             "arguments": b"",
-            "handle": {"name": "Counter"},
+            "handle": HANDLE,
             **more,
         }
         if not spec.pop("complete", True):

@@ -25,6 +25,7 @@ from rustray.wire.messages.specs import (
     Amounts,
     ClassSpec,
     Description,
+    InGroup,
     JobSpec,
     Location,
     Payload,
@@ -251,7 +252,7 @@ class Serve(NodeToClient):
     lease: Int
     client: ClientNumber
     resources: Amounts
-    group: tuple[Id, bool] | None = None
+    group: InGroup | None = None
 
 
 class SlotLent(ClientToNode):

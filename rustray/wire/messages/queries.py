@@ -194,6 +194,29 @@ class NewVersion(TypedDict):
     info: VersionInfo
 
 
+class Put(TypedDict):
+    """`keep` is how many versions to keep from now on, or 0 for as many as before."""
+
+    name: Text
+    keep: Count
+    version: NewVersion
+
+
+class NamedVersion(TypedDict):
+    name: Text
+    number: Count
+
+
+class Read(NamedVersion):
+    """`number` is the version that the selector has found, or 0."""
+
+    selector: Selector
+
+
+class Alias(NamedVersion):
+    alias: Text
+
+
 class VersionRow(TypedDict):
     """A version as the head describes it. `copies` is None for a small value. `value` may be left out of long lists."""
 
@@ -255,11 +278,11 @@ class CommitVersions(NameQuery[Committed]):
     call, changes = "The change of a named value", True
     client: ClientNumber
     snapshot: Count = 0
-    reads: Sequence[tuple[Text, Selector, Count]] = ()
+    reads: Sequence[Read] = ()
     prefixes: Sequence[Text] = ()
-    puts: Sequence[tuple[Text, Count, NewVersion]] = ()
-    deletes: Sequence[tuple[Text, Count]] = ()
-    aliases: Sequence[tuple[Text, Text, Count]] = ()
+    puts: Sequence[Put] = ()
+    deletes: Sequence[NamedVersion] = ()
+    aliases: Sequence[Alias] = ()
 
 
 class FindVersion(NameQuery[VersionRow | None]):

@@ -10,7 +10,7 @@ from rustray.errors.error_packing import is_packed_error
 from rustray.errors.task_error import Frame
 from rustray.model.ids import ClientNumber, JobNumber, NodeNumber
 from rustray.model.option_checks import MOST_URGENT
-from rustray.model.resources import Match
+from rustray.model.strategies import ConstraintSpec
 from rustray.model.structs import Amount, Count, Id, Int, Meta, Text
 from rustray.runtime_env import Filter, PreparedEnv
 
@@ -22,8 +22,6 @@ Row = dict[str, Any]
 """A row of a table for people and dashboards. docs/metrics.md has the columns."""
 Description = dict[str, Any]
 """The state of a task. `client.describe` and `head.queries` list the fields of each state."""
-HandleSpec = dict[str, Any]
-"""What a handle knows about its actor. Only clients read it: see `api.actors`."""
 
 
 def check_error(error: bytes | None) -> None:
@@ -94,27 +92,33 @@ class SessionInfo(TypedDict):
     gpus: NotRequired[list[int | str]]
 
 
-class ConstraintSpec(TypedDict, total=False):
-    """The fields of `scheduler.events.Constraint` that differ from their defaults."""
+class Changes(NamedTuple):
+    """How the surroundings of a call differ from the surroundings in which the workers of its job start."""
 
-    spread: bool
-    node: Text
-    soft: bool
-    hard: Sequence[Match]
-    preferred: Sequence[Match]
-    group: bytes
-    bundle: Int
-    fallbacks: Sequence[Sequence[Match]]
+    folder: str = ""
+    """The new working directory, or "" if it has not changed."""
+    old_folder: str = ""
+    """The directory that it replaces. Workers on another machine may have neither of them."""
+    imports_from_folder: bool = False
+    """Whether `import` searches the new working directory, as it does in a notebook."""
+    variables: Sequence[tuple[str, str | None]] = ()
+    """The names and the new values. A deleted variable has None."""
+    settings: str = ""
+    """The settings of libraries: see `integrations.call_settings`."""
+
+
+class InGroup(NamedTuple):
+    """The placement group of a task or an actor."""
+
+    id: Id
+    captures_children: bool
 
 
 class PlacingSpec(TypedDict, total=False):
-    """Where and how urgently tasks or an actor run: see `scheduler.events.ClassAdded`. Defaults are left out.
-
-    `group` is the placement group, and whether it captures child tasks.
-    """
+    """Where and how urgently tasks or an actor run: see `scheduler.events.ClassAdded`. Defaults are left out."""
 
     constraint: ConstraintSpec
-    group: tuple[Id, bool]
+    group: InGroup
     priority: Annotated[int, Meta(ge=-MOST_URGENT, le=MOST_URGENT)]
     preemptible: bool
     retriable: bool
@@ -130,12 +134,23 @@ class ClassSpec(PlacingSpec):
     function: NotRequired[bytes]
 
 
+class HandleSpec(TypedDict):
+    """What a handle knows about its actor. `limits` has the threads of each concurrency group."""
+
+    name: str
+    methods: dict[str, tuple[Any, ...]]  # the fields of `client.functions.Method`
+    retries: int
+    concurrent: bool
+    out_of_order: bool
+    limits: dict[str, int]
+    max_pending: int
+
+
 class ActorSpec(ClassSpec):
     """An actor. For the scheduler, it is a class with one lease.
 
     registered: the name for `get_actor`, or "".
     groups: the number of threads of each concurrency group.
-    surroundings: the fields of `client.surroundings.Changes`.
     arguments: the packed arguments of the constructor. They are missing while one of them is not ready.
     incarnation: the number of earlier starts. The head adds it.
     """
@@ -148,7 +163,7 @@ class ActorSpec(ClassSpec):
     concurrency: Count
     groups: dict[str, Count]
     asynchronous: bool
-    surroundings: tuple[str, str, bool, Sequence[tuple[str, str | None]], str]
+    surroundings: Changes
     code: bytes
     handle: HandleSpec
     arguments: NotRequired[bytes]

@@ -149,7 +149,7 @@ class FromSubmitter(Message, array_like=True):
 
 
 class UseFunction(FromSubmitter):
-    """The function of a lease, before its first task. `surroundings` is the pickle of `client.surroundings.Changes`."""
+    """The function of a lease, before its first task. `surroundings` is the pickle of `specs.Changes`."""
 
     key: bytes
     code: bytes

@@ -17,6 +17,7 @@ from rustray.node.durable_values import Reporter
 from rustray.store.shared_memory import create_segment
 from rustray.wire.messages import Message
 from rustray.wire.messages.node_head import DurableRecords
+from tests.support.commits import commit_query
 
 KEEP = 3
 
@@ -70,7 +71,9 @@ class Cluster:
             (name, KEEP, fields_of(value, durable, list(self.nodes)[:1]))
             for name, value in (puts or {}).items()
         ]
-        return self.apply(*version_commands.commit_versions(new_change("", self.time, puts=rows, **change)))
+        return self.apply(
+            *version_commands.commit_versions(new_change(commit_query(puts=rows, **change), self.time))
+        )
 
     def write(self) -> list[Message]:
         """Let the chosen node carry out the current write. Return its messages."""
@@ -78,7 +81,7 @@ class Cluster:
         assert write is not None
         with ExitStack() as files:
             places = []
-            for _key, value in write["objects"]:
+            for value in write["objects"].values():
                 file = files.enter_context(open(create_segment(None, len(value)), "wb", buffering=0))
                 places.append((file.fileno(), 0, file.write(value)))
             return node.commit(write, node.stage(write, places))

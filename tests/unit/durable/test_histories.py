@@ -15,6 +15,7 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
+from operator import itemgetter
 from typing import Any
 
 import pytest
@@ -47,14 +48,14 @@ class Model:
         new = Model(
             {name: dict(each) for name, each in self.values.items()}, dict(self.last), dict(self.best)
         )
-        for name, number in change["deletes"]:
+        for name, number in map(itemgetter("name", "number"), change["deletes"]):
             new.values[name] = {n: value for n, value in new.values[name].items() if number not in (0, n)}
-        for name, _keep, fields in change["puts"]:
+        for name, fields in map(itemgetter("name", "version"), change["puts"]):
             if new.values.setdefault(name, {}).get(self.newest(name)) != fields["object"]:
                 new.last[name] = new.last.get(name, 0) + 1
                 new.values[name][new.last[name]] = fields["object"]
-        for name, _alias, number in change["aliases"]:
-            new.best[name] = number
+        for alias in change["aliases"]:
+            new.best[alias["name"]] = alias["number"]
         for name, values in list(new.values.items()):
             kept = *sorted(values)[-KEEP:], new.best.get(name)
             new.values[name] = {number: value for number, value in values.items() if number in kept}
@@ -113,7 +114,7 @@ class World:
             return True
         cluster.receive(durable.writer, messages)
         if outcome == "written":
-            assert all(self.model.newest(name) == number for name, _, number in change["reads"])
+            assert all(self.model.newest(read["name"]) == read["number"] for read in change["reads"])
             self.model = self.model.after(change)
             assert "error" not in durable.results[ticket]
         elif outcome == "unknown":

@@ -13,6 +13,7 @@ from rustray.model.durable import STALE, DurableRecord, DurableVersion
 from rustray.wire.messages import node_head, queries
 from rustray.wire.messages.client_node import Answer, Ask
 from rustray.wire.messages.node_head import ToClient
+from tests.support.commits import commit_query
 from tests.support.head import DRIVER, GIB, Bench
 from tests.unit.durable.cluster import fields_of
 
@@ -97,7 +98,7 @@ def test_a_query_waits_for_a_report_that_waits_for_a_write(
     bench, acknowledged = Bench(n1=NODE, n2=NODE), list[bool]()
     puts = [("shared", 1, fields_of(b"value", True, [2]))]
     writer = ids.node_client(2) + 1
-    bench.head.receive("n2", Ask(1, queries.CommitVersions("", writer, puts=puts), writer))
+    bench.head.receive("n2", Ask(1, commit_query("", writer, puts=puts), writer))
     (request,) = bench.received("n2")
     report(bench, acknowledged)
     ask(bench, query)

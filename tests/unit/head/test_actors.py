@@ -8,7 +8,7 @@ from rustray.errors import ActorAlreadyExistsError, ActorNotFoundError, Infeasib
 from rustray.head.actors import UNKNOWN_FOR_S
 from rustray.wire.messages import client_node, node_head
 from rustray.wire.messages.queries import FindActor, ListActors
-from tests.support.head import DRIVER, OTHER, PACKED, Bench, dead_causes, to_clients
+from tests.support.head import DRIVER, HANDLE, OTHER, PACKED, Bench, dead_causes, to_clients
 
 
 @pytest.fixture
@@ -58,11 +58,9 @@ def test_a_name_is_reserved_until_the_actor_is_dead(bench: Bench) -> None:
     )
     assert isinstance(error_packing.unpack_error(value), ActorAlreadyExistsError)
     bench.create(request=8, registered="it", get_if_exists=True)
-    assert bench.received()[1] == node_head.ToClient(
-        DRIVER, client_node.Answer(8, (actor, {"name": "Counter"}))
-    )
+    assert bench.received()[1] == node_head.ToClient(DRIVER, client_node.Answer(8, (actor, HANDLE)))
     bench.send(client_node.Ask(9, FindActor("it", "ns"), DRIVER))
-    assert bench.received()[0].message.value == (actor, {"name": "Counter"})
+    assert bench.received()[0].message.value == (actor, HANDLE)
     bench.send(client_node.KillActor(actor, True))
     assert node_head.StopActor in bench.ops()
     bench.send(client_node.Ask(10, FindActor("it", "ns"), DRIVER))

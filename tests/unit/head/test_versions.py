@@ -15,6 +15,7 @@ from rustray.head.state import ClusterState
 from rustray.head.version_commands import commit_versions
 from rustray.head.versions import VersionIndex, new_change
 from tests.support import seeds
+from tests.support.commits import commit_query
 
 
 class Cluster:
@@ -38,7 +39,9 @@ class Cluster:
     def commit(self, puts: Mapping[str, Any] | None = None, keep: int = 0, **change: Any) -> dict[str, Any]:
         rows = [(name, keep, version(value)) for name, value in (puts or {}).items()]
         operation = change.pop("operation", "")
-        return self.apply(*commit_versions(new_change("", 0.0, puts=rows, **change)).once(operation))
+        return self.apply(
+            *commit_versions(new_change(commit_query(puts=rows, **change), 0.0)).once(operation)
+        )
 
     def snapshot(self, client: int = 1) -> tuple[int, int]:
         result = self.apply("open_snapshot", client=client)
@@ -114,7 +117,7 @@ def test_a_snapshot_keeps_an_object_that_was_replaced_by_an_equal_one() -> None:
 
 def put_object(name: str, value: Any, oid: bytes, **fields: Any) -> Command:
     puts = [(name, 0, {**version(value, **fields), "object": oid})]
-    return commit_versions(new_change("", 1.0, puts=puts))
+    return commit_versions(new_change(commit_query(puts=puts), 1.0))
 
 
 def test_a_number_is_never_used_again() -> None:

@@ -19,19 +19,19 @@ NOW = 1000.0
 
 
 def ran(name: str = "f", seconds: float = 0.5, count: int = 1, **more: Any) -> Any:
-    runs = [(bisect_left(SECONDS, seconds), count)]
+    runs = {bisect_left(SECONDS, seconds): count}
     row = Ran(name, runs, seconds * count, 0, seconds, 0.1, 1 << 20, 0)
     return row._replace(**more)
 
 
 def owned(name: str = "f", **more: Any) -> Any:
-    return Owned(name, 0, [], [], [], 0.0, 0, 0, 0)._replace(**more)
+    return Owned(name, 0, {}, {}, {}, 0.0, 0, 0, 0)._replace(**more)
 
 
 def test_workers_report_runs_and_owners_report_tasks() -> None:
     functions = Functions()
     functions.ran([ran(count=9), ran(count=1, errors=1, longest=0.55, memory=5 << 20)], NOW)
-    waits = [(bisect_left(SECONDS, 0.02), 10)]
+    waits = {bisect_left(SECONDS, 0.02): 10}
     functions.owned("n1", [owned(waits=waits, waited=0.2, failed=1, retried=2, cancelled=3)], NOW)
     (row,) = functions.rows()
     assert (row["finished"], row["failed"], row["retried"], row["cancelled"]) == (9, 1, 2, 3)
@@ -46,8 +46,8 @@ def test_workers_report_runs_and_owners_report_tasks() -> None:
 
 def test_cancelled_runs_are_not_in_the_run_times() -> None:
     functions, other = Functions(), Functions()
-    functions.ran([ran(seconds=2.0, count=4), ran(count=0, runs=[], stopped=2)], NOW)
-    functions.owned("n1", [owned(waits=[(0, 6)], waited=0.0, cancelled=2)], NOW)
+    functions.ran([ran(seconds=2.0, count=4), ran(count=0, runs={}, stopped=2)], NOW)
+    functions.owned("n1", [owned(waits={0: 6}, waited=0.0, cancelled=2)], NOW)
     other.apply(functions.changes())
     for row in (*functions.rows(), other.rows()[0]):
         assert (row["finished"], row["cancelled"], row["ahead"]) == (4, 2, 0)
@@ -64,8 +64,8 @@ def test_times_are_none_before_the_first_run() -> None:
 
 def test_latest_report_of_a_node_replaces_the_previous_one() -> None:
     functions = Functions()
-    functions.owned("n1", [owned(waiting=4, running=[(1, 2)]), owned("g", suspended=[(2, 1)])], NOW)
-    functions.owned("n2", [owned(running=[(1, 1)])], NOW)
+    functions.owned("n1", [owned(waiting=4, running={1: 2}), owned("g", suspended={2: 1})], NOW)
+    functions.owned("n2", [owned(running={1: 1})], NOW)
     assert functions.tasks({1: "n1", 2: "n2"}) == [
         {"function": "f", "state": "running", "node": "n1", "count": 3},
         {"function": "f", "state": "waiting", "node": "", "count": 4},
@@ -114,7 +114,7 @@ def test_functions_with_recent_reports_are_not_replaced() -> None:
 def test_replication_transfers_all_functions() -> None:
     leader, late = Functions(), Functions()
     leader.ran([ran(f"f{at}", count=3, longest=0.7) for at in range(FUNCTIONS + 50)], NOW)
-    leader.owned("n", [owned("f7", waits=[(3, 2)], waited=0.1, failed=1, cancelled=2, retried=3)], NOW)
+    leader.owned("n", [owned("f7", waits={3: 2}, waited=0.1, failed=1, cancelled=2, retried=3)], NOW)
     assert len(leader.changes()) == FUNCTIONS + 1
     late.apply(leader.changes())
     leader.ran([ran("f3")], NOW + 1)

@@ -119,11 +119,11 @@ def test_queries_return_the_reports_of_nodes() -> None:
     event = Event(4.0, 0.5, "", 77, "f", "ok", "aa")
     bench.send(
         TaskReport(
-            [ran()], [owned(waiting=2, running=[(1, 1)])], [event], 3, [RunningTask(6.0, "", 78, "g", "bb")]
+            [ran()], [owned(waiting=2, running={1: 1})], [event], 3, [RunningTask(6.0, "", 78, "g", "bb")]
         )
     )
     bench.send(
-        TaskReport([], [owned(running=[(2, 2)])], [], 0, [RunningTask(7.0, "", 5, "h", "cc")]), node="n2"
+        TaskReport([], [owned(running={2: 2})], [], 0, [RunningTask(7.0, "", 5, "h", "cc")]), node="n2"
     )
     assert [row["time"] for row in ask(bench, queries.ClusterSamples())] == [5.0] and ask(
         bench, queries.ClusterSamples(5.0)

@@ -24,7 +24,7 @@ def test_taken_counts_can_be_merged_into_another_histogram() -> None:
     one.add(0.002, 3)
     both.add(5.0)
     counts, total = one.take()
-    assert one.count == 0 and one.take() == ([], 0.0)
+    assert one.count == 0 and one.take() == ({}, 0.0)
     both.merge(counts, total)
     assert both.count == 4 and both.sum == pytest.approx(5.006)
     assert both.mean == pytest.approx(5.006 / 4)

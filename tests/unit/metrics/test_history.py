@@ -87,7 +87,7 @@ def test_replicated_messages_have_a_bounded_size() -> None:
         feed(first, float(at))
     for node in range(NODES_SENT + 50):
         feed(first, 600.0, f"node-{node:012x}")
-    buckets = [(at, 1000) for at in range(33)]
+    buckets = dict.fromkeys(range(33), 1000)
     for at in range(FUNCTIONS + 50):
         first.functions.ran([ran(f"some.module.function_{at}", runs=buckets)], NOW)
     first.events.add(

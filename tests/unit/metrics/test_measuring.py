@@ -197,7 +197,7 @@ def test_worker_reports_runs_since_its_previous_report() -> None:
     metrics.end("f", 9.0, True, True, 1, 9)
     metrics.report(False)
     rows, events, skipped = receiver.take()
-    assert sum(times for _at, times in rows["f"].runs) == 2 and rows["f"].seconds == pytest.approx(0.502)
+    assert sum(rows["f"].runs.values()) == 2 and rows["f"].seconds == pytest.approx(0.502)
     assert (rows["f"].errors, rows["f"].stopped, rows["f"].longest, skipped) == (1, 1, 0.5, 0) and rows[
         "f"
     ].memory > 1 << 20
@@ -215,7 +215,7 @@ def test_worker_reports_runs_since_its_previous_report() -> None:
     metrics.end("f", 0.1, True, True, 1, 11)
     metrics.report(False)
     (row,) = receiver.take()[0].values()
-    assert (row.name, row.runs, row.seconds, row.errors, row.stopped) == ("f", [], 0.0, 0, 1)
+    assert (row.name, row.runs, row.seconds, row.errors, row.stopped) == ("f", {}, 0.0, 0, 1)
 
 
 def test_worker_over_its_budget_reports_only_long_and_failed_tasks() -> None:
@@ -266,7 +266,7 @@ def test_running_task_reports_its_cpu_time() -> None:
     spin(0.02)
     metrics.report(True)
     rows, events, skipped = receiver.take()
-    assert rows["f"].cpu >= 0.02 and rows["f"].runs == [] and (events, skipped) == ([], 0)
+    assert rows["f"].cpu >= 0.02 and rows["f"].runs == {} and (events, skipped) == ([], 0)
     metrics.report(True)
     assert receiver.sent == [], "small amounts are not reported"
 
@@ -356,7 +356,7 @@ def test_worker_with_many_functions_keeps_few_and_reports_all() -> None:
         metrics.report(True)
         rows, _events, _skipped = receiver.take()
         for name, row in rows.items():
-            runs[name] += sum(times for _at, times in row.runs)
+            runs[name] += sum(row.runs.values())
     assert runs == Counter(f"f{turn}-{at}" for turn in range(20) for at in range(1000))
     metrics.report(True)
     assert len(metrics._functions) <= FUNCTIONS
@@ -370,12 +370,12 @@ def test_answer_counts_for_all_its_tasks() -> None:
     first: Any = SimpleNamespace(submitted=10.0)
     metrics.answered(first, 5, elapsed=0.5, now=12.5)
     metrics.retried += 1
-    taken = metrics.take()
+    taken = metrics.take("f")
     assert taken is not None
-    ((at, times),), waited, failed, cancelled, retried = taken
+    ((at, times),) = taken.waits.items()
     assert SECONDS[at - 1] < 2.0 <= SECONDS[at] or SECONDS[at] >= 2.0 > SECONDS[at - 1]
-    assert (times, waited, failed, cancelled, retried) == (5, 10.0, 0, 0, 1)
-    assert metrics.take() is None
+    assert (times, taken.waited, taken.failed, taken.cancelled, taken.retried) == (5, 10.0, 0, 0, 1)
+    assert metrics.take("f") is None
 
 
 def test_counting_takes_less_than_a_microsecond_per_task() -> None:
