@@ -397,7 +397,7 @@ def sanitize_append(message: Mapping[str, Any], log: Journal, committed: int) ->
             raise Diverged(f"the leader has another entry {previous}, with term {previous_term}")
         return dict(message, commit_index=0), None  # PySyncObj requests the entry before
     equal = 0
-    while equal < len(entries) and log.has(entries[equal]):
+    while equal < len(entries) and log.term_at(index_of(entries[equal])) == term_of(entries[equal]):
         previous = index_of(entries[equal])
         equal += 1
     entries = entries[equal:]

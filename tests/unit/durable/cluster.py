@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from typing import Any
 
@@ -65,14 +65,20 @@ class Cluster:
             self.receive(number, node.report())
 
     def submit(
-        self, puts: Mapping[str, bytes] | None = None, durable: bool = True, **change: Any
+        self,
+        puts: Mapping[str, bytes] | None = None,
+        durable: bool = True,
+        rewrites: Sequence[str] = (),
+        **change: Any,
     ) -> dict[str, Any]:
         rows = [
             (name, KEEP, fields_of(value, durable, list(self.nodes)[:1]))
             for name, value in (puts or {}).items()
         ]
         return self.apply(
-            *version_commands.commit_versions(new_change(commit_query(puts=rows, **change), self.time))
+            *version_commands.commit_versions(
+                new_change(commit_query(puts=rows, **change), self.time, rewrites)
+            )
         )
 
     def write(self) -> list[Message]:
