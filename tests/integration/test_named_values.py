@@ -24,6 +24,7 @@ from rustray.errors import (
 )
 from rustray.testing import Cluster
 from rustray.util import state
+from rustray.wire.messages.queries import KeepObject, Query
 from tests.support import eventually, run_program
 from tests.support.notebook import OPEN, Notebook
 from tests.support.patient_head import PatientCluster
@@ -93,9 +94,10 @@ def test_removed_and_unnamed_objects_are_freed(cluster: Cluster) -> None:
     program = """
         import os, sys, numpy, rustray
         from rustray.client.session import current
+        from rustray.wire.messages.queries import KeepObject
         rustray.init(sys.argv[1])
         ref = rustray.put(numpy.zeros(900_000))
-        current().requests.ask("keep", ref.binary())
+        current().requests.query(KeepObject(ref.binary()))
         os._exit(0)  # before the head knows the name
     """
     run_program(program, cluster.address)
@@ -111,15 +113,15 @@ def test_a_failed_put_holds_no_object(cluster: Cluster) -> None:
 
 
 def test_an_interrupted_put_holds_no_object(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    ask = Requests.ask
+    ask = Requests.query
 
-    def interrupt(requests: Requests, op: str, *fields: object) -> object:
-        reply = ask(requests, op, *fields)
-        if op == "keep":
+    def interrupt(requests: Requests, query: Query[object]) -> object:
+        reply = ask(requests, query)
+        if isinstance(query, KeepObject):
             raise KeyboardInterrupt
         return reply
 
-    monkeypatch.setattr(Requests, "ask", interrupt)
+    monkeypatch.setattr(Requests, "query", interrupt)
     with pytest.raises(KeyboardInterrupt):
         rustray.put(np.zeros(800_001), name="interrupted")
     eventually(

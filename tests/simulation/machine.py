@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import contextlib
+import posixpath
 import signal
 import struct
 from collections import deque
@@ -287,7 +288,7 @@ def installed(kernel: Kernel, dial: Callable[..., Any]) -> Iterator[None]:
         killpg=kernel.signal,
         kill=kernel.signal,
         environ={},
-        path=SimpleNamespace(join=lambda *parts: "/".join(parts)),
+        path=SimpleNamespace(join=lambda *parts: "/".join(parts), dirname=posixpath.dirname),
         stat=lambda _path: SimpleNamespace(st_size=0),
         unlink=lambda _path: None,
     )
