@@ -222,7 +222,6 @@ class _FailOnLoggedError(logging.Handler):
     def __enter__(self) -> None:
         from rustray.client.task_queue import SchedulingClass
         from rustray.head import connections
-        from rustray.head import server as head_process
         from rustray.node import monitor, server
         from rustray.node import server as node_process
         from rustray.wire import channels
@@ -230,7 +229,6 @@ class _FailOnLoggedError(logging.Handler):
         clock = self._cluster.clock
         time = SimpleNamespace(monotonic=lambda: clock.now, time=clock.wall)
         self._patches = [
-            mock.patch.object(head_process, "time", time),
             mock.patch.object(connections, "time", time),
             mock.patch.object(node_process, "os", SimpleNamespace(getpid=lambda: 1, urandom=bytes)),
             mock.patch.object(monitor, "Monitor", _Monitor),

@@ -31,6 +31,7 @@ class Session:
         self.queries = 0
         self.ended: Exception | None = None
         self.closed = False
+        self.has_own_server = False
         self.exit_reason: Callable[[], str] | None = None
         self.info: dict[str, Any] = {"folder": "/a/folder"}
         self.on_end: list[Callable[[], None]] = []
