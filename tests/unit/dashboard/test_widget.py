@@ -32,7 +32,6 @@ class Session:
         self.ended: Exception | None = None
         self.closed = False
         self.has_own_server = False
-        self.exit_reason: Callable[[], str] | None = None
         self.info: dict[str, Any] = {"folder": "/a/folder"}
         self.on_end: list[Callable[[], None]] = []
         self.requests = SimpleNamespace(query=self.query)
@@ -150,7 +149,7 @@ def test_end_message_has_the_state_of_the_cluster(
 ) -> None:
     monkeypatch.setattr(registry, "cluster_of", lambda _folder: "work")
     session.closed = closed
-    session.exit_reason = (lambda: "") if is_own else None
+    session.has_own_server = is_own
     shown = new_updater(session).add(["queues"]).widget
     session.on_end.pop()()
     eventually(lambda: shown.ended == text)
