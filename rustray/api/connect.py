@@ -15,7 +15,7 @@ from rustray import runtime_env as runtime_envs
 from rustray import serialization
 from rustray.api.functions import driver_environment
 from rustray.client.node_backend import NodeBackend
-from rustray.client.session import Session, current, current_or_none, set_auto_init, set_current
+from rustray.client.session import Session, current, current_or_none, is_connected, set_auto_init, set_current
 from rustray.client.surroundings import Surroundings
 from rustray.clusters import discovery, processes, registry
 from rustray.clusters.registry import ADDRESS_VARIABLE, socket_path
@@ -379,8 +379,7 @@ set_auto_init(lambda: (init(), current())[1])
 
 def is_initialized() -> bool:
     """Return whether this process is connected to a cluster."""
-    session = current_or_none()
-    return session is not None and session.ended is None
+    return is_connected()
 
 
 def shutdown(_exiting_interpreter: bool = False) -> None:

@@ -109,7 +109,7 @@ def _first_change(files: Mapping[str, bytes], paths: Paths) -> str:
 def add_command(parser: Parser, run: Callable[..., object]) -> None:
     """Add the command `cache` to `rustray` or `%rustray`."""
     cache = parser.add_command("cache", run, "List or remove the cached results on this machine.")
-    cache.add_argument("action", nargs="?", choices=("list", "clear"), default="list")
+    cache.add_argument("action", nargs="?", choices=("list", "clear"), default="list", metavar="list|clear")
     cache.add_argument("names", nargs="*", default=(), metavar="FUNCTION", help="default: all functions")
 
 

@@ -220,6 +220,10 @@ def current_or_none() -> Session | None:
     return _current
 
 
+def is_connected() -> bool:
+    return _current is not None and _current.ended is None
+
+
 def set_current(session: Session | None) -> None:
     global _current, _forked, _no_auto_init
     _current = session

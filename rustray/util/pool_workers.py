@@ -21,10 +21,10 @@ from typing import Any
 
 from rustray import errors, serialization
 from rustray.api.actors import ActorHandle
-from rustray.api.connect import is_initialized
 from rustray.api.core import cancel, cluster_resources, get, kill, put, remote
 from rustray.api.functions import RemoteFunction
 from rustray.client.objects import ObjectRef
+from rustray.client.session import is_connected
 from rustray.integrations.registry import integration
 from rustray.model.options import ActorOptions, TaskOptions
 from rustray.serialization.bindings import Bindings
@@ -183,7 +183,7 @@ class ActorWorkers(TaskWorkers):
             raise
         finally:
             with self._lock:
-                if self._is_ended or not is_initialized() or (is_alive and calls != self._max_calls):
+                if self._is_ended or not is_connected() or (is_alive and calls != self._max_calls):
                     self._idle.put((actor, calls))
                 else:
                     del self.started[actor]

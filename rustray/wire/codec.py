@@ -105,7 +105,7 @@ class Decoder:
             case {"type": str(name)} | [str(name), *_]:
                 kind = self._kinds.get(name)
             case _:
-                return Invalid("?", "a message must have a name")
+                raise ValueError("a message must have a name")
         if kind is None:
             return Invalid(name, f"there is no message {name[:40]!r} here")
         fields = (

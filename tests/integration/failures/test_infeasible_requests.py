@@ -11,7 +11,7 @@ import pytest
 import rustray
 from rustray import exceptions as errors
 from rustray.client.session import current
-from rustray.wire.messages.queries import StoreStats
+from rustray.wire.messages.queries import KeepObject
 from tests.support import WAIT_S
 
 
@@ -64,20 +64,19 @@ def test_an_invalid_request_is_an_error_and_the_session_continues():
         rustray.get(unnamed.remote().get.remote(), timeout=WAIT_S)
     with pytest.raises(errors.SessionError, match="whole number"):
         named.remote()
-    with pytest.raises(errors.SessionError):
-        current().requests.query(StoreStats("no", "arguments"))
+    with pytest.raises(errors.OptionError, match="refused the request"):
+        current().requests.query(KeepObject("not an id"))
     assert rustray.get(Counter.options(name="refused").remote().get.remote(), timeout=WAIT_S) == 1
 
 
-def test_a_refused_field_does_not_end_the_session():
+def test_an_unusual_field_does_not_end_the_session():
     @rustray.remote
     def f():
         return 1
 
     # The name of this class is an instance of a subclass of `str`.
     unusual = type(np.str_("Counter"), (), {"get": lambda self: 1})
-    with pytest.raises(errors.RayError):
-        rustray.get(rustray.remote(unusual).remote().get.remote(), timeout=WAIT_S)
+    assert rustray.get(rustray.remote(unusual).remote().get.remote(), timeout=WAIT_S) == 1
     assert rustray.get(f.remote(), timeout=WAIT_S) == 1
 
 

@@ -7,9 +7,10 @@ from typing import Any
 import pytest
 
 from rustray.cli.status import describe, not_waiting, waiting_lines
+from rustray.wire.messages.client_node import AddClass
 from rustray.wire.messages.queries import ListCodeNames
 from tests.support.explained_facts import KEY, SPEC
-from tests.support.head import DRIVER, Bench
+from tests.support.head import DRIVER, Bench, ask_head
 
 ROW: dict[str, Any] = {"class": "f", "job": 1, "state": "waiting", "held": 0, "wanted": 2, "promised": 0}
 
@@ -37,10 +38,9 @@ def test_the_text_of_a_request(facts: dict[str, Any], text: str) -> None:
 def test_a_finished_function_differs_from_an_unknown_name() -> None:
     bench = Bench()
     bench.alive()
-    bench.send("class", KEY, 1, SPEC, DRIVER)
-    answers: list[tuple[bool, list[str]]] = []
-    bench.head.queries.ask(ListCodeNames((), lambda *answer: answers.append(answer)))
-    ((_ok, names),) = answers
+    bench.send(AddClass(KEY, SPEC, 1, DRIVER))
+    (answer,) = ask_head(bench.head, ListCodeNames())
+    names = answer.value
     assert names == ["Counter", "f"]
     assert not_waiting("f", names).startswith("No task of 'f' is waiting")
     assert not_waiting("g", names).startswith("No running job has a function or an actor named 'g'")
