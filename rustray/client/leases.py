@@ -13,6 +13,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
+from itertools import dropwhile
 from weakref import WeakValueDictionary, ref
 
 from rustray.client import losses
@@ -35,6 +36,8 @@ from rustray.wire.messages.client_node import (
     MeasuredRunTimes,
     MemoryLimited,
     ReturnLease,
+    TasksWithdrawn,
+    WithdrawTasks,
 )
 from rustray.wire.messages.specs import ClassSpec, Position
 from rustray.wire.messages.tasks import (
@@ -59,6 +62,8 @@ MAX_FAILED_SETUPS = 2
 """The same limit for workers that could not set up their environment. Such an error may be temporary."""
 OFFER_AFTER_S = 0.003
 """Seconds after which an idle lease is offered to other classes and clients."""
+WITHDRAW_AFTER_S = 0.5
+"""Seconds after which the node takes back the tasks behind a long task, if the worker has not returned them."""
 RETURN_AFTER_S = 0.5
 """Seconds after which an idle lease is returned to the node."""
 
@@ -78,6 +83,7 @@ class ClientLease:
     has_function: bool = False  # whether this client has sent the code of the function on this lease
     state: LeaseState = OPEN
     suspended: bool = False  # whether the node has stopped the worker process for a while
+    is_withdrawn: bool = False  # whether the worker starts no further task
     in_flight: dict[int, Task] = field(default_factory=dict)  # sent tasks without a result, in order
     idle_since: float = field(init=False)
     oldest: int = 0  # the first task in `in_flight` at the last tick
@@ -162,6 +168,11 @@ class ClientLease:
         elif len(self.in_flight) > 1 and self.state is OPEN:
             self.state = STALLED
             self.connection.send([ReturnTasks()])
+        elif len(self.in_flight) > 1 and now - self.oldest_since > WITHDRAW_AFTER_S and not self.is_withdrawn:
+            # The task holds the lock of the interpreter, or it is suspended.
+            if self.state is not CLOSED and self.page.started in self.in_flight:
+                self.state, self.is_withdrawn = REVOKED, True
+                self.to_node(WithdrawTasks(self.id, self.worker))
 
     def running_s(self) -> float:
         """Return the minimum number of seconds for which the worker has been running its present task."""
@@ -305,7 +316,20 @@ class LeaseManager:
             )
             self._on_output(target.queue[0], "stderr", line, 0, "")
 
-    def on_lease_lost(self, number: int, kind: str, text: str, position: Position | None = None) -> None:
+    def on_withdrawn(self, message: TasksWithdrawn) -> None:
+        with self.lock:
+            if (lease := self._leases.get(message.lease)) is not None:
+                behind = list(dropwhile(lambda number: number != message.started, lease.in_flight))[1:]
+                self._on_messages(lease, [TasksDone(message.answers, 0.0), TasksReturned(behind)])
+
+    def on_lease_lost(
+        self,
+        number: int,
+        kind: str,
+        text: str,
+        position: Position | None = None,
+        answers: Sequence[TaskAnswer] = (),
+    ) -> None:
         """The worker has died. `kind` and `text` are the reason: see `losses`."""
         with self.lock:
             lease = self._leases.get(number)
@@ -313,7 +337,10 @@ class LeaseManager:
                 return
             # Results that the worker sent before its death are valid. The end of the stream may never come, because a
             # process that a task has started may have inherited the socket.
-            if messages := lease.connection.receive_rest():
+            if messages := [
+                *lease.connection.receive_rest(),
+                *([TasksDone([*answers], 0.0)] if answers else ()),
+            ]:
                 self._on_messages(lease, messages)
             if number in self._leases:
                 self._on_worker_died(lease, kind, text, position)
@@ -357,8 +384,8 @@ class LeaseManager:
         first, _answer = answered[0]
         target.metrics.answered(first, len(done.answers), done.seconds, now)
         for task, _answer in answered:
-            if task.cancelled:
-                break  # its run time is not typical
+            if task.cancelled or lease.is_withdrawn:
+                break  # its run time is not typical, or is unknown
         else:
             target.run_times.add(len(done.answers), done.seconds)
         target.false_starts = 0

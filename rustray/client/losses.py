@@ -1,8 +1,8 @@
 """Decides which tasks of a dead worker are retried and which tasks fail. Describes the errors of failed tasks.
 
 A worker starts its tasks in the order of sending. It writes the number of each started task into a page of memory that
-it shares with the owner (`wire.page`). So the owner knows which task was running. The earlier tasks have finished, but
-their results are lost. The later tasks have not started.
+it shares with the owner (`wire.page`). So the owner knows which task was running. The earlier tasks have finished.
+Their results have arrived, unless the node is lost or the connection was congested. The later tasks have not started.
 """
 
 from __future__ import annotations

@@ -91,9 +91,10 @@ class NodeBackend:
         on(
             client_node.LeaseLost,
             lambda message: leases.on_lease_lost(
-                message.lease, message.kind, message.reason, message.position
+                message.lease, message.kind, message.reason, message.position, message.answers
             ),
         )
+        on(client_node.TasksWithdrawn, leases.on_withdrawn)
         on(client_node.LeasePaused, lambda message: leases.on_suspended(message.lease, message.suspended))
         on(
             client_node.DescribeTask,

@@ -169,12 +169,14 @@ def attach(session: Session) -> None:
         session.on_end.append(output.terminal.end)
         return
     table = CellTable[CellOutput]()
+    running: dict[int, CellOutput] = {}  # by thread, because each subshell runs its own cells
 
     def begin(*_info: object) -> None:
         session.code.expire()
         first = session.link.next_number()
         table.note_threads(first, numbers_alive() - {present.number})
         table.begin(first, CellOutput(shell, shell.get_parent(), "rustray.logs(ref)"))
+        running[present.number] = table.latest()
 
     def show(kind: str, text: str, name: str, pid: int, task: Task | None) -> None:
         cell = table.latest() if task is None else table.cell_of(task.number, task.thread)
@@ -183,10 +185,10 @@ def attach(session: Session) -> None:
 
     def end(result: ExecutionResult | None) -> None:
         CellOutput.show_due(float("inf"))
+        cell = running.pop(present.number, None) or table.latest()
         # There is no result if the shell was interrupted outside the cell's code.
         interrupted = result is None or isinstance(result.error_in_exec, KeyboardInterrupt)
         if interrupted and session.ended is None:
-            cell = table.latest()
             tasks = [
                 task
                 for task in unfinished_tasks(session)

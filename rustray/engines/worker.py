@@ -132,7 +132,7 @@ class EngineWorker:
         if is_alone:
             self.interruption.current = task
             if request.call.timeout:
-                self.interruption.install(accepts_others=True)
+                self.interruption.install(on_ray=True)
         try:
             channel.answer(*self.executor.run(channel, request.call, task, find))
         except Exit as end:

@@ -147,6 +147,7 @@ class NodeAgent:
         on(client_node.ReturnLease, self._on_return)
         on(client_node.SlotLent, self.leases.on_slot_lent)
         on(client_node.KillWorker, self._on_kill)
+        on(client_node.WithdrawTasks, self._on_withdraw)
         on(client_node.CancelObject, lambda message, _client: send(owner_of(message.object), message))
         on(client_node.WorkerStarted, lambda _message, client: spawner.on_started(client))
         on(client_node.SetupFailed, lambda message, client: pool.on_setup_failed(client, message.reason))
@@ -214,13 +215,17 @@ class NodeAgent:
         on(client_node.ReturnLease, self._on_remote_client)
         on(node_head.ClientGone, self._on_remote_client)
         on(client_node.KillWorker, self._on_remote_client)
+        on(client_node.WithdrawTasks, self._on_remote_client)
         on(node_node.StoreMessages, self.store.on_store_messages)
         on(node_node.AskNeeded, self.named_objects.on_ask_needed)
         on(node_node.Needed, self.named_objects.on_needed)
 
     def _on_remote_client(
         self,
-        message: client_node.ReturnLease | node_head.ClientGone | client_node.KillWorker,
+        message: client_node.ReturnLease
+        | node_head.ClientGone
+        | client_node.KillWorker
+        | client_node.WithdrawTasks,
         node: NodeNumber,
     ) -> None:
         client = message.client
@@ -232,6 +237,8 @@ class NodeAgent:
             self.leases.on_return(client, message.lease)
         elif isinstance(message, client_node.KillWorker):
             self.pool.on_kill(client, message.worker, message.reason)
+        elif isinstance(message, client_node.WithdrawTasks):
+            self.leases.on_withdraw(client, message.lease)
         else:
             self.leases.on_remote_client_gone(client)
 
@@ -278,6 +285,14 @@ class NodeAgent:
         else:
             self.neighbours.send(
                 node_of(message.worker), client_node.KillWorker(message.worker, message.reason, client)
+            )
+
+    def _on_withdraw(self, message: client_node.WithdrawTasks, client: ClientNumber) -> None:
+        if self.clients.is_ours(message.worker):
+            self.leases.on_withdraw(client, message.lease)
+        else:
+            self.neighbours.send(
+                node_of(message.worker), client_node.WithdrawTasks(message.lease, message.worker, client)
             )
 
     def on_node_up(self, message: node_head.NodeUp) -> None:
@@ -330,8 +345,9 @@ class NodeAgent:
         for lease, client in list(worker.leases.items()):
             if lease in self.leases.here:
                 relay = worker.relays.get(lease)
+                answers = self.leases.pages[lease].progress()[1] if lease in self.leases.pages else []
                 self.leases.close(lease)
-                message = client_node.LeaseLost(lease, kind, text, worker.position)
+                message = client_node.LeaseLost(lease, kind, text, worker.position, answers)
                 if relay is not None:
                     self.relays.end(relay, message)
                 elif client:

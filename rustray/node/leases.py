@@ -24,7 +24,7 @@ from rustray.system.processes import has_file_lock
 from rustray.wire.messages import client_node, node_head
 from rustray.wire.messages.directions import NodeToClient, NodeToHead
 from rustray.wire.messages.specs import ClassSpec
-from rustray.wire.page import new_page
+from rustray.wire.page import LeasePage, new_page
 
 log = logging.getLogger(__name__)
 
@@ -58,6 +58,7 @@ class WorkerLeases:
     _head: Callable[[NodeToHead], None]
     _has_declared: Callable[[ClientNumber], bool]
     here: dict[LeaseNumber, WorkerLease] = field(default_factory=dict, init=False)
+    pages: dict[LeaseNumber, LeasePage] = field(default_factory=dict, init=False)
     of_remote_clients: dict[ClientNumber, set[LeaseNumber]] = field(default_factory=dict, init=False)
     """The leases of each client of another node."""
     _retries: dict[int, asyncio.TimerHandle] = field(default_factory=dict, init=False)
@@ -129,17 +130,32 @@ class WorkerLeases:
             # An actor's caller disconnects without a message. Only the end of its relay shows this.
             worker.relays = {n: other for n, other in worker.relays.items() if self._relays.is_open(other)}
             worker.relays[serve.lease] = relay
+            self._keep_page(LeaseNumber(serve.lease), page)
             self._clients.send(worker.client, serve, fds=[sock, page])
             os.close(sock)
             os.close(page)
             return
         ours, theirs = socket.socketpair()
         page = new_page()
+        self._keep_page(LeaseNumber(serve.lease), page)
         self._clients.send(worker.client, serve, fds=[theirs.fileno(), page])
         self._clients.send(client, message, fds=[ours.fileno(), page])
         os.close(page)
         ours.close()
         theirs.close()
+
+    def _keep_page(self, number: LeaseNumber, fd: int) -> None:
+        if number in self.here:  # otherwise the channel belongs to the caller of an actor
+            self.pages[number] = LeasePage(fd, writable=True)
+
+    def on_withdraw(self, client: ClientNumber, number: LeaseNumber) -> None:
+        def report() -> None:
+            if number in self.pages:
+                self._clients.send(client, client_node.TasksWithdrawn(number, *self.pages[number].progress()))
+
+        if number in self.pages and self.here[number].client == client:
+            self.pages[number].withdraw()
+            asyncio.get_running_loop().call_later(RETRY_S, report)
 
     def on_return(self, client: ClientNumber, number: LeaseNumber) -> None:
         lease = self.here.get(number)
@@ -156,6 +172,8 @@ class WorkerLeases:
         worker, client, _key = self.here.pop(number)
         worker.leases.pop(number, None)
         worker.relays.pop(number, None)
+        if number in self.pages:
+            self.pages.pop(number).close()
         if worker.suspended:
             self._pool.resume(worker)
         local = self._clients.connected.get(client)

@@ -178,3 +178,17 @@ def file_lock(path: str, timeout: float) -> Iterator[None]:
         yield
     finally:
         os.close(fd)
+
+
+def unbuffer_c_output() -> None:
+    """Let C and Fortran write their standard output at once. Otherwise they collect it, because it is a file."""
+    import ctypes
+
+    libc, unbuffered = ctypes.CDLL(None), 2  # _IONBF
+    libc.setvbuf(
+        ctypes.c_void_p.in_dll(libc, "stdout" if hasattr(libc, "stdout") else "__stdoutp"),
+        None,
+        unbuffered,
+        0,
+    )
+    os.environ.setdefault("GFORTRAN_UNBUFFERED_PRECONNECTED", "y")

@@ -81,7 +81,7 @@ def _open_load() -> int:
 def family_of(worker: int, with_orphans: bool = True) -> list[Process]:
     """Return the descendants of a worker that are in its process group. If it leads the group, all members are."""
     group, members = os.getpgid(worker), []
-    for pid in map(int, filter(str.isdigit, os.listdir("/proc"))) if has_proc() else _all_pids():
+    for pid in _candidates(worker, with_orphans and group == worker):
         with contextlib.suppress(OSError):
             if pid != worker and os.getpgid(pid) == group and create_time(pid) is not None:
                 members.append(pid)
@@ -92,16 +92,18 @@ def family_of(worker: int, with_orphans: bool = True) -> list[Process]:
     family = []
     for pid in members:
         with contextlib.suppress(psutil.Error):
-            process = psutil.Process(pid)
-            if (with_orphans and group == worker) or worker in (parent.pid for parent in process.parents()):
-                family.append(process)
+            family.append(psutil.Process(pid))
     return family
 
 
-def _all_pids() -> list[int]:
+def _candidates(worker: int, are_all: bool) -> list[int]:
+    if are_all and has_proc():  # the usual case needs no psutil, whose import would delay the interrupt
+        return [int(name) for name in os.listdir("/proc") if name.isdigit()]
     import psutil
 
-    return list(psutil.pids())
+    return (
+        psutil.pids() if are_all else [child.pid for child in psutil.Process(worker).children(recursive=True)]
+    )
 
 
 def _outlives(process: Process) -> bool:

@@ -19,7 +19,7 @@ from types import GenericAlias
 from typing import TYPE_CHECKING, TypeVar
 
 from rustray.model import option_checks
-from rustray.model.structs import HAS_MSGSPEC, UTF_8
+from rustray.model.structs import HAS_MSGSPEC, UTF_8, Struct
 from rustray.wire.messages import Invalid, Message, messages_of, union_of
 
 if TYPE_CHECKING or HAS_MSGSPEC:  # workers of Ray and Dask import this module, but do not use it
@@ -33,11 +33,19 @@ _MARSHAL_LISTS = frozenset(b"[()\xdb\xa8\xa9")
 """The first bytes of lists and tuples in `marshal`. No array of MessagePack begins with one of them."""
 
 
-def encode(messages: Sequence[Message]) -> bytes:
+def encode(messages: Sequence[Message] | Struct) -> bytes:
     try:
         return msgspec.msgpack.encode(messages, enc_hook=_to_builtin)
     except (UnicodeEncodeError, OverflowError):
         return marshal.dumps(to_plain(messages), _MARSHAL_VERSION)  # type: ignore[arg-type]
+
+
+def decode_joined(data: bytes, count: int, kind: type[T]) -> list[T]:
+    """Decode `count` structs that were encoded one after another. Return [] if the bytes are incomplete."""
+    try:
+        return msgspec.msgpack.decode(b"\xdd" + count.to_bytes(4) + data, type=list[kind])  # type: ignore[valid-type]
+    except msgspec.DecodeError:
+        return []
 
 
 def encode_for_all_builds(message: Message) -> bytes:

@@ -23,7 +23,10 @@ from rustray.wire.messages.client_node import ActorLog, HoldFor, SlotLent
 from rustray.wire.messages.specs import InGroup
 from rustray.wire.messages.tasks import (
     Call,
+    Outcome,
+    Pickled,
     Printed,
+    Several,
     Streamed,
     StreamItem,
     TaskAnswer,
@@ -37,7 +40,7 @@ from rustray.wire.page import LeasePage
 FLUSH_S = 0.001
 """Maximum delay of results that are sent in batches."""
 MAX_BATCH = 256
-"""Maximum number of results in a batch. If the process dies, unsent results are lost."""
+"""Maximum number of results in a batch."""
 MAX_OUTPUT_CHARS = 1 << 16
 """Maximum number of characters of output that are held back."""
 LINES_AT_ONCE, LINES_PER_S = 100.0, 100.0
@@ -109,6 +112,18 @@ class Channel:
         # "Sender holds for receiver", see docs/object-references.md
         self.to_node(HoldFor(self.client, [entry.id for entry in entries]))
 
+    def begin(self, number: int) -> bool:
+        """Do the same as `LeasePage.begin`. Afterwards, each earlier answer is either sent or kept in the page."""
+        for answer in self._results[-1:]:  # another thread may send them now
+            outcome = answer.outcome
+            if type(outcome) is bytes or _is_small(outcome):
+                try:
+                    return self.page.begin(number, answer)
+                except ValueError:
+                    pass  # the page is full
+            self.flush()
+        return self.page.begin(number)
+
     def answer(self, answer: TaskAnswer, spent: float) -> None:
         if self.taken:
             self.taken.pop(answer.number, None)
@@ -169,6 +184,15 @@ class Channel:
         """Release the connection in a forked child, without sending anything."""
         self._lock = threading.Lock()
         self.connection.abandon()
+
+
+def _is_small(outcome: Outcome) -> bool:
+    """Return whether an outcome has only small values. Others lead to a retry, or must follow other messages."""
+    return (
+        all(map(_is_small, outcome.results))
+        if type(outcome) is Several
+        else type(outcome) in (bytes, Pickled)
+    )
 
 
 class OwnerChannel:

@@ -6,6 +6,7 @@ steps in `coroutines.run_coroutine`.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import pickle
 import sys
@@ -146,6 +147,8 @@ class Executor:
                 interruption.allowed = False
                 if cancelled or interruption.interrupted is task:
                     interruption.programs.end()
+                if self.output is not None and not self.keeps_resources:
+                    self.output.restore()
                 interruption.current = interruption.cancelled = None
             running.reset(token)
         return self.end(task, outcome, lent, start, cancelled)
@@ -327,9 +330,8 @@ class Executor:
         while True:
             try:
                 self.interruption.allowed = True
-                while results.must_wait():
-                    self.check_not_cancelled(task)
-                    time.sleep(CONGESTED_PAUSE_S)  # the background thread sends in the meantime
+                if results.must_wait():
+                    self._wait_for_submitter(results, task)
                 value = next(iterator) if task.clock is None else task.clock.run(next, iterator)
             except StopIteration:
                 return
@@ -337,6 +339,17 @@ class Executor:
                 self.interruption.allowed = False
             yield value
             del value
+
+    def _wait_for_submitter(self, results: Results, task: Running) -> None:
+        """Wait until a generator may continue. Lend the slot, because the submitter may be waiting for other tasks."""
+        lend, lends_at = self.session.hooks.lend, time.monotonic() + KEEP_SLOT_S
+        with contextlib.ExitStack() as lending:
+            while results.must_wait():
+                self.check_not_cancelled(task)
+                if lend is not None and time.monotonic() > lends_at:
+                    lending.enter_context(lend())
+                    lend = None
+                time.sleep(CONGESTED_PAUSE_S)  # the background thread sends in the meantime
 
     def failure(self, error: BaseException, channel: Submitter, call: Call, task: Running) -> Outcome:
         """Return the outcome of a task that raised `error`. Raise `Exit` if the error ends this process."""

@@ -35,11 +35,13 @@ class Interruption:
     overdue: bool = False  # whether to interrupt the task, because it has reached its time limit
     programs: Programs = field(default_factory=Programs)
     _has_signalled: bool = False
-    _accepts_others: bool = False
+    _on_ray: bool = False
 
-    def install(self, accepts_others: bool = False) -> None:
-        """With `accepts_others`, a SIGINT from other code raises KeyboardInterrupt. Ray cancels tasks in this way."""
-        self._accepts_others = accepts_others
+    def install(self, on_ray: bool = False) -> None:
+        """Ray blocks the real SIGINT in its workers, and calls the handler itself to cancel a task."""
+        self._on_ray = on_ray
+        if on_ray and not callable(signal.getsignal(signal.SIGURG)):
+            signal.signal(signal.SIGURG, lambda _number, _frame: None)
         signal.signal(signal.SIGINT, self._on_signal)
 
     def cancel(self, channel: Channel, number: int) -> None:
@@ -80,13 +82,17 @@ class Interruption:
 
     def _signal_main(self) -> None:
         self._has_signalled = True
+        if self._on_ray:
+            _thread.interrupt_main()
         # A signal also ends a blocking call, such as `time.sleep`.
-        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
+        signal.pthread_kill(
+            threading.main_thread().ident or 0, signal.SIGURG if self._on_ray else signal.SIGINT
+        )
 
     def _on_signal(self, _number: int, _frame: object) -> None:
         current, cancelled = self.current, self.cancelled
         is_own, self._has_signalled = self._has_signalled, False
-        if self._accepts_others and not (is_own or self.overdue):
+        if self._on_ray and not (is_own or self.overdue):
             self.interrupted = current
             raise KeyboardInterrupt
         if (

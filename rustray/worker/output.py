@@ -5,6 +5,8 @@ If a task prints more than its allowance, the rest is only written to the worker
 
 from __future__ import annotations
 
+import codecs
+import contextlib
 import io
 import os
 import socket
@@ -18,7 +20,7 @@ from typing import Any, Protocol
 from rustray.client.records import OutputChannel, Running, Task
 from rustray.console.transcript import UNENDED, RateLimit, counted
 from rustray.integrations import worker_setup
-from rustray.system.files import path_of
+from rustray.system.files import path_of, unbuffer_c_output
 from rustray.worker import displays
 from rustray.worker.channel import running
 
@@ -39,6 +41,33 @@ class _Printed:
         self.limit = RateLimit(burst=4 << 20, per_second=256 << 10)
 
 
+class _Buffer(io.BufferedIOBase):
+    """`sys.stdout.buffer` of a task. It stays open, because the next task uses it too."""
+
+    mode = "wb"
+
+    def __init__(self, stream: TaskStream) -> None:
+        self._stream = stream
+        self._decode = codecs.getincrementaldecoder("utf-8")("replace").decode
+        self.name, self.raw = stream.name, self
+
+    def writable(self) -> bool:
+        return True
+
+    def fileno(self) -> int:
+        return self._stream.fileno()
+
+    def write(self, data: Any) -> int:
+        content = memoryview(data).tobytes()
+        self._stream.write(self._decode(content))
+        return len(content)
+
+    def flush(self) -> None:
+        self._stream.flush()
+
+    close = flush
+
+
 class TaskStream(io.TextIOBase):
     """A text stream that sends complete lines to the submitter of the task that prints them.
 
@@ -47,6 +76,8 @@ class TaskStream(io.TextIOBase):
 
     encoding = "utf-8"
     errors = "replace"
+    mode = "w"
+    line_buffering = write_through = True
 
     def __init__(self, stream: str, fd: int, log: Log, main_task: Callable[[], Running | None]) -> None:
         self._stream = stream
@@ -55,6 +86,17 @@ class TaskStream(io.TextIOBase):
         self._main_task = main_task
         self._lock = threading.RLock()  # a signal handler may print
         self.tasks: dict[tuple[int, int], _Printed] = {}
+        self.name = f"<{stream}>"
+        self.buffer = _Buffer(self)
+
+    def reconfigure(self, **_settings: object) -> None:
+        """Do nothing. Text is sent without an encoding or a delay."""
+
+    def detach(self) -> Any:
+        return self.buffer
+
+    def close(self) -> None:
+        """Stay open for the next task."""
 
     def writable(self) -> bool:
         return True
@@ -154,7 +196,16 @@ class TaskOutput:
 
     def install(self) -> None:
         sys.stdout, sys.stderr = self._streams
+        unbuffer_c_output()
         worker_setup.install(self.publish, running.get, lambda: __import__("rustray.util.joblib"))
+
+    def restore(self) -> None:
+        """Put back the streams that a task has replaced."""
+        if sys.stdout is not self._streams[0] or sys.stderr is not self._streams[1]:
+            for stream in (sys.stdout, sys.stderr):
+                with contextlib.suppress(Exception):  # the user's stream may be closed, or be None
+                    stream.flush()
+            sys.stdout, sys.stderr = self._streams
 
     def after_fork(self) -> None:
         """Write to the worker's log in a process that a task has forked. The worker sends this text for the task."""

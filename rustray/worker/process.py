@@ -225,7 +225,12 @@ class Worker:
         is_task, function = self._actor is None, call.method or channel.function
         if self._durations.get(function, 1.0) > FLUSH_S:
             self._flush()  # this task may take long, and must not delay the results of earlier tasks
-        channel.page.begin(call.number)
+        if not (channel.begin(call.number) if is_task else channel.page.begin(call.number)):
+            with self._inbox.lock:
+                self._interruption.current = self._interruption.cancelled = None
+            channel.send(TasksReturned([call.number]))
+            self._inbox.return_tasks(channel)
+            return
         if is_task and channel.surroundings is not self._surroundings:
             self._switch_to(channel)
         end: Exit | None = None

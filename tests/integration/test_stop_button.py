@@ -196,3 +196,20 @@ def test_a_cell_can_be_stopped_while_its_elements_are_being_submitted(
     assert of_first.startswith(("299,999 tasks", "300,000 tasks"))
     assert state.startswith("0 of 5 done, 5 stopped")
     assert notebook.run("%%remote\n'free again'").value == "'free again'"
+
+
+def test_stop_after_a_line_in_a_subshell(notebook: Notebook, tmp_path: Path) -> None:
+    """A subshell runs its cells in another thread, and calls the same hooks of the shell."""
+    gate = notebook.make_gate(tmp_path / "gate")
+    cell = notebook.start(
+        "import threading\n"
+        "ref = rustray.remote(lambda gate: gate.wait()).remote(gate)\n"
+        "hooks = [hook for hook in get_ipython().events.callbacks['pre_run_cell'] if hook.__name__ == 'begin']\n"
+        "subshell = threading.Thread(target=hooks[0])\n"
+        "subshell.start(), subshell.join(), print('begins')\n"
+        "rustray.get(ref)"
+    )
+    gate.wait_for_waiters()
+    notebook.read_text("begins")
+    notebook.interrupt()
+    assert "1 task stopped" in notebook.finish(cell).text["stderr"]

@@ -189,7 +189,12 @@ class SimulatedWorker:
                 self.die(0)
             return
         lease, task = self.current = self.queue.popleft()
-        lease.page.begin(task.number)
+        if not lease.page.begin(task.number):
+            self.queue.appendleft(self.current)
+            self.current = None
+            self._give_back(lease)
+            self._next()
+            return
         kind, seconds, more = marshal.loads(task.args)
         self.cluster.checks.on_started(self, lease.client, task.number)
         self.loop.call_later(seconds, self._end, kind, seconds, more)

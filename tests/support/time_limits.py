@@ -86,7 +86,7 @@ def has_ended(path: Path) -> bool:
 class Limits:
     def test_the_error_shows_where_the_task_stood(self):
         error = timeout_of(rustray.remote(solver["swallow"]).options(timeout=0.3).remote())
-        assert error.timeout == 0.3
+        assert error.timeout == 0.3 and "killed" not in str(error)
         assert [frame.function for frame in error.frames] == ["swallow", "step"]
         assert error.summary == f"timed out after 300 ms, at solver.py:{error.frames[-1].line} in step()"
         assert str(error).startswith(f"swallow() {error.summary}\n")

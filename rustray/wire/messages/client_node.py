@@ -33,6 +33,7 @@ from rustray.wire.messages.specs import (
     SessionInfo,
     check_error,
 )
+from rustray.wire.messages.tasks import TaskAnswer
 
 # -- the session -------------------------------------------------------------------------------------------
 
@@ -177,6 +178,23 @@ class LeaseLost(NodeToClient):
     kind: str
     reason: str
     position: Position | None = None
+    answers: list[TaskAnswer] = []  # those that the page has kept
+
+
+class WithdrawTasks(ClientToNode, NodeToNode):
+    """The worker does not answer. Let it start no further task of this lease."""
+
+    lease: LeaseNumber
+    worker: ClientNumber
+    client: ClientNumber = NO_CLIENT
+
+
+class TasksWithdrawn(NodeToClient):
+    """The worker starts no task after `started`. `answers` may not have been sent yet."""
+
+    lease: LeaseNumber
+    started: Count
+    answers: list[TaskAnswer]
 
 
 class LeasePaused(NodeToClient):

@@ -207,10 +207,10 @@ def test_page_of_the_client_shows_the_started_task() -> None:
 def test_page_is_outdated_when_the_node_of_the_worker_is_gone() -> None:
     async def test(pair: Pair) -> None:
         client, _worker = await pair.lend()
-        assert os.pread(pair.client_page, 1, 16) == b"\0"
+        assert os.pread(pair.client_page, 1, 24) == b"\0"
         pair.one.relays.on_node_down(2)
         assert await receive(client, 1) == b""
-        assert os.pread(pair.client_page, 1, 16) == b"\1"
+        assert os.pread(pair.client_page, 1, 24) == b"\1"
         assert not pair.one.relays.is_open(pair.relay)
 
     run(test)

@@ -6,6 +6,7 @@ import os
 
 import pytest
 
+from rustray.wire.messages.tasks import TaskAnswer
 from rustray.wire.page import LeasePage, new_page
 
 
@@ -20,7 +21,7 @@ def test_client_reads_what_the_worker_writes() -> None:
     assert (client.started, client.pid, client.is_outdated) == (1 << 40, 4321, False)
     worker.mark_outdated()
     assert client.is_outdated
-    assert os.pread(raw, 17, 0) == (1 << 40).to_bytes(8, "little") + (4321).to_bytes(8, "little") + b"\1"
+    assert os.pread(raw, 25, 0) == (1 << 40).to_bytes(16, "little") + (4321).to_bytes(8, "little") + b"\1"
     os.close(raw)
     worker.close()
     assert client.pid == 4321
@@ -34,3 +35,17 @@ def test_received_page_is_read_only_and_closes_its_descriptor() -> None:
         os.fstat(fd)
     with pytest.raises(TypeError):
         client.begin(1)
+
+
+def test_a_page_keeps_unsent_answers_and_withdraws_later_tasks() -> None:
+    page = LeasePage.received(new_page(), writable=True)
+    answers = [TaskAnswer(number, b"result") for number in (1, 2)]
+    assert page.begin(1) and page.begin(2, answers[0])
+    page.withdraw()
+    assert not page.begin(3, answers[1])
+    assert page.progress() == (3, answers)
+    with pytest.raises(ValueError, match="out of range"):
+        page.begin(4, TaskAnswer(3, bytes(1 << 20)))
+    page.begin(4)
+    assert page.progress() == (4, [])
+    page.close()
