@@ -118,7 +118,7 @@ def test_idle_workers_end_before_tasks(small_machine, tmp_path):
         return os.getpid()
 
     pid, gate = get(fills_a_cache.remote()), Gate(tmp_path / "gate")
-    eventually(lambda: not any(target.leases for target in current().leases.classes()))
+    eventually(lambda: not any(target.leases for target in current().backend.leases.classes()))
     ref = hold.options(num_cpus=2, max_retries=0).remote(400, tmp_path / "starts", gate)
     eventually(lambda: not is_running(pid))
     gate.open()

@@ -36,7 +36,7 @@ def driver(cluster: Cluster) -> Iterator[None]:
 
 def used() -> int:
     """Return how many bytes are in the object store of this node."""
-    stats: dict[str, int] = current().requests.ask("query", StoreStats(())).fields[1]
+    stats = current().requests.query(StoreStats())
     return stats["used"]
 
 

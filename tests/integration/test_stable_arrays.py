@@ -11,6 +11,7 @@ import pytest
 import rustray
 from rustray.client.session import current
 from rustray.testing import Cluster
+from rustray.wire.messages.client_node import Abandon
 from rustray.wire.messages.queries import ListObjects, StoreStats
 from tests.support import Gate, eventually, start_program
 
@@ -52,7 +53,7 @@ def overwrite_when_free() -> None:
 def test_after_the_end_of_the_session(cluster: Cluster, end: str) -> None:
     arrays = ones()
     if end == "closed by the node":
-        current().send(("abandon", 1 << 30, 0))
+        current().send(Abandon(1 << 30, 0))
         eventually(lambda: not rustray.is_initialized())
     rustray.shutdown()
     rustray.init(cluster.address)

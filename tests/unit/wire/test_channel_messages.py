@@ -79,7 +79,7 @@ def test_messages_before_the_close_arrive(caplog: pytest.LogCaptureFixture) -> N
             near, far = await pair(server)
             near.channel.send(*[RelayData(i, b"") for i in range(1000)])
             near.channel.close()
-            near.channel.send(("too late",))
+            near.channel.send(RelayData(0, b"too late"))
             await until(lambda: far.closed)
             assert far.messages == [RelayData(i, b"") for i in range(1000)]
             assert far.closed == [f"{far.channel.peer} closed the connection"]
