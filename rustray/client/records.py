@@ -18,7 +18,7 @@ from rustray.metrics.histogram import Histogram
 from rustray.model.ids import NO_NODE, ClientNumber, NodeNumber
 from rustray.model.options import NumReturns
 from rustray.wire.messages import Dispatcher
-from rustray.wire.messages.specs import ActorSpec, Description, InGroup
+from rustray.wire.messages.specs import ERROR_STATUS, ActorSpec, Description, InGroup
 from rustray.wire.messages.tasks import (
     Call,
     Dependency,
@@ -34,7 +34,7 @@ from rustray.wire.messages.tasks import (
 if TYPE_CHECKING:
     from rustray.worker.time_limits import Clock
 
-PENDING, VALUE, BLOCK, ERROR = range(4)
+PENDING, VALUE, BLOCK, ERROR = 0, 1, 2, ERROR_STATUS
 """The states of an `Entry`. Messages contain them as numbers."""
 
 _waiters_lock = threading.Lock()

@@ -48,13 +48,16 @@ module = sys.argv.pop(1)
 sys.path += (path for path in sys.argv[1:] if path not in sys.path)
 spec = importlib.util.spec_from_file_location("rustray", {os.path.join(_PACKAGE, "__init__.py")!r})
 sys.modules["rustray"] = importlib.util.module_from_spec(spec)
-spec.loader.exec_module(sys.modules["rustray"])
+if module != 'rustray.node.embedded':
+    spec.loader.exec_module(sys.modules["rustray"])
 runpy.run_module(module, run_name="__main__")
 """
 """Runs a module of this copy of the package. The driver's folders are last in the path. Otherwise a file next to the
 user's script could replace a standard module that the server needs.
 
 The garbage collector would only slow down the imports. The module must enable it again.
+
+`init` waits for the embedded server, which does not need the public names. Its zygote imports them at the same time.
 """
 
 

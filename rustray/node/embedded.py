@@ -18,6 +18,7 @@ from rustray.clusters.processes import ServerSettings
 from rustray.errors import RustRayError
 from rustray.model.ids import NO_NODE, NodeNumber
 from rustray.node import zygote
+from rustray.wire.builds import refuse_changed_modules
 from rustray.wire.messages.directions import HeadToNode
 from rustray.wire.messages.specs import NodeSpec
 
@@ -37,7 +38,9 @@ FIRST_DRIVER_TIMEOUT_S = 30.0  # a server stops if no driver connects within thi
 def main() -> None:
     """Run a server with the settings from standard input."""
     settings = read_settings(ServerSettings)
-    Server(settings, *zygote.start()).run()
+    zygote_pid, zygote_socket = zygote.start()
+    refuse_changed_modules()  # this process does not run the package's `__init__`: see `clusters.processes._RUN`
+    Server(settings, zygote_pid, zygote_socket).run()
 
 
 class Server(Daemon[ServerSettings]):

@@ -13,7 +13,6 @@ import itertools
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
-from rustray.client.records import ERROR
 from rustray.errors.error_packing import pack_owner_died, unpack_error
 from rustray.model.ids import NO_CLIENT, ClientNumber, NodeNumber, owner_node_of, owner_of
 from rustray.node.clients import Clients
@@ -22,6 +21,7 @@ from rustray.node.object_store import FileRange, StoreService
 from rustray.wire.messages import client_node, node_head
 from rustray.wire.messages.directions import NodeToClient, NodeToHead
 from rustray.wire.messages.node_node import AskNeeded, Needed
+from rustray.wire.messages.specs import ERROR_STATUS
 
 UNKEEP_AFTER_S = 2.0
 """Seconds for which an object stays after its version was removed. A program may have found the version just before,
@@ -317,4 +317,4 @@ class NamedObjects:
             if nodes:
                 self._store.do(self._store.ledger.federation.want_from(client, oid, nodes))
             else:
-                self._clients.send(client, client_node.ObjectValue(oid, ERROR, pack_owner_died(oid)))
+                self._clients.send(client, client_node.ObjectValue(oid, ERROR_STATUS, pack_owner_died(oid)))

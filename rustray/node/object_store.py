@@ -13,7 +13,6 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import TYPE_CHECKING
 
-from rustray.client.records import ERROR
 from rustray.errors import ObjectStoreFullError, error_packing
 from rustray.model.ids import NODE_SHIFT, ClientNumber, NodeNumber
 from rustray.node.transfer import Place, Puller, Source
@@ -41,7 +40,7 @@ from rustray.system.memory import keep_big_buffers, memory_folder
 from rustray.wire.messages import Dispatcher, client_node
 from rustray.wire.messages.directions import NodeToClient, StoreToStore
 from rustray.wire.messages.node_node import PullHello, StoreMessages
-from rustray.wire.messages.specs import Location
+from rustray.wire.messages.specs import ERROR_STATUS, Location
 
 if TYPE_CHECKING:
     from rustray.node.neighbours import Neighbours
@@ -313,9 +312,9 @@ class StoreService:
         elif status == OWNER_DIED:
             if self._locate(action.client, oid):
                 return
-            message = client_node.ObjectValue(oid, ERROR, error_packing.pack_owner_died(oid))
+            message = client_node.ObjectValue(oid, ERROR_STATUS, error_packing.pack_owner_died(oid))
         elif status == VALUE_LOST or isinstance(payload, str):
-            message = client_node.ObjectValue(oid, ERROR, error_packing.pack_object_lost(oid))
+            message = client_node.ObjectValue(oid, ERROR_STATUS, error_packing.pack_object_lost(oid))
         else:
             message = client_node.ObjectValue(oid, status, payload)
         self._send(action.client, message)

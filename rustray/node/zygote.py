@@ -84,6 +84,8 @@ def main() -> None:
 
 
 def _preload() -> None:
+    if not hasattr(package := sys.modules["rustray"], "init"):  # see `clusters.processes._RUN`
+        package.__spec__.loader.exec_module(package)  # type: ignore[union-attr]
     from rustray import serialization
 
     serialization.preload()

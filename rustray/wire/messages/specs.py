@@ -18,6 +18,8 @@ Amounts = dict[Text, Amount]
 """Resources by name, such as {"CPU": 2.0}."""
 Payload = bytes | tuple[bytes, tuple[bytes, ...]] | None
 """A small value: a pickle, or a pickle with its buffers. An error is packed in bytes. An actor has None."""
+ERROR_STATUS = 3
+"""The `status` of an object whose payload is an error."""
 Row = dict[str, Any]
 """A row of a table for people and dashboards. docs/metrics.md has the columns."""
 Description = dict[str, Any]
