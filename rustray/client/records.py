@@ -17,6 +17,7 @@ from rustray.metrics.functions import Owned
 from rustray.metrics.histogram import Histogram
 from rustray.model.ids import NO_NODE, ClientNumber, NodeNumber
 from rustray.model.options import NumReturns
+from rustray.model.structs import Struct
 from rustray.wire.messages import Dispatcher
 from rustray.wire.messages.specs import ERROR_STATUS, ActorSpec, Description, InGroup
 from rustray.wire.messages.tasks import (
@@ -443,8 +444,7 @@ class OutputChannel(Protocol):
     def flush(self) -> None: ...
 
 
-@dataclass(slots=True, eq=False)
-class Running:
+class Running(Struct, eq=False):
     """A task that this process runs, and the channel to its submitter."""
 
     channel: OutputChannel
