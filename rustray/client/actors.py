@@ -206,12 +206,10 @@ class ActorChannel:
 
     def _fail_queue(self) -> None:
         """Fail the calls that must not wait for the restarted actor. The caller has the lock."""
-        queue = self.queue
-        for _ in range(len(queue)):  # reuse the deque, because another thread may be appending to it
-            task = queue.popleft()
-            if task.retries or task.state is WAITING or task.number in self._retried:
-                queue.append(task)
-            elif not task.ended:
+        # A failure also fails the calls that wait for this result, and calls `dispatch` again. So iterate over a copy.
+        for task in tuple(self.queue):
+            if task.state is QUEUED and not task.retries and task.number not in self._retried:
+                self.queue.remove(task)
                 error = ActorUnavailableError(
                     f"The actor is restarting, so {self.name_of(task)}() was not called. To let calls wait for "
                     "restarted actors, set max_task_retries.",

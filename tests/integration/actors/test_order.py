@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import gc
+import os
 import threading
 import time
 from collections.abc import Iterator
@@ -349,3 +351,23 @@ def test_an_actor_does_not_take_the_last_slot_of_waiting_tasks(tmp_path: Path) -
     gate.open()
     assert rustray.get(refs, timeout=WAIT_S) == list(range(5))
     assert rustray.get(answers, timeout=WAIT_S) == [1] * cpus
+
+
+def test_a_restart_fails_a_waiting_call_and_the_calls_that_need_its_result(tmp_path):
+    @rustray.remote(max_restarts=1)
+    class Crasher:
+        def crash(self, gate):
+            gate.wait()
+            os._exit(1)
+
+        def echo(self, value):
+            return value
+
+    actor, gate = Crasher.remote(), Gate(tmp_path / "gate")
+    actor.crash.remote(gate)
+    gate.wait_for_waiters()
+    last = actor.echo.remote(actor.echo.remote(actor.echo.remote(1)))
+    gate.open()
+    with contextlib.suppress(ActorUnavailableError):  # unless the restart is reported before the crash
+        rustray.get(last)
+    assert rustray.get(actor.echo.options(max_task_retries=1).remote(2)) == 2
