@@ -154,10 +154,15 @@ class EngineBackend:
         self._listen()
 
     def awaits_arguments(self, task: Task) -> bool:
-        """The engine can wait for the results of its own tasks. Dask cannot wait for the result of an actor's call."""
+        """The engine can wait for one run of its own tasks. Dask cannot wait for the result of an actor's call.
+
+        With `retry_exceptions` or `timeout`, only this process knows whether the outcome of a run is the result.
+        """
         return not any(
             source.state is WAITING
             or source.stream
+            or source.retry_exceptions
+            or source.timeout
             or source.target.is_actor
             and not (source.state is SENT and self.engine.runs_one_task)
             for _place, entry in task.deps

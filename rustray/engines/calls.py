@@ -43,7 +43,7 @@ from rustray.engines.records import (
     Timed,
     Yielded,
 )
-from rustray.errors import ActorDiedError, UnsupportedError, WorkerCrashedError, error_packing
+from rustray.errors import ActorDiedError, RustRayError, UnsupportedError, WorkerCrashedError, error_packing
 from rustray.model.ids import NO_CLIENT, is_internal_code
 from rustray.system.programs import family_of, send_signal
 from rustray.wire.clock_file import GRACE_S, read_deadline, request_stack
@@ -171,7 +171,6 @@ class Calls:
     def _finish(self, submission: Submission) -> None:
         task, status = submission.task, submission.status
         assert status is not None
-        self._early.discard(submission)
         self._take_events(task, status.events)
         for result, value in zip(results_of(status.answer.outcome), submission.job.values, strict=False):
             if isinstance(result, InStore):
@@ -203,6 +202,7 @@ class Calls:
         del self.open[number], submission.target.sent[number]
         submission.target.begun.pop(number, None)
         self._checks.pop(submission, None)
+        self._early.discard(submission)
         return not submission.task.ended
 
     # -- tasks that do not stop at their time limits ---------------------------------------------------
@@ -263,7 +263,9 @@ class Calls:
         for event in events:
             if isinstance(event, Printed):
                 self.session.output.take(task, event.kind, event.text, event.pid)
-            elif isinstance(event, Yielded) and task is not None and not task.ended:
+            elif isinstance(event, Yielded) and task is not None and task.stream and not task.ended:
+                if event.item.index < task.stream.wanted.skip:
+                    continue  # the value of a crashed run has arrived after the retry was sent
                 self.store.add_sources(event.sources)
                 self.session.tasks.take_item(task, event.item, self.session.client)
 
@@ -300,6 +302,12 @@ class EngineTarget:
 
     def dispatch(self) -> None:
         """Send the queued tasks that are due."""
+
+    def _send_or_fail(self, send: Callable[[Task], None], task: Task) -> None:
+        try:
+            send(task)
+        except RustRayError as error:  # the task may have waited, so `remote` cannot raise the error
+            self._session.tasks.fail(task, error_packing.pack_system_error(error))
 
     def on_run(self, seconds: float | None) -> None:
         """A task has ended after this many seconds, or it is still running."""
@@ -361,7 +369,7 @@ class EngineFunction(EngineTarget):
     def enqueue(self, task: Task) -> None:
         with self._session.reactor.shield, self._session.objects.lock:
             if task.returns != 1 or task.pins or task.timeout or self.code.refs or self.waiting < SENT_ALONE:
-                self.submit(task)
+                self._send_or_fail(self.submit, task)
                 return
             self.queue[task.number] = task
             if len(self.queue) >= SENT_TOGETHER:
@@ -446,6 +454,7 @@ class EngineActor(EngineTarget):
         self.keep_alive = KeepAlive(self._session.objects, entry)
         self.dead: bytes | None = None
         self._is_concurrent: bool = handle["concurrent"]
+        self._out_of_order: bool = handle["out_of_order"]
 
     @property
     def unanswered(self) -> int:
@@ -456,11 +465,15 @@ class EngineActor(EngineTarget):
             self.queue[task.number] = task
             self.dispatch()
 
-    retry = enqueue
+    def retry(self, task: Task) -> None:
+        self.queue = {task.number: task} | self.queue
+        self.dispatch()
 
     def dispatch(self) -> None:
-        while self.queue:
-            task = next(iter(self.queue.values()))
+        passes = self._out_of_order and not self.dead  # whether calls pass those that wait for arguments
+        while task := next(
+            (one for one in self.queue.values() if not (passes and one.state is WAITING)), None
+        ):
             error = self.dead or failed_argument(task.deps)
             if not (error or task.ended) and (task.state is WAITING or not self._exists()):
                 break
@@ -468,7 +481,7 @@ class EngineActor(EngineTarget):
             if error is not None:
                 self._session.tasks.fail(task, error)
             elif not task.ended:
-                self._send(task)
+                self._send_or_fail(self._send, task)
         self.keep_alive.switch(bool(self.unanswered))
 
     def _exists(self) -> bool:
