@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable, Iterator
+from contextvars import Context, ContextVar, copy_context
 from functools import partial
 from itertools import repeat, starmap
 from operator import attrgetter
@@ -76,6 +77,7 @@ LIBRARIES = {"decimal": _decimal, "mpmath": _mpmath, "numpy": _numpy, "sklearn":
 Watch = tuple[int, Callable[[], object], object]
 """`count, mark, seen`. The settings are unchanged while `count == len(sys.modules) and mark() == seen`."""
 EXPIRED: Watch = -1, tuple, ()
+_frozen: ContextVar[str | None] = ContextVar("rustray_settings", default=None)
 
 
 def access(name: str) -> Access | None:
@@ -88,12 +90,21 @@ def access(name: str) -> Access | None:
 
 def current() -> str:
     """Return the settings of this thread that differ from the defaults, as JSON, or "" if there are none."""
+    if (frozen := _frozen.get()) is not None:
+        return frozen
     changed = {}
     for name in LIBRARIES:
         if library := access(name):
             if own := {key: value for key, value in library.read().items() if value != library.defaults[key]}:
                 changed[name] = own
     return json.dumps(changed, default=lambda value: value.item()) if changed else ""  # scalars of NumPy
+
+
+def snapshot() -> Context:
+    """Return a copy of the context in which `current` keeps its present result, also later and in other threads."""
+    context = copy_context()
+    context.run(_frozen.set, current())
+    return context
 
 
 def watch() -> Watch:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import concurrent.futures
-import contextvars
 import itertools
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, TypeVar
 
+from rustray.integrations import call_settings
 from rustray.model.options import ActorOptions, TaskOptions
 from rustray.util.pool_workers import ActorWorkers, TaskWorkers, capacity
 
@@ -65,8 +65,8 @@ class Executor(concurrent.futures.Executor):
         self, fn: Callable[..., T], /, *args: object, **kwargs: object
     ) -> concurrent.futures.Future[T]:
         """Run ``fn(*args, **kwargs)`` on the cluster and return its future. Raises SerializationError."""
-        # The context has the settings of NumPy and `decimal`.
-        return self._threads.submit(contextvars.copy_context().run, self._workers.pack(fn, args, kwargs))
+        context = call_settings.snapshot()
+        return self._threads.submit(context.run, context.run(self._workers.pack, fn, args, kwargs))
 
     def map(
         self,

@@ -28,6 +28,7 @@ from joblib.parallel import (
 )
 
 from rustray.api.core import cluster_resources, get, put
+from rustray.integrations import call_settings
 from rustray.serialization.namespaces import OnArrival
 from rustray.util.executor import Executor
 
@@ -93,6 +94,10 @@ class RustRayBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         self._users += 1
         return n_jobs
 
+    def start_call(self) -> None:
+        """Read the settings of libraries, because joblib submits the later batches in other threads."""
+        self._context = call_settings.snapshot()
+
     def submit(
         self, func: BatchedCalls, callback: Callable[[object], object] | None = None
     ) -> Future[object]:
@@ -106,10 +111,9 @@ class RustRayBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
             for function, args, kwargs in func.items
         ]
         try:
-            future = self._executor.submit(func)
-        except (
-            Exception
-        ) as error:  # joblib also submits in callbacks, where it would wait forever after an error
+            future = self._context.copy().run(self._executor.submit, func)
+        except Exception as error:
+            # joblib also submits in callbacks, where it would wait forever after an error.
             future = Future()
             future.set_exception(error)
         if callback is not None:

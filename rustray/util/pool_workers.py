@@ -25,6 +25,7 @@ from rustray.api.core import cancel, cluster_resources, get, kill, put, remote
 from rustray.api.functions import RemoteFunction
 from rustray.client.objects import ObjectRef
 from rustray.client.session import is_connected
+from rustray.integrations import call_settings
 from rustray.integrations.registry import integration
 from rustray.model.options import ActorOptions, TaskOptions
 from rustray.serialization.bindings import Bindings
@@ -89,6 +90,7 @@ class TaskWorkers:
         if not isinstance(function, FunctionType):
             # A method or a callable object may change between two calls. So it is sent with each call.
             key, function, args = name, operator.call, (function, *args)
+        key = key, call_settings.current()  # a remote function does not notice a change of the snapshot
         entry = self._functions.get(key)
         if entry is None or entry[0].changed():
             code = OnArrival(operator.call, _freeze(function, f"function {name}", may_store=False))
@@ -147,9 +149,8 @@ class ActorWorkers(TaskWorkers):
             (initializer or tuple, initargs if initializer else (), {}), "the initializer", self._pickler
         )
         self._max_calls = max_calls
-        self._idle: queue.SimpleQueue[tuple[ActorHandle, int]] = (
-            queue.SimpleQueue()
-        )  # with their numbers of calls
+        self._context = call_settings.snapshot()  # an actor that replaces another one gets the same settings
+        self._idle = queue.SimpleQueue[tuple[ActorHandle, int]]()  # with their numbers of calls
         self._is_ended = False
         self.started: dict[ActorHandle, ObjectRef] = {}  # each actor, with the result of its initializer
         for _ in range(count):
@@ -160,7 +161,7 @@ class ActorWorkers(TaskWorkers):
                 self._add_actor()
 
     def _add_actor(self) -> None:
-        actor, idle = self._class.remote(), self._idle
+        actor, idle = self._context.run(self._class.remote), self._idle
         self.started[actor] = actor.run.remote(self._initializer, True)
         # An actor takes no call before it has started, because its resources may never be free.
         self.started[actor].future().add_done_callback(lambda _future: idle.put((actor, 0)))

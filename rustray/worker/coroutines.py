@@ -15,7 +15,7 @@ from rustray.client.records import Entry, Running
 from rustray.wire.messages.tasks import Call, Failure, Outcome, Stored, TaskAnswer
 from rustray.worker.actor import ActorHost, ConcurrentCalls, Phase
 from rustray.worker.channel import Submitter, running
-from rustray.worker.executor import CONGESTED_PAUSE_S, Executor, Exit, Find, cancellation
+from rustray.worker.executor import CONGESTED_PAUSE_S, Executor, Exit, Find, cancellation, check_generator
 
 T = TypeVar("T")
 
@@ -186,10 +186,13 @@ async def _attempt(
     else:
         args, kwargs = executor.arguments(call, lent)
     with _time_limit(executor, call, task) if call.timeout else _NO_LIMIT:
-        value = find(call)(*args, **kwargs)
+        function = find(call)
+        value = function(*args, **kwargs)
         if inspect.isawaitable(value):
             value = await value
     del args, kwargs
+    if inspect.isgenerator(value):
+        check_generator(function, call, task)
     if not inspect.isasyncgen(value):
         return executor.outcome(value, channel, call, task)
     results = executor.results(channel, call, task)

@@ -7,6 +7,7 @@ steps in `coroutines.run_coroutine`.
 from __future__ import annotations
 
 import contextlib
+import inspect
 import os
 import pickle
 import sys
@@ -26,6 +27,7 @@ from rustray.client.session import Session
 from rustray.client.tasks import results_of
 from rustray.errors import (
     GetTimeoutError,
+    OptionError,
     RustRayError,
     TaskCancelledError,
     WorkerExitedError,
@@ -209,6 +211,8 @@ class Executor:
             self.check_not_cancelled(task)
         if call.returns == 1 and type(value) in NUMBERS:
             return pickle.dumps(value, 5)
+        if type(value) is GeneratorType:
+            check_generator(function, call, task)
         return self.outcome(value, channel, call, task)
 
     def clock_of(self, task: Running, call: Call) -> Clock:
@@ -392,6 +396,15 @@ class Executor:
             return Failure(error_packing.pack_system_error(error))
         return Failure(
             pack_error(error, name, pid=pid, task_id=ids.make_object_id(task.channel.client, number, 0))
+        )
+
+
+def check_generator(function: object, call: Call, task: Running) -> None:
+    """Raise OptionError if the first value of a returned generator would silently become the only result."""
+    if call.returns == 1 and not inspect.isgeneratorfunction(function):
+        raise OptionError(
+            f"{task.name}() has one result, but returned a generator. Return a list, or set "
+            'num_returns="streaming" for a remote function.'
         )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import contextlib
+import decimal
 import functools
 import importlib
 import io
@@ -19,7 +20,7 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray.errors import SerializationError, TaskCancelledError
+from rustray.errors import OptionError, SerializationError, TaskCancelledError
 from rustray.util.executor import Executor
 from rustray.util.multiprocessing import Pool, TimeoutError
 from tests.support import Gate, eventually, is_running, run_program, tick
@@ -34,6 +35,10 @@ def cluster() -> Iterator[None]:
 
 def square(x):
     return x * x
+
+
+def precision():
+    return decimal.getcontext().prec
 
 
 def set_variable(value):
@@ -107,6 +112,25 @@ class TestExecutor:
             assert [future.result() for future in futures] == [0, 11, 22]
             assert mode.result()["divide"] == "raise"
             assert executor.submit(np.geterr).result()["divide"] == "warn"
+
+    def test_waiting_calls_keep_the_settings_of_their_submission(self, tmp_path):
+        gate, futures = Gate(tmp_path / "gate"), []
+        with Executor(1) as executor, decimal.localcontext() as context:
+            executor.submit(gate.wait)
+            for context.prec in (5, 28, 9):
+                futures.append(executor.submit(precision))
+            gate.open()
+        assert [future.result() for future in futures] == [5, 28, 9]
+
+    @pytest.mark.slow
+    def test_calls_get_the_settings_of_scikit_learn(self):
+        sklearn = pytest.importorskip("sklearn")
+        with Executor() as executor, sklearn.config_context(transform_output="pandas"):
+            assert executor.submit(lambda: sklearn.get_config()["transform_output"]).result() == "pandas"
+
+    def test_a_generator_is_not_replaced_by_its_first_value(self):
+        with Executor() as executor, pytest.raises(OptionError, match="returned a generator"):
+            executor.submit(lambda: (number for number in range(3))).result()
 
     def test_large_arrays_refs_and_any_keyword_arrive(self):
         def use(array, ref, **keywords):
@@ -298,6 +322,10 @@ class TestPool:
             pool.join()
         assert processes[0] == processes[1] != processes[2] == processes[3]
 
+    def test_a_new_process_gets_the_settings_of_the_first_one(self):
+        with decimal.localcontext(prec=5), Pool(1, maxtasksperchild=1) as pool:
+            assert [pool.apply(precision) for _ in range(2)] == [5, 5]
+
     def test_an_actor_that_has_died_is_replaced(self):
         with Pool(1) as pool:
             with pytest.raises(rustray.exceptions.ActorDiedError):
@@ -379,6 +407,13 @@ class TestJoblib:
         assert Parallel(2, num_cpus=0.5)([delayed(abs)(-1)]) == [1], "another call leaves the generator alone"
         gate.open()
         assert list(results) == [None] * 4
+
+    def test_later_batches_get_the_settings_of_the_call(self):
+        import joblib
+
+        with decimal.localcontext(prec=5):
+            parallel = joblib.Parallel(2, batch_size=1, pre_dispatch=2)
+            assert parallel(joblib.delayed(precision)() for _ in range(20)) == [5] * 20
 
     def test_attributes_of_arguments_are_not_read(self):
         from joblib import Parallel, delayed
