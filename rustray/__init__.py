@@ -49,6 +49,7 @@ from rustray.api.progress import progress
 from rustray.api.status import status, timeline
 from rustray.client.objects import ObjectRef
 from rustray.client.streams import DynamicObjectRefGenerator, ObjectRefGenerator
+from rustray.errors import MapError
 from rustray.integrations.logging import LoggingConfig
 from rustray.model.ids import ActorID, JobID, NodeID, PlacementGroupID, TaskID, UniqueID, WorkerID
 from rustray.runtime_context import get_gpu_ids, get_runtime_context
@@ -66,6 +67,8 @@ __all__ = [
     "DynamicObjectRefGenerator",
     "JobID",
     "LoggingConfig",
+    "MapError",
+    "MapResults",
     "NodeID",
     "ObjectID",
     "ObjectRef",
@@ -87,6 +90,7 @@ __all__ = [
     "get_actor",
     "get_gpu_ids",
     "get_runtime_context",
+    "grid",
     "init",
     "is_initialized",
     "kill",
@@ -118,6 +122,8 @@ ONLY_IN_RAY = frozenset(
 LOADED_ON_USE = frozenset(
     "actor cloudpickle clusters dashboard experimental runtime_env testing util".split()
 )
+_IN_MAPS = {"map": "function", "grid": "inputs", "MapResults": "results"}
+"""These names are also loaded on use. `map` is not in `__all__`, so that `import *` does not hide Python's `map`."""
 
 if TYPE_CHECKING:  # with `__getattr__`, type checkers would accept every misspelt name
     from rustray import actor as actor
@@ -130,6 +136,9 @@ if TYPE_CHECKING:  # with `__getattr__`, type checkers would accept every misspe
     from rustray import testing as testing
     from rustray import util as util
     from rustray.api.signatures import DashboardModule
+    from rustray.maps.function import map as map
+    from rustray.maps.inputs import grid
+    from rustray.maps.results import MapResults
 
     dashboard: DashboardModule
 else:
@@ -137,6 +146,8 @@ else:
     def __getattr__(name: str) -> object:
         if name in LOADED_ON_USE:
             return importlib.import_module(f"rustray.{name}")
+        if name in _IN_MAPS:
+            return getattr(importlib.import_module(f"rustray.maps.{_IN_MAPS[name]}"), name)
         message = f"module 'rustray' has no attribute {name!r}"
         if name in ONLY_IN_RAY:
             message += ". RustRay does not have this part of Ray. See docs/ray.md for the supported parts"

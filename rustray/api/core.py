@@ -191,6 +191,8 @@ def get(
     if not isinstance(refs, list | tuple):
         if isinstance(refs, str):
             return named_values.get(refs, version, timeout, namespace)
+        if hasattr(type(refs), "as_completed"):  # `MapResults`, which this package cannot import
+            return refs._get(timeout)  # type: ignore[attr-defined]
         raise OptionError(
             f"get() takes an ObjectRef or a list of them, not {type_text(refs)}: {_short(refs)}."
         )

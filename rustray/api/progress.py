@@ -141,8 +141,6 @@ class Count(NamedTuple):
     failed: int
     running: int
     cancelled: int = 0
-    workers: int = 0  # processes to which some of the tasks were sent
-    work_s: float | None = None  # total seconds of the remaining tasks, if their run times are known
 
     @property
     def ended(self) -> int:
@@ -153,18 +151,11 @@ class Count(NamedTuple):
         return self.total - self.ended
 
 
-def work_left(run_s: float, waiting: int, ran: Iterable[float]) -> float:
-    """Return the remaining seconds of work. `ran` has the seconds that each running task has already run."""
-    return waiting * run_s + sum(max(0.0, run_s - seconds) for seconds in ran)
-
-
 def seconds_left(count: Count, seconds: float, before: int) -> float | None:
-    """Estimate the seconds until all tasks have ended, from their run times or their pace. None if it is unknown.
+    """Estimate the seconds until all tasks have ended, from their pace. None if it is unknown.
 
     The parameters are the same as for `bar`.
     """
-    if count.work_s is not None and count.workers:
-        return count.work_s / count.workers
     ended = count.ended - before
     return count.left * seconds / ended if ended >= PACE_AFTER else None
 

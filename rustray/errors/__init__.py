@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Sequence
+from typing import Any
 
 from rustray.errors.task_error import Frame, RustRayError, TaskError
 
@@ -25,6 +26,7 @@ __all__ = [
     "DurableStoreError",
     "GetTimeoutError",
     "InfeasibleError",
+    "MapError",
     "NotCommittedError",
     "ObjectLostError",
     "ObjectNotFoundError",
@@ -80,6 +82,17 @@ class TaskTimeoutError(RustRayError, TimeoutError):
     frames: Sequence[Frame] = ()
     summary = "timed out"
     element: int | None = None
+
+
+class MapError(RustRayError):
+    """Elements of a map have failed or were stopped. The message names their inputs.
+
+    `results` are the `MapResults`, with the values of the other elements. The cause is the error of the first failure.
+    """
+
+    def __init__(self, message: str, *, results: Any = None) -> None:
+        super().__init__(message)
+        self.results = results
 
 
 class WorkerCrashedError(RustRayError):

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
 import sys
+import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from ipykernel.zmqshell import ZMQInteractiveShell
+
+RESTART_S = 0.25
+"""How long after an interrupt the request for a restart can arrive, in seconds."""
 
 
 def kernel_shell() -> ZMQInteractiveShell | None:
@@ -27,6 +32,18 @@ def is_ending() -> bool:
 def is_restarting() -> bool:
     """Return whether this kernel is stopping for a restart, and not for a shutdown."""
     return bool((_shutdown_request() or {}).get("restart"))
+
+
+def is_restart() -> bool:
+    """After an interrupt, return whether the kernel is about to restart. A second interrupt ends the wait for that.
+
+    Before a restart, the front end interrupts the kernel, exactly as the stop button does.
+    """
+    until = time.monotonic() + RESTART_S
+    with contextlib.suppress(KeyboardInterrupt):
+        while kernel_shell() is not None and not is_ending() and time.monotonic() < until:
+            time.sleep(0.01)
+    return is_restarting()
 
 
 def _shutdown_request() -> dict[str, object] | None:

@@ -17,20 +17,24 @@ from rustray.notebook.cell_card import RUNNING, CellCard, CellState
 from rustray.notebook.cell_client import CellClient, earlier_clients
 from rustray.notebook.cell_run import named_cells
 from rustray.notebook.connect import notebook_session
+from rustray.notebook.map_owner import attach_map
 
 if TYPE_CHECKING:
     from rustray.client.objects import ObjectRef
+    from rustray.maps.card import MapCard
+    from rustray.maps.results import MapResults
 
 
 class AttachedCell(NamedTuple):
     client: CellClient
-    card: CellCard
-    results: Sequence[ObjectRef | list[ObjectRef]]
-    """The ref of the cell's value, then the refs of its `-o` variables. For `--map`, lists of refs. [] if lost."""
+    state: CellState
+    card: CellCard | MapCard
+    results: Sequence[ObjectRef | MapResults[object]]
+    """The cell's value, then its `-o` variables. [] if they are lost."""
 
 
 class Attached(dict[str, Any]):
-    """Maps the names of earlier kernels' cells to the refs of their values (for `--map`: lists of refs).
+    """Maps the names of earlier kernels' cells to the refs of their values (for maps: their results).
 
     A notebook shows a progress card for each cell. `others` are running clusters that may have more cells.
     """
@@ -53,9 +57,9 @@ class Attached(dict[str, Any]):
         if kernel_shell() is None or not self._cells:
             print(self)
             return
-        for client, card, _results in self._cells.values():
+        for client, _state, card, _results in self._cells.values():
             card.display()
-            if card.state.ended is None:
+            if isinstance(card, CellCard) and card.state.ended is None:
                 client.cards.show(card)
 
 
@@ -85,37 +89,35 @@ def attach() -> Attached:
     if (shell := kernel_shell()) is not None:
         named_cells(shell.user_ns).update(Attached(attached))
         for cell in reversed(attached.values()):
-            for variable, ref in zip(cell.card.state.wanted, cell.results[1:], strict=False):
-                if variable not in shell.user_ns:
-                    shell.user_ns[variable] = ref
+            for variable, ref in zip(cell.state.wanted, cell.results[1:], strict=False):
+                if shell.user_ns.setdefault(variable, ref) is ref and not cell.state.mapped:
                     binding = threading.Thread(
                         target=_bind_value, args=(shell.user_ns, variable), daemon=True
                     )
                     binding.start()
-                    if cell.card.state.ended is not None:
+                    if cell.state.ended is not None:
                         binding.join()  # so that the next notebook cell finds the value
     return Attached(attached, () if found else _other_clusters())
 
 
 def _bind_value(variables: dict[str, Any], name: str) -> None:
-    """Replace the refs in a variable by their values, unless the notebook assigns the variable in the meantime.
+    """Replace the ref in a variable by its value, unless the notebook assigns the variable in the meantime.
 
-    If a task has failed, the variable keeps the refs.
+    If the task has failed, the variable keeps the ref.
     """
-    refs = variables[name]
+    ref = variables[name]
     with contextlib.suppress(RustRayError):
-        value = core.get(refs)
-        if variables.get(name) is refs:
+        value = core.get(ref)
+        if variables.get(name) is ref:
             variables[name] = value
 
 
 def _attached(client: CellClient, state: CellState, name: str) -> AttachedCell:
-    card = CellCard(state, name, from_before=True)
-    rows = client.results(state.cell) if state.has_results else []
+    if state.mapped:
+        return AttachedCell(client, state, *attach_map(client, state, name))
     if state.status == RUNNING:
         client.follow(state.cell, state.name, named=True)
-    columns = [list(column) for column in zip(*rows, strict=True)]
-    return AttachedCell(client, card, columns if state.mapped else [column[0] for column in columns])
+    return AttachedCell(client, state, CellCard(state, name, from_before=True), client.results(state.cell))
 
 
 def labels(names: list[str]) -> list[str]:

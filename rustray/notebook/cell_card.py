@@ -14,9 +14,9 @@ from dataclasses import dataclass, field
 from html import escape
 
 from rustray.console import cells
-from rustray.console.bars import colour_bar, laid_out, task_counts
+from rustray.console.bars import laid_out
 from rustray.integrations.ipykernel import kernel_shell
-from rustray.text import clock, colours, rate_text, short_duration, time_left
+from rustray.text import clock, colours, short_duration, time_left
 
 RUNNING, DONE, FAILED, STOPPED, TIMED_OUT = "running", "done", "failed", "stopped", "timed out"
 SENDING = "sending variables"
@@ -36,37 +36,27 @@ class CellState:
     ----------
     cell: the id of this run. name: the name that the user sees.
     status: SENDING, RUNNING, DONE, FAILED, STOPPED, TIMED_OUT, LEFT or LOST.
-    total, done, failed, running, stopped: numbers of tasks. Running tasks have a worker, stopped tasks were cancelled.
+    running: whether its task has a worker.
     started, ended: in seconds since the epoch. `ended` is None while the cell runs.
     wanted: the variables of `-o`.
-    mapped: whether `--map` was given.
+    mapped: whether it is a map, which has its own state and card (`rustray.maps`).
     has_results: whether the cell server still has its results.
     ends: the expected end in seconds since the epoch, or None. States that differ only in this value are equal, because
         it changes all the time.
-    failure: the error of the first failed task, for example "ValueError: no".
+    failure: the error of its task, for example "ValueError: no".
     """
 
     cell: str
     name: str
     status: str = RUNNING
-    total: int = 1
-    done: int = 0
-    failed: int = 0
-    running: int = 0
+    running: bool = False
     started: float = field(default_factory=time.time)
     ended: float | None = None
     wanted: tuple[str, ...] = ()
     mapped: bool = False
     has_results: bool = True
     ends: float | None = field(default=None, compare=False)
-    stopped: int = 0
     failure: str = ""
-
-    @property
-    def without_value(self) -> int:
-        """The number of stopped tasks, including tasks that were never submitted."""
-        missing = self.total - self.done - self.failed if self.status in (STOPPED, TIMED_OUT) else 0
-        return max(self.stopped, missing)
 
     def text(self, now: float) -> str:
         """Describe the state in one line, without the name of the cell."""
@@ -81,19 +71,9 @@ class CellState:
             return "sending variables to the cluster"
         if self.status == LEFT:
             reason = ", %rustray attach shows it"
-        if not self.mapped:
-            if is_running:
-                return f"{'running' if self.running else 'waiting for a worker'} for {duration}{left}"
-            return f"{self.status} after {duration}{reason}"
-        parts = task_counts(
-            self.total, self.done, self.failed, self.without_value, self.running if is_running else 0
-        )
-        if self.done and seconds > 0:
-            parts.append(rate_text(self.done / seconds))
         if is_running:
-            return f"{', '.join(parts)}, for {duration}{left}"
-        shows_stop = self.status == STOPPED and self.without_value  # the counts include "3 stopped"
-        return f"{', '.join(parts)}, {'' if shows_stop else f'{self.status} '}after {duration}{reason}"
+            return f"{'running' if self.running else 'waiting for a worker'} for {duration}{left}"
+        return f"{self.status} after {duration}{reason}"
 
 
 _COLOURS = {
@@ -133,11 +113,9 @@ class CellCard:
         state = self.state
         dot = f'<span style="color:{_COLOURS.get(state.status, colours.FAILED)}">&#9679;</span>'
         as_of = f'<small style="opacity:.6;white-space:nowrap">{self._as_of()}</small>'
-        counts = state.total, state.done, state.failed, state.without_value, state.running
         return laid_out(
             f"{dot} <b>{escape(self._label)}</b> <span>{escape(state.text(time.time()))}</span>{as_of}",
             self._details and f'<small style="margin-left:1.2em">{escape(self._details)}</small>',
-            colour_bar(*counts) if state.mapped else "",
         )
 
     def _as_of(self) -> str:

@@ -28,7 +28,7 @@ from rustray.model import ids
 from rustray.model.ids import CELL_SERVER_PREFIX, is_internal_name
 from rustray.notebook import connect
 from rustray.notebook.cell_card import LEFT, LOST, STOPPED, CellCard, CellState
-from rustray.notebook.cell_server import CellOutcome, CellServer, Rows
+from rustray.notebook.cell_server import CellOutcome, CellServer
 from rustray.notebook.cell_task import CellRequest
 from rustray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 from rustray.wire.messages.queries import ListActorNames
@@ -68,7 +68,7 @@ class CellClient:
 
         `on_output` is called for each output, in any thread.
         """
-        show = output_here(request.name, request.elements is not None)
+        show = output_here(request.name, named=False)
 
         def write(kind: str, text: str, pid: int) -> None:
             on_output()
@@ -76,24 +76,27 @@ class CellClient:
 
         return self._outputs.call(write, lambda: self.server.run_cell.remote(request))
 
-    def submit(self, request: CellRequest) -> Rows:
-        """Start a background cell, and return its refs after all its tasks were submitted."""
-        rows: Rows = result_of(self.server.submit.remote(request))
-        return rows
+    def submit(self, request: CellRequest) -> list[ObjectRef]:
+        """Start a background cell, and return the refs of its value and of the variables of `-o`."""
+        refs: list[ObjectRef] = result_of(self.server.submit.remote(request))
+        return refs
 
-    def follow(self, cell: str, name: str, named: bool) -> None:
-        """Show the output of a submitted cell in the current notebook cell. `output_here` describes `named`."""
-        self._outputs.call(output_here(name, named), lambda: self.server.follow_cell.remote(cell))
+    def follow(self, cell: str, name: str, named: bool) -> ObjectRef:
+        """Show the output of a submitted cell in the current notebook cell. `output_here` describes `named`.
+
+        The returned ref is ready after the last output.
+        """
+        return self._outputs.call(output_here(name, named), lambda: self.server.follow_cell.remote(cell))
 
     def cells(self) -> list[CellState]:
         """Return the states of all cells, the oldest first."""
         states: dict[str, CellState] = core.get(self.server.states.remote(), timeout=ANSWER_S)
         return list(states.values())
 
-    def results(self, cell: str) -> Rows:
+    def results(self, cell: str) -> list[ObjectRef]:
         """Return the refs of a cell, or [] if they are no longer available."""
-        rows: Rows = core.get(self.server.results.remote(cell), timeout=ANSWER_S)
-        return rows
+        refs: list[ObjectRef] = core.get(self.server.results.remote(cell), timeout=ANSWER_S)
+        return refs
 
     def log_of_cell(self, cell: str) -> TaskLog:
         """Return the output of a cell, or the last part of a long output."""

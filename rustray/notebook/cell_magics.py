@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import argparse
-import ast
 import contextlib
+import functools
 import inspect
 import re
 import sys
@@ -13,7 +13,7 @@ import traceback
 import uuid
 from argparse import ArgumentTypeError
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
@@ -24,18 +24,18 @@ from rustray.api.functions import changed_surroundings
 from rustray.client.session import Session
 from rustray.errors import ActorAlreadyExistsError, ActorDiedError, OptionError, SerializationError, TaskError
 from rustray.integrations.cell_settings import read_settings
+from rustray.maps.sent_variables import PickledValue, Sent, begin_cell, pickled
 from rustray.model.option_checks import suggestion, unknown_name
 from rustray.model.options import TaskOptions
 from rustray.notebook.cell_card import FAILED, SENDING, CellCard, CellState
 from rustray.notebook.cell_client import cell_client
-from rustray.notebook.cell_run import CellRun, LoopRefs, NoValues, named_cells
-from rustray.notebook.cell_server import Rows
+from rustray.notebook.cell_run import CellRun, named_cells
 from rustray.notebook.cell_source import CellCode, definitions, read_cell
-from rustray.notebook.cell_task import CellRequest, Sent
+from rustray.notebook.cell_task import CellRequest
 from rustray.notebook.connect import notebook_session
 from rustray.notebook.line_magic import documented, short_errors
-from rustray.notebook.sent_variables import begin_cell, pickled
-from rustray.notebook.worker_cell import GLOBALS_NAME, PickledValue
+from rustray.notebook.map_cell import MAP_OPTIONS, MapClause, MappedSource, add_map_options, run_map
+from rustray.notebook.worker_cell import GLOBALS_NAME
 from rustray.serialization.global_names import names_in_text
 from rustray.text.command_line import Parser, parse_line
 
@@ -89,35 +89,6 @@ def seconds(text: str) -> float:
     if not 0 < value < float("inf"):
         raise ArgumentTypeError(f"{text!r} is not a positive number of seconds")
     return value
-
-
-@dataclass(frozen=True)
-class MapClause:
-    """The loop of `--map`. `names` are the variables that the target binds."""
-
-    target: str
-    names: tuple[str, ...]
-    iterable: str
-
-
-def map_clause(text: str) -> MapClause:
-    """Parse "x in xs" or "a, b in pairs". Raises ArgumentTypeError for any other text."""
-    refused = ArgumentTypeError(f"{text!r} is not a loop. Write a loop in quotes, such as --map 'x in xs'")
-    try:
-        tree = ast.parse(f"[0 for {text}\n]", mode="eval").body
-    except SyntaxError:
-        raise refused from None
-    if not isinstance(tree, ast.ListComp) or len(tree.generators) != 1:
-        raise refused
-    loop = tree.generators[0]
-    bound = [node for node in ast.walk(loop.target) if isinstance(node, ast.Name)]
-    is_plain = all(
-        isinstance(node, ast.Name | ast.Tuple | ast.List | ast.Starred | ast.Store)
-        for node in ast.walk(loop.target)
-    )
-    if loop.ifs or loop.is_async or not is_plain:
-        raise refused
-    return MapClause(ast.unparse(loop.target), tuple(name.id for name in bound), ast.unparse(loop.iter))
 
 
 ACTOR = Parser(
@@ -232,19 +203,18 @@ REMOTE.add_argument(
     action="store_true",
     help="do not wait: the value of the cell and the variables of -o are refs",
 )
-REMOTE.add_argument(
-    "--map",
-    dest="loop",
-    type=map_clause,
-    metavar="'x in xs'",
-    help="run the cell for each x in parallel; the value of the cell and the variables of -o are lists",
-)
+add_map_options(REMOTE)
 REMOTE.add_argument(
     "--name",
     metavar="NAME",
     help="the name of the cell in messages; its value is also in rustray_cells['NAME']",
 )
-REMOTE.add_argument("--timeout", type=seconds, metavar="SECONDS", help="stop the cell after this time")
+REMOTE.add_argument(
+    "--timeout",
+    type=seconds,
+    metavar="SECONDS",
+    help="stop the cell after this time; with --map, the limit of each element",
+)
 REMOTE.add_argument(
     "--retries",
     dest="max_retries",
@@ -254,7 +224,13 @@ REMOTE.add_argument(
 )
 add_task_options(REMOTE)
 
-ONLY_RUNNING = {"wanted": "-o", "name": "--name", "background": "-b", "loop": "--map", "timeout": "--timeout"}
+ONLY_RUNNING = {
+    "wanted": "-o",
+    "name": "--name",
+    "background": "-b",
+    "loops": "--map",
+    "timeout": "--timeout",
+}
 """Options that have no meaning for a cell of definitions."""
 
 
@@ -262,8 +238,11 @@ def remote_cell_magic(shell: InteractiveShell, options: dict[str, Any], body: st
     """Run `%%remote` on a cell. Return the value to show."""
     if not body.strip():
         return None
-    loop: MapClause | None = options.get("loop")
-    code, number, file = read_shell_cell(shell, body, () if loop is None else loop.names)
+    loops: list[MapClause] = options.get("loops", [])
+    code, number, file = read_shell_cell(shell, body, tuple(name for loop in loops for name in loop.names))
+    for option, flag in MAP_OPTIONS.items():
+        if option in options and not loops:
+            raise OptionError(f"%%remote: {flag} needs --map.")
     if code.only_defines:
         for option, flag in ONLY_RUNNING.items():
             if option in options:
@@ -272,19 +251,28 @@ def remote_cell_magic(shell: InteractiveShell, options: dict[str, Any], body: st
                 )
         define(shell, code, number, options)
         return None
-    options.pop("loop", None)
     wanted = tuple(name for word in options.pop("wanted", ()) for name in word)
     for name in wanted:
         if name not in code.binds and name not in code.reads:
-            if code.has_value and (loop is not None or not suggestion(name, code.binds)):
+            if code.has_value and (loops or not suggestion(name, code.binds)):
                 continue  # it gets the value of the cell
             if not code.binds:
                 raise OptionError(f"%%remote -o {name}: this cell assigns no variables and has no value.")
             raise unknown_name("variable that this cell assigns", name, code.binds)
-    name = options.get("name", f"cell_{number}")
-    value = _run(shell, code, file, wanted, loop, {**options, "name": name})
+    name = options.get("name", wanted[0] if loops and wanted else f"cell_{number}")
+    if loops:
+        session = notebook_session()
+        variables, mentioned = _variables_of(shell, code)
+        pickle = functools.partial(_pickled_variables, session, shell, variables, mentioned, True)
+        cell = MappedSource(
+            code, file, wanted, name, {**mentioned, **variables}, pickle, _library_settings(session)
+        )
+        del variables, mentioned, pickle  # the traceback of a failed cell keeps this frame
+        value = run_map(shell, session, cell, options)
+    else:
+        value = _run(shell, code, file, wanted, {**options, "name": name})
     note_unreturned(name, code.binds.difference(wanted), code.imports)
-    if "name" in options and not options.get("background"):
+    if "name" in options and not (loops or options.get("background")):
         named_cells(shell.user_ns)[name] = value
     return value
 
@@ -349,7 +337,6 @@ def _run(
     code: CellCode,
     file: str,
     wanted: tuple[str, ...],
-    loop: MapClause | None,
     options: dict[str, Any],
 ) -> object:
     session = notebook_session()
@@ -358,10 +345,7 @@ def _run(
     name = options.pop("name")
     changes = session.code.module_changes()  # before the variables are pickled
     begin_cell(session)
-    variables = captured(code.reads, shell)
-    texts = [value for value in variables.values() if type(value) is str]
-    names = code.mentions.union(*map(names_in_text, texts)) - code.binds
-    mentioned = captured(sorted(names), shell)
+    variables, mentioned = _variables_of(shell, code)
     card = CellCard(CellState(uuid.uuid4().hex, name, status=SENDING))
     is_large = sum(map(_size, variables.values())) >= LARGE_BYTES
     if is_large:
@@ -373,10 +357,8 @@ def _run(
             source=code.source,
             file=file,
             wanted=wanted,
-            names=_pickled_variables(session, shell, variables, mentioned, loop is not None),
+            names=_pickled_variables(session, shell, variables, mentioned, False),
             options=options,
-            target="" if loop is None else loop.target,
-            elements=None if loop is None else tuple(_elements(shell, session, loop)),
             timeout=timeout,
             background=background,
             settings=_library_settings(session),
@@ -389,26 +371,28 @@ def _run(
     del variables, mentioned  # the traceback of a failed cell keeps this frame
     # If this run fails, the value of an earlier run must not remain under this name.
     named_cells(shell.user_ns).pop(name, None)
-    card.update(CellState(request.cell, name, total=request.total, mapped=loop is not None))
-    if not is_large and (loop is not None or background):
+    card.update(CellState(request.cell, name))
+    if background and not is_large:
         card.display()
     run = CellRun(cell_client(session), request, card if card.is_shown else None)
     try:
         with run:
-            if background:
-                return _bind(shell, request, run.start())
-            rows = run.results()
+            value, *results = run.start() if background else run.results()
     finally:
-        if run.partial is not None:
-            named_cells(shell.user_ns)[name] = run.partial
         shell.user_ns.update(run.variables)
         request = request.without_values()
-    for index, variable_name in enumerate(wanted, 1):
-        shell.user_ns[variable_name] = [row[index] for row in rows] if loop is not None else rows[0][index]
-    values = [row[0] for row in rows]
-    if loop is None:
-        return values[0]
-    return NoValues([None] * len(values)) if values and all(value is None for value in values) else values
+    shell.user_ns.update(zip(wanted, results, strict=True))
+    if background:
+        named_cells(shell.user_ns)[name] = value
+    return value
+
+
+def _variables_of(shell: InteractiveShell, code: CellCode) -> tuple[dict[str, object], dict[str, object]]:
+    """Return the variables that a cell reads, and the variables that only its texts mention."""
+    variables = captured(code.reads, shell)
+    texts = [value for value in variables.values() if type(value) is str]
+    names = code.mentions.union(*map(names_in_text, texts)) - code.binds
+    return variables, captured(sorted(names), shell)
 
 
 def _pickled_variables(
@@ -452,27 +436,6 @@ def _library_settings(session: Session) -> PickledValue | None:
     except SerializationError:  # for example a colour map of the user
         return None
     return sent if isinstance(sent, PickledValue) else None
-
-
-def _elements(shell: InteractiveShell, session: Session, loop: MapClause) -> list[Sent]:
-    return [
-        pickled(session, element, f"element {position} of {loop.iterable}")
-        for position, element in enumerate(shell.ev(loop.iterable))
-    ]
-
-
-def _bind(shell: InteractiveShell, request: CellRequest, rows: Rows) -> object:
-    """Assign the refs of a background cell to variables. Return the ref of its value, or a list for `--map`."""
-    columns = [list(column) for column in zip(*rows, strict=True)] or [
-        [] for _ in range(1 + len(request.wanted))
-    ]
-    if request.elements is not None:
-        refs: list[object] = [LoopRefs(column) for column in columns]
-    else:
-        refs = [column[0] for column in columns]
-    named_cells(shell.user_ns)[request.name] = refs[0]
-    shell.user_ns.update(zip(request.wanted, refs[1:], strict=True))
-    return refs[0]
 
 
 def captured(reads: Iterable[str], shell: InteractiveShell) -> dict[str, object]:

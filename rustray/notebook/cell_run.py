@@ -13,32 +13,24 @@ import math
 import time
 from collections import UserDict
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from rustray.api import core
 from rustray.client.cancellation import Stopped
-from rustray.client.losses import grouped_failures
 from rustray.client.objects import ObjectRef
 from rustray.console import cells
-from rustray.errors import GetTimeoutError, RustRayError, TaskCancelledError, TaskError
-from rustray.integrations.ipykernel import is_ending, is_restarting, kernel_shell
+from rustray.errors import GetTimeoutError, RustRayError, TaskCancelledError
+from rustray.integrations.ipykernel import is_restart
+from rustray.maps.sent_variables import Sent, open_sent
 from rustray.notebook.cell_card import FAILED, STOPPED, TIMED_OUT, CellCard, CellState
 from rustray.notebook.cell_client import CellClient, result_of
-from rustray.notebook.cell_server import CellOutcome, Rows
-from rustray.notebook.cell_task import CellRequest, Sent
-from rustray.notebook.worker_cell import PickledValue
-
-if TYPE_CHECKING:
-    from IPython.lib.pretty import RepresentationPrinter
+from rustray.notebook.cell_server import CellOutcome
+from rustray.notebook.cell_task import CellRequest
 
 STOP_S = 4.0
 """How long to wait for the cell server to stop a cell, in seconds. This takes up to two seconds."""
 SHOWN_S = 2.0
 """Maximum number of seconds to wait for the remaining output of a stopped cell."""
-RESTART_S = 0.25
-"""How long after an interrupt the request for a restart can arrive, in seconds."""
-CHECK_EVERY_S = 0.01
-"""The time between two checks for such a request, in seconds."""
 FIRST_STATE_S = 0.3
 """Maximum number of seconds that a new card waits for the state of its cell."""
 CARD_S = 2.0
@@ -57,10 +49,7 @@ class CellRun:
 
     Attributes
     ----------
-    partial: the values of a `--map` in which some elements failed or were stopped, with exceptions for these elements.
-        The raised error has this list in its attribute `results`.
-    variables: the variables of `-o` that a failed or stopped cell still has. For `--map`, they are lists with
-        exceptions, like `partial`.
+    variables: the variables of `-o` that a failed or stopped cell still has.
     """
 
     def __init__(self, client: CellClient, request: CellRequest, card: CellCard | None) -> None:
@@ -72,7 +61,6 @@ class CellRun:
         self._continues = False
         """Whether the cell continues for the next kernel."""
         self._end: ObjectRef[CellOutcome] | None = None
-        self.partial: list[object] | None = None
         self.variables: dict[str, object] = {}
 
     def __enter__(self) -> CellRun:
@@ -82,11 +70,10 @@ class CellRun:
         interrupted = isinstance(error, KeyboardInterrupt)
         if interrupted:
             error.add_note(self._stop_cell())  # type: ignore[union-attr]
-        if error is not None:
-            if self.partial is not None:
-                error.results = self.partial  # type: ignore[attr-defined]
-            if (note := self._describe_remaining()) is not None:
-                error.add_note(note)
+        if error is not None and self.variables:
+            error.add_note(
+                f"The notebook has the last values of these variables: {', '.join(self.variables)}."
+            )
         if self._card is not None and self._card.state.ended is None and error is not None:
             if not interrupted or self._end is None:
                 status = STOPPED if interrupted else FAILED
@@ -95,31 +82,20 @@ class CellRun:
             self._client.server.delivered.remote(self._request.cell)
         self._request = self._request.without_values()  # a traceback keeps this object
 
-    def _describe_remaining(self) -> str | None:
-        """Return a sentence about the values that a failed or stopped cell still has."""
-        names = ", ".join(self.variables)
-        if self._request.elements is None:
-            return f"The notebook has the last values of these variables: {names}." if names else None
-        if self.partial is None and not names:
-            return None
-        where = names or f"{CELLS}[{self._request.name!r}]"
-        verb = "contain" if len(self.variables) > 1 else "contains"
-        return f"{where} {verb} the values of the finished elements, and an exception for each other element."
-
     # -- running ---------------------------------------------------------------------------------------
 
-    def start(self) -> Rows:
+    def start(self) -> list[ObjectRef]:
         """Start a background cell, which has a card, and return its refs."""
         request, client, card = self._request, self._client, self._card
         assert card is not None
         self._sent = True
         client.cards.show(card)
-        rows = client.submit(request)
-        client.follow(request.cell, request.name, named=request.elements is not None)
-        return rows
+        refs = client.submit(request)
+        client.follow(request.cell, request.name, named=False)
+        return refs
 
-    def results(self) -> list[list[object]]:
-        """Run a cell and wait for it. Return rows of values, after all output has arrived."""
+    def results(self) -> list[object]:
+        """Run a cell and wait for it. Return its value and the variables of `-o`, after all output has arrived."""
         request = self._request.without_values()
         self._sent = True  # an interrupt in the next line may come after the message was sent
         self._end = self._client.run(self._request, self._last_output.note)
@@ -130,12 +106,15 @@ class CellRun:
         state, sent = result_of(self._end)
         cells.CellOutput.show_due(math.inf)  # report suppressed output above the value
         self._finish_card(state)
-        rows = self._open_rows(sent)
+        results = self._open_all(sent)
         if state.status == TIMED_OUT:
             raise GetTimeoutError(
                 f"%%remote --timeout: {request.name} was stopped after {request.timeout:g} s."
             )
-        return self._all_of(rows)
+        for result in results:
+            if isinstance(result, _Missing):
+                raise result.error
+        return results
 
     def _wait_without_card(self) -> None:
         """Wait until the cell has ended. If it prints nothing for CARD_S, show its card and return."""
@@ -153,42 +132,21 @@ class CellRun:
         self._card.display()
         self._client.cards.show(self._card)
 
-    def _open_rows(self, rows: list[list[Sent | None]]) -> list[list[object]]:
-        """Return the results of each task, with a `_Missing` for each result that does not exist.
-
-        If a task has failed or was stopped, set `partial` and `variables`.
-        """
-        opened = [[self._open(one) for one in row] for row in rows]
-        if not any(isinstance(row[0], _Missing) for row in opened):
-            return opened
-        is_loop = self._request.elements is not None
-        values, *columns = [list(column) for column in zip(*opened, strict=True)]
-        for name, column in zip(self._request.wanted, columns, strict=True):
-            if not all(isinstance(one, _Missing) for one in column):
-                self.variables[name] = _with_errors(column) if is_loop else column[0]
-        if is_loop and not all(isinstance(one, _Missing) for one in values):
-            self.partial = _with_errors(values)
-        return opened
+    def _open_all(self, sent: list[Sent | None]) -> list[object]:
+        """Return the results, with a `_Missing` for each one that does not exist. After a failure, set `variables`."""
+        results = [self._open(one) for one in sent]
+        if isinstance(results[0], _Missing):
+            pairs = zip(self._request.wanted, results[1:], strict=True)
+            self.variables = {name: value for name, value in pairs if not isinstance(value, _Missing)}
+        return results
 
     def _open(self, sent: Sent | None) -> object:
         if sent is None:
-            when = "" if self._request.elements is None else " before this element had finished"
-            return _Missing(TaskCancelledError(f"{self._request.name} was stopped{when}."))
+            return _Missing(TaskCancelledError(f"{self._request.name} was stopped."))
         try:
-            return open_result(sent)
+            return open_sent(sent)
         except RustRayError as error:
             return _Missing(error)
-
-    def _all_of(self, rows: list[list[object]]) -> list[list[object]]:
-        """Return the results of all tasks. If some results are missing, raise the first error."""
-        missing = {n: one.error for n, row in enumerate(rows) for one in row if isinstance(one, _Missing)}
-        if missing:
-            first = next(iter(missing.values()))
-            if self._request.elements is not None:
-                failures = [(position, _line(error)) for position, error in missing.items()]
-                first.add_note(grouped_failures(len(rows), failures, "element"))
-            raise first
-        return rows
 
     def _finish_card(self, state: CellState) -> None:
         if self._card is not None:
@@ -199,19 +157,17 @@ class CellRun:
 
     def _stop_cell(self) -> str:
         """Stop the cell, and return a description. A second interrupt skips the wait for a restart."""
-        name, cell, total = self._request.name, self._request.cell, self._request.total
+        name, cell = self._request.name, self._request.cell
         if not self._sent:
             return f"{name} had not started"
         pressed = time.monotonic()
-        until = pressed + RESTART_S
+        if is_restart():
+            self._continues = True
+            return f"{name} continues; %rustray attach shows it in the next kernel"
         while True:
             try:
-                if _is_restart(until):
-                    self._continues = True
-                    return f"{name} continues; %rustray attach shows it in the next kernel"
-                stopping = self._client.server.stop.remote(cell, total, time.monotonic() - pressed)
+                stopping = self._client.server.stop.remote(cell, time.monotonic() - pressed)
             except KeyboardInterrupt:
-                until = 0.0
                 continue
             except RustRayError as error:
                 return f"{name} could not be stopped: {error}"
@@ -222,9 +178,9 @@ class CellRun:
         try:
             stopped: Stopped = core.get(stopping, timeout=STOP_S)
             if self._end is not None and core.wait([self._end], timeout=SHOWN_S)[0]:
-                state, rows = core.get(self._end)
+                state, sent = core.get(self._end)
                 self._finish_card(state)
-                self._open_rows(rows)
+                self._open_all(sent)
                 cells.CellOutput.show_due(math.inf)  # report suppressed output above the error
         except GetTimeoutError:
             return " is being stopped"
@@ -248,32 +204,11 @@ class _LastOutput:
         self.time = time.monotonic()
 
 
-def _is_restart(until: float) -> bool:
-    """Return whether the kernel is about to restart. Wait for the request until this monotonic time."""
-    while kernel_shell() is not None and not is_ending() and time.monotonic() < until:
-        time.sleep(CHECK_EVERY_S)
-    return is_restarting()
-
-
 @dataclass(frozen=True)
 class _Missing:
     """Stands for a result that does not exist."""
 
     error: RustRayError
-
-
-def _with_errors(results: list[object]) -> list[object]:
-    return [result.error if isinstance(result, _Missing) else result for result in results]
-
-
-def open_result(sent: Sent) -> object:
-    return sent.open() if isinstance(sent, PickledValue) else core.get(sent)
-
-
-def _line(error: Exception) -> str:
-    """Describe an error in one line, for example "ValueError: no"."""
-    cause = error.cause if isinstance(error, TaskError) and error.cause is not None else error
-    return f"{type(cause).__name__}: {cause}".partition("\n")[0]
 
 
 CELLS = "rustray_cells"
@@ -285,8 +220,8 @@ MAX_NAMED_CELLS = 100
 class NamedCells(UserDict[str, Any]):
     """The results of cells by name.
 
-    The result of a background cell is a ref. The result of a cell with `--name` is its value. For `--map` it is a list,
-    with an exception for each failed element.
+    The result of a background cell is a ref. The result of a cell with `--name` is its value. A cell with `--map` has
+    its `MapResults` in both cases.
     """
 
     def __setitem__(self, name: str, given: object) -> None:
@@ -310,22 +245,3 @@ def named_cells(space: dict[str, object]) -> NamedCells:
     if not isinstance(results, NamedCells):
         results = space[CELLS] = NamedCells()
     return results
-
-
-SHOWN = 3
-"""Maximum number of refs of a list that are shown."""
-
-
-class NoValues(list[None]):
-    """The values of a loop without results. A notebook shows nothing, as for any cell without a value."""
-
-    def _ipython_display_(self) -> None:
-        pass
-
-
-class LoopRefs(list[ObjectRef]):
-    """The refs of a background loop. A notebook shows the first ones and their number."""
-
-    def _repr_pretty_(self, printer: RepresentationPrinter, cycle: bool) -> None:
-        shown = ", ".join(map(repr, self[:SHOWN]))
-        printer.text(f"[{shown}]" if len(self) <= SHOWN else f"[{shown}, …] ({len(self):,} refs)")

@@ -12,7 +12,7 @@ import copy
 import re
 import symtable
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from types import CodeType
 
@@ -38,6 +38,7 @@ class CellCode:
     made: the functions and classes that it defines. classes: only the classes.
     only_defines: whether it contains only these definitions and imports.
     has_value: whether it ends with an expression.
+    may_skip: whether it has a `continue` for the loop of `--map`.
     """
 
     source: str
@@ -49,15 +50,17 @@ class CellCode:
     classes: tuple[str, ...]
     only_defines: bool
     has_value: bool
+    may_skip: bool
 
 
-def read_cell(source: str, file: str, given: Iterable[str] = ()) -> CellCode:
+def read_cell(source: str, file: str, given: Collection[str] = ()) -> CellCode:
     """Analyse a cell. IPython has already converted its magics to calls of `get_ipython()`.
 
-    The names in `given` are assigned before the cell runs. Raises SyntaxError.
+    `given` are the variables of `--map`, which are assigned before the cell runs. Raises SyntaxError.
     """
     tree = ast.parse(source, file)
-    _compile(tree, source, file)
+    skips = _Skips()
+    _compile(skips.visit(copy.deepcopy(tree)) if given else tree, source, file)
     reads = dict.fromkeys(_reads(tree.body, set(given)))
     if _LOOKUP.search(source):  # as in `if "model" not in globals():`
         reads |= dict.fromkeys(sorted(set().union(*map(names_in_expression, _texts(tree))).difference(given)))
@@ -73,7 +76,28 @@ def read_cell(source: str, file: str, given: Iterable[str] = ()) -> CellCode:
         tuple(dict.fromkeys(one.name for one in made if isinstance(one, ast.ClassDef))),
         _only_defines(tree),
         bool(tree.body) and isinstance(tree.body[-1], ast.Expr) and not source.rstrip().endswith(";"),
+        skips.found,
     )
+
+
+class _Skips(ast.NodeTransformer):
+    """Removes each `continue` that skips an element of `--map`, because the compiler sees no loop around it."""
+
+    found = False
+
+    def visit_Continue(self, node: ast.Continue) -> ast.AST:
+        self.found = True
+        return ast.copy_location(ast.Pass(), node)
+
+    def visit_For(self, node: ast.For | ast.AsyncFor | ast.While) -> ast.AST:
+        node.orelse = [self.visit(statement) for statement in node.orelse]
+        return node
+
+    def visit_FunctionDef(self, node: ast.AST) -> ast.AST:
+        return node
+
+    visit_AsyncFor = visit_While = visit_For
+    visit_AsyncFunctionDef = visit_ClassDef = visit_FunctionDef
 
 
 def _compile(tree: ast.Module, source: str, file: str) -> None:

@@ -17,7 +17,7 @@ from rustray.api.connect import is_initialized
 from rustray.api.status import TIMELINE_FILE, status
 from rustray.cache import results
 from rustray.console.tracebacks import format_frames, name_cell, render_called, running_shell
-from rustray.errors import OptionError, RustRayError, TaskError
+from rustray.errors import MapError, OptionError, RustRayError, TaskError
 from rustray.model import ids
 from rustray.model.option_checks import suggestion
 from rustray.notebook import commands, connect
@@ -262,7 +262,7 @@ def short_errors() -> Iterator[None]:
     """Show errors of a magic without frames of RustRay, and wrong options as one line."""
     try:
         yield
-    except TaskError:  # an error of the user's code, even if it is also an OptionError
+    except (TaskError, MapError):  # an error of the user's code, even if it is also an OptionError
         raise  # `console.tracebacks` shows only the user's frames
     except OptionError as error:
         raise UsageError(str(error)) from None

@@ -11,19 +11,19 @@ import sys
 import traceback
 from collections.abc import Sequence
 from types import CodeType
-from typing import Any, NamedTuple
+from typing import Any
 
-from rustray import serialization
-from rustray.client.objects import ObjectRef
-from rustray.client.records import VALUE, Packed
 from rustray.errors import OptionError
 from rustray.integrations.cell_settings import use_settings
+from rustray.maps.records import encode
+from rustray.maps.sent_variables import PickledValue
 from rustray.worker.channel import running
 from rustray.worker.executor import PartialFailure
 from rustray.worker.process_state import after_task
 
 VALUE_NAME = "__cell_value__"
-ELEMENT_NAME = "__cell_element__"
+ELEMENTS_NAME = "__cell_elements__"
+FINISHED_NAME = "__cell_finished__"
 GLOBALS_NAME = "__cell_globals__"
 """The variable with a function. The cell uses the global variables of this function."""
 
@@ -32,16 +32,13 @@ def task(
     source: str,
     file: str,
     wanted: Sequence[str],
-    target: str,
     names: PickledValue | dict[str, object],
-    *element: object,
     settings: PickledValue | None = None,
     waited_for: bool = True,
 ) -> object:
     """Run a cell as a task. Return its value, or a tuple of its value and the `wanted` variables.
 
-    `element` is assigned to the loop variable `target` of `--map`. If a notebook waits for the cell, the value does not
-    contain parts of figures, see `show_figures`.
+    If a notebook waits for the cell, the value does not contain parts of figures, see `show_figures`.
     """
     variables = names.open() if isinstance(names, PickledValue) else names
     space = getattr(variables.get(GLOBALS_NAME), "__globals__", {})
@@ -52,17 +49,12 @@ def task(
     own = space.keys() | _names_in_functions(_compiled(source, file))
     space.update(variables)
     space.pop(GLOBALS_NAME, None)
-    if element:
-        value = element[0].open() if isinstance(element[0], PickledValue) else element[0]
-        space[ELEMENT_NAME] = value
-        exec(_assignment(target, file), {"__builtins__": builtins}, space)
-        del space[ELEMENT_NAME]
     value = None
     with use_settings({} if settings is None else settings.open()):
         try:
             value, variables = run(source, file, wanted, space)
         except BaseException as error:
-            if wanted and not element:
+            if wanted:
                 # As in a local cell, the notebook gets what the cell has assigned before the error.
                 values = {index: space[name] for index, name in enumerate(wanted, 1) if name in space}
                 raise PartialFailure(error, values) from None
@@ -75,6 +67,40 @@ def task(
     if waited_for and is_drawing:
         value = None
     return (value, *(variables[name] for name in wanted)) if wanted else value
+
+
+class MappedCell:
+    """The `maps.shared.Build` of a cell with `--map`. Each element begins with the same variables."""
+
+    def __init__(
+        self, source: str, file: str, wanted: Sequence[str], target: str, variables: dict[str, Any]
+    ) -> None:
+        self._file, self._wanted = file, wanted
+        self._code = _compiled(source, file, target)
+        self._space: dict[str, object] = variables[GLOBALS_NAME].__globals__
+        self._space |= variables
+        del self._space[GLOBALS_NAME]
+        _prepare(source, file, self._space)
+        self._before = self._space.copy()
+
+    def __call__(self, element: object) -> object:
+        """Return the encoded tuple of the value and the wanted variables, or () after `continue`."""
+        space = self._space
+        space[ELEMENTS_NAME] = (element,)
+        try:
+            _execute(self._code, space)
+            if FINISHED_NAME not in space:
+                return ()
+            value = space.get(VALUE_NAME)
+            show_figures(value)
+            # Encoded here, because functions in the result need the variables that the cell has assigned.
+            return encode(
+                (value, *_wanted(self._wanted, space).values()) if self._wanted else (value,),
+                "the result of the cell",
+            )
+        finally:
+            space.clear()
+            space.update(self._before)
 
 
 def _names_in_functions(code: CodeType) -> set[str]:
@@ -90,10 +116,15 @@ def run(
 
     Return the value of the last expression (None if the cell does not end with an expression), and {wanted: value}.
     """
+    code = _compiled(source, file)
+    _prepare(source, file, names)
+    _execute(code, names)
+    return names.get(VALUE_NAME), _wanted(wanted, names)
+
+
+def _prepare(source: str, file: str, space: dict[str, object]) -> None:
     # Tracebacks are converted to text on the worker, and need the source lines there.
     linecache.cache[file] = (len(source), None, source.splitlines(keepends=True), file)
-    code = _compiled(source, file)
-    space = names
     space |= {"__name__": "__main__", "__builtins__": builtins}
     if "get_ipython()" in source:
         import IPython  # noqa: F401  # here, because it takes a second. The worker then imports its file for IPython
@@ -101,20 +132,23 @@ def run(
         from rustray.integrations.ipython import CellShell
 
         CellShell(space)
+
+
+def _execute(code: CodeType, space: dict[str, object]) -> None:
     pending = eval(code, space)
     if code.co_flags & inspect.CO_COROUTINE:
         import asyncio  # here: it takes 40 ms
 
         asyncio.run(pending)
-    value = space.get(VALUE_NAME)
-    if VALUE_NAME in space:
-        space = {**dict.fromkeys(wanted, value), **space}
-    missing = [name for name in wanted if name not in space]
-    if missing:
+
+
+def _wanted(wanted: Sequence[str], space: dict[str, object]) -> dict[str, object]:
+    """Return the variables of `-o`. A variable that does not exist gets the value of the cell."""
+    if VALUE_NAME not in space and (missing := [name for name in wanted if name not in space]):
         raise OptionError(
             f"%%remote -o {' '.join(missing)}: the cell has not assigned {' and '.join(missing)}."
         )
-    return value, {name: space[name] for name in wanted}
+    return {name: space[name if name in space else VALUE_NAME] for name in wanted}
 
 
 def show_figures(value: object) -> bool:
@@ -136,40 +170,25 @@ def show_figures(value: object) -> bool:
     return matplotlib_backend.is_drawing(value)
 
 
-@functools.lru_cache(maxsize=8)
-def _compiled(source: str, file: str) -> CodeType:
-    """Compile the cell, so that it keeps the value of its last expression, unless a ";" follows.
+def cell_tree(source: str, file: str, target: str = "") -> ast.Module:
+    """Parse the cell, so that it keeps the value of its last expression, unless a ";" follows.
 
-    The elements of a `--map` share the result.
+    With the `target` of `--map`, the cell becomes the body of a loop over one element. So `continue` works in it.
     """
     tree = ast.parse(source, file)
     if not source.rstrip().endswith(";") and tree.body and isinstance(last := tree.body[-1], ast.Expr):
         assignment = ast.Assign([ast.Name(VALUE_NAME, ast.Store())], last.value)
         tree.body[-1] = ast.fix_missing_locations(ast.copy_location(assignment, last))
-    # As in a notebook, `await` is allowed outside functions.
-    code: CodeType = compile(tree, file, "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True)
-    return code
+    if target:
+        loop = ast.parse(f"for {target} in {ELEMENTS_NAME}: {FINISHED_NAME} = True").body[0]
+        assert isinstance(loop, ast.For)
+        loop.body[:0], tree.body = tree.body, [loop]
+    return tree
 
 
 @functools.lru_cache(maxsize=8)
-def _assignment(target: str, file: str) -> CodeType:
-    return compile(f"{target} = {ELEMENT_NAME}", file, "exec", dont_inherit=True)
-
-
-class PickledValue(NamedTuple):
-    """A small pickled value without refs in it."""
-
-    packed: Packed
-
-    def open(self) -> Any:
-        if isinstance(self.packed, bytes):
-            return serialization.deserialize(self.packed)
-        return serialization.deserialize(*self.packed)
-
-
-def value_or_ref(ref: ObjectRef) -> PickledValue | ObjectRef:
-    """Return the value if it is small, is in this process and contains no refs. Otherwise return the ref."""
-    entry = ref._entry
-    if entry.state == VALUE and not entry.contains:
-        return PickledValue(entry.payload)
-    return ref
+def _compiled(source: str, file: str, target: str = "") -> CodeType:
+    # As in a notebook, `await` is allowed outside functions.
+    flags = ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
+    code: CodeType = compile(cell_tree(source, file, target), file, "exec", flags, dont_inherit=True)
+    return code

@@ -9,6 +9,7 @@ from __future__ import annotations
 import importlib
 import sys
 from collections.abc import Callable
+from contextvars import ContextVar
 from types import ModuleType
 
 GENERATORS: dict[str, tuple[str, Callable[[ModuleType], object]]] = {
@@ -18,15 +19,18 @@ GENERATORS: dict[str, tuple[str, Callable[[ModuleType], object]]] = {
     "Generator": ("torch", lambda torch: torch.default_generator),
 }
 """By the name of the generator's class: its module, and a function that finds the generator in the module."""
+reduce_own: ContextVar[Callable[[object], object] | None] = ContextVar("reduce_own", default=None)
+"""Reduces the other values of these classes, while the variables of a map are pickled."""
 
 
 def reduce_generator(value: object) -> object:
-    """Reduce a global generator. Return NotImplemented for other values whose class has a name in `GENERATORS`."""
+    """Reduce a global generator. The class of the value has a name in `GENERATORS`."""
     name = type(value).__name__
     module, find = GENERATORS[name]
     if module in sys.modules and value is find(sys.modules[module]):
         return _generator, (name,)
-    return NotImplemented
+    reduce = reduce_own.get()
+    return NotImplemented if reduce is None else reduce(value)
 
 
 def _generator(name: str) -> object:

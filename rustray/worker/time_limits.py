@@ -165,7 +165,7 @@ class Clock:
 
     def on_late(self, now: float) -> None:
         """The deadline has passed. Called in each tick, with the lock."""
-        stack = list(traceback.walk_stack(_frame_of(self._thread)))
+        stack = list(traceback.walk_stack(frame_of(self._thread)))
         if self.frames is None:
             self.frames = _user_frames(reversed(stack))
         if not self._is_interrupted:
@@ -191,7 +191,7 @@ class Clock:
         return True
 
 
-def _frame_of(thread: int) -> FrameType:
+def frame_of(thread: int) -> FrameType:
     collects = gc.isenabled()
     gc.disable()  # before Python 3.11.9, a collection inside the next call can deadlock
     try:

@@ -7,7 +7,7 @@ import pytest
 
 import rustray
 from rustray.client.session import current
-from rustray.notebook.sent_variables import pickled
+from rustray.maps.sent_variables import pickled
 from tests.support import eventually
 from tests.support.notebook import Notebook
 

@@ -172,7 +172,7 @@ def test_a_cell_can_be_stopped_while_its_elements_are_being_submitted(
     notebook.run(
         "import uuid\nfrom rustray.client.session import current\n"
         "from rustray.notebook.cell_client import cell_client\n"
-        "from rustray.notebook.cell_task import CellRequest\nfrom rustray.notebook.sent_variables import pickled\n"
+        "from rustray.notebook.cell_task import CellRequest\nfrom rustray.maps.sent_variables import pickled\n"
         "session = current(); client = cell_client(session)\n"
         "names, element = pickled(session, {'gate': gate}, 'names'), pickled(session, 1, 'element')\n"
         "def big(name, count):\n"

@@ -1,5 +1,5 @@
-"""Pickles the variables of `%%remote` cells. A large array or list that has not changed is stored once, and not for
-each cell.
+"""Pickles the variables of maps and `%%remote` cells. A large array or list that has not changed is stored once, and
+not for each cell. Here, a map counts as a cell.
 
 Each large array or list becomes an object of its own. The notebook can change it in place, so the next cell compares
 it with the stored object.
@@ -17,16 +17,15 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from io import BytesIO
 from pickle import PickleBuffer
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rustray import serialization
 from rustray.api import core
 from rustray.client.functions import load_stored
 from rustray.client.objects import ObjectRef
-from rustray.client.records import INLINE_LIMIT, inline, packed_size
+from rustray.client.records import INLINE_LIMIT, VALUE, Packed, inline, packed_size
 from rustray.client.session import Session
 from rustray.errors import RustRayError
-from rustray.notebook.worker_cell import PickledValue
 from rustray.serialization.classes import reduce_class, travels_by_value
 from rustray.serialization.hooks import reducers, writable_map
 from rustray.serialization.pickler import ByValuePickler
@@ -48,7 +47,33 @@ _REFERENCES = 2
 _IMMUTABLE = frozenset({int, float, complex, str, bytes, bool, type(None)})
 
 
-def pickled(session: Session, value: object, name: str, shared: bool = False) -> PickledValue | ObjectRef:
+class PickledValue(NamedTuple):
+    """A small pickled value without refs in it."""
+
+    packed: Packed
+
+    def open(self) -> Any:
+        if isinstance(self.packed, bytes):
+            return serialization.deserialize(self.packed)
+        return serialization.deserialize(*self.packed)
+
+
+def value_or_ref(ref: ObjectRef) -> PickledValue | ObjectRef:
+    """Return the value if it is small, is in this process and contains no refs. Otherwise return the ref."""
+    entry = ref._entry
+    if entry.state == VALUE and not entry.contains:
+        return PickledValue(entry.payload)
+    return ref
+
+
+Sent = PickledValue | ObjectRef
+
+
+def open_sent(sent: Sent) -> Any:
+    return sent.open() if isinstance(sent, PickledValue) else core.get(sent)
+
+
+def pickled(session: Session, value: object, name: str, shared: bool = False) -> Sent:
     """Pickle a value. Large values and values with refs go into the object store. `shared`: many tasks use the value.
 
     Errors contain `name`.

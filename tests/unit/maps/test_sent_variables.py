@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 
-from rustray.notebook.sent_variables import LARGE_BYTES, SentArrays
+from rustray.maps.sent_variables import LARGE_BYTES, SentArrays
 
 
 def sent(value: object) -> Any:

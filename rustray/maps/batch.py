@@ -1,0 +1,240 @@
+"""Runs the batches of a map in a worker. Each batch is a task with two results: its `Outcome`, and None or an error."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import os
+import pickle
+import sys
+import threading
+import traceback
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from time import perf_counter
+from typing import Any
+
+from rustray.client.objects import ObjectRef
+from rustray.client.records import INLINE_LIMIT, NUMBERS, Running
+from rustray.client.session import current
+from rustray.errors.error_packing import pack_error, pack_system_error
+from rustray.integrations import Settings
+from rustray.integrations.cell_settings import use_settings
+from rustray.maps.failures import place_of
+from rustray.maps.plan import batch_seconds
+from rustray.maps.records import STALL, Item, Outcome, Point, Stall, decode, encode
+from rustray.maps.sent_variables import Sent
+from rustray.maps.shared import FUNCTION, Build, SharedCopy
+from rustray.maps.streams import global_seeder
+from rustray.serialization.hooks import opened_files
+from rustray.worker.channel import running
+from rustray.worker.executor import PartialFailure
+from rustray.worker.time_limits import frame_of
+
+STALL_S = 0.2
+"""An element that runs for this many seconds is reported."""
+REPORT_EVERY_S = 1.0
+QUICK_CHECK_S = 0.02
+"""The thread that reports a stall also serves the worker's sockets, so it only does a quick search for changes."""
+_PLOTS = "rustray.integrations.matplotlib_backend"
+
+
+class FunctionCaller:
+    """The `Build` for a function. With `spreads`, an input is a tuple of arguments. Arguments may be refs or points."""
+
+    def __init__(self, spreads: bool, variables: dict[str, Any]) -> None:
+        self._spreads = spreads
+        self.function: Callable[..., object] = variables[FUNCTION]
+
+    def __call__(self, given: Any) -> object:
+        if not self._spreads:
+            return self.function(**given) if type(given) is Point else self.function(given)
+        args = [decode(one) if type(one) is ObjectRef else one for one in given if type(one) is not Point]
+        kwargs = {name: value for one in given if type(one) is Point for name, value in one.items()}
+        return self.function(*args, **kwargs)
+
+    @property
+    def for_plain(self) -> Callable[[Any], object]:
+        return self if self._spreads else self.function
+
+
+@dataclass
+class BatchRunner:
+    """The function of a map's tasks. A worker keeps it between the tasks, and so it keeps the shared variables.
+
+    Attributes
+    ----------
+    id: makes the pickle of each map different.
+    seed, with_torch: the option `seed`, and whether the program has imported PyTorch.
+    """
+
+    id: str
+    name: str
+    shared: Sent
+    build: Build
+    settings: Mapping[str, Settings]
+    seed: int | None
+    with_torch: bool
+    _copies: dict[int, SharedCopy] = field(default_factory=dict)  # by thread, because Dask has several
+
+    def __call__(
+        self, indices: Sequence[int], items: Sequence[object], is_plain: bool, is_fresh: bool
+    ) -> tuple[Outcome, None]:
+        """Run elements until the time of the batch is over. `is_fresh`: each element needs its own copy."""
+        task, thread, files = running.get(), threading.get_ident(), opened_files.count
+        assert task is not None
+        if task.clock is not None:
+            task.clock.stop()  # the limit is for each element
+        with use_settings(self.settings):
+            copy = None if is_fresh else self._copies.pop(thread, None)
+            is_new = copy is None
+            if copy is None:
+                copy = SharedCopy(self.shared, self.build)
+                is_fresh = is_fresh or not copy.watch()
+            else:
+                copy.restore_classes()
+            # Copies of arrays in shared memory cost much less than their digests.
+            is_cheap = not is_new and 4 * len(items) * copy.load_s < copy.check_s
+            call = self._caller(task, copy, indices, is_plain, is_fresh or is_cheap, is_new)
+            watched = None if is_fresh or is_cheap else copy
+            run = _Run(self.name, task, watched)
+            # The first use of a copy is checked at once. So usually no element has to run twice.
+            error = run.run(call, items[:1] if is_new and watched else items)
+        outcome = run.outcome
+        if watched is not None:
+            outcome.changed, outcome.check_s = watched.changes(), watched.check_s
+        if not (is_fresh or outcome.changed) and opened_files.count == files:
+            self._copies[thread] = copy
+        if error is not None:
+            raise PartialFailure(error, {0: outcome})
+        return outcome, None
+
+    def _caller(
+        self,
+        task: Running,
+        copy: SharedCopy,
+        indices: Sequence[int],
+        is_plain: bool,
+        is_fresh: bool,
+        is_new: bool,
+    ) -> Callable[[Any], object]:
+        """Return the function for the items, in their order. If nothing else must be done, it is the user's."""
+        if (
+            is_plain
+            and self.seed is None
+            and not (is_fresh or copy.streams or task.clock or _PLOTS in sys.modules)
+        ):
+            return copy.call.for_plain if isinstance(copy.call, FunctionCaller) else copy.call
+        seed_globals = None if self.seed is None else global_seeder(self.seed, self.with_torch)
+        remaining = iter(indices)
+
+        def call(item: object) -> object:
+            index = next(remaining)
+            is_unused = is_new and index == indices[0]
+            own = SharedCopy(self.shared, self.build) if is_fresh and not is_unused else copy
+            value = decode(item)
+            for _generator, prepare in own.streams:
+                prepare(index)
+            if seed_globals is not None:
+                seed_globals(index)
+            try:
+                return (
+                    own.call(value) if task.clock is None else task.clock.run_element(index, own.call, value)
+                )
+            finally:
+                if _PLOTS in sys.modules:  # the next element must not draw into the same figure
+                    sys.modules[_PLOTS].show_open(task)
+
+        return call
+
+
+class _Run:
+    """The elements of one batch. Another thread calls `_tick`, and reports an element that takes long."""
+
+    def __init__(self, name: str, task: Running, watched: SharedCopy | None) -> None:
+        self._name, self._task, self._watched = name, task, watched
+        self._thread = threading.get_ident()
+        self._lock = threading.Lock()  # no report is being prepared after the end of `run`
+        self._deadline = perf_counter() + 2 * batch_seconds(watched.check_s if watched else 0.0)
+        self._seen, self._due, self._has_reported = 0, perf_counter() + STALL_S, False
+        self.outcome = Outcome()
+
+    def run(self, call: Callable[[Any], object], items: Sequence[object]) -> BaseException | None:
+        """Fill `outcome`. Return the error that ends the task, if there is one."""
+        outcome, ticks = self.outcome, current().on_tick
+        add_value, add_seconds, what = (
+            outcome.values.append,
+            outcome.seconds.append,
+            f"the result of {self._name}()",
+        )
+        ticks.append(self._tick)
+        size, last = 0, perf_counter()
+        try:
+            for item in items:
+                try:
+                    value = call(item)
+                    if type(value) not in NUMBERS and type(value := encode(value, what)) is Item:
+                        size += value.size
+                        if size >= INLINE_LIMIT:  # the next element may overwrite the memory of a large value
+                            self._deadline = 0.0
+                except Exception as error:
+                    if (
+                        len(items) == 1
+                    ):  # the task fails, so `retry_exceptions` and the dashboard see the error
+                        raise
+                    outcome.errors[len(outcome.values)] = self._pack(error)
+                    value = None
+                now = perf_counter()
+                add_seconds(now - last)
+                add_value(value)
+                last = now
+                if now > self._deadline:
+                    break
+        except BaseException as error:  # the caller raises it again
+            del outcome.seconds[len(outcome.values) :]
+            if len(outcome.values) < len(items):
+                add_seconds(perf_counter() - last)
+                add_value(None)
+                outcome.has_raised = True
+            return error
+        finally:
+            with self._lock:
+                self._due = float("inf")
+                ticks.remove(self._tick)
+        return None
+
+    def _pack(self, error: Exception) -> bytes:
+        clock = self._task.clock
+        if clock is not None and clock.error is error:
+            return pack_system_error(clock.error)
+        return pack_error(error, self._name, pid=os.getpid())
+
+    def _tick(self) -> None:
+        with self._lock:
+            now, count = perf_counter(), len(self.outcome.values)
+            if count != self._seen and self._due != float("inf"):
+                self._seen, self._due = count, now + STALL_S
+            if now < self._due:
+                return
+            self._deadline, self._due = 0.0, now + REPORT_EVERY_S
+            count = len(self.outcome.values)  # read after the deadline was set, so no later element starts
+            stack = traceback.StackSummary.extract(
+                traceback.walk_stack(frame_of(self._thread)), lookup_lines=False
+            )[::-1]
+            place = place_of([(one.filename, one.lineno, one.name) for one in stack])
+            before = None if self._has_reported or not count else self._finished(count)
+            self._has_reported = True
+            text = base64.b64encode(pickle.dumps(Stall(count, place, before), 5)).decode()
+            self._task.channel.log(STALL, text, self._task.number)
+            self._task.channel.flush()
+
+    def _finished(self, count: int) -> Outcome | None:
+        """Return the first elements, if they are valid and need nothing from the object store."""
+        outcome, watched = self.outcome, self._watched
+        values = outcome.values[:count]
+        if any(type(value) is Item and (value.refs or value.size >= INLINE_LIMIT) for value in values):
+            return None
+        with contextlib.suppress(RuntimeError):  # the running element changes a dict
+            if watched is None or watched.check_s < QUICK_CHECK_S and not watched.changes():
+                return Outcome(values, outcome.seconds[:count], dict(outcome.errors))
+        return None

@@ -1,0 +1,138 @@
+"""Shows the progress of a map: as a card in Jupyter, as a spinner in marimo, and as a bar elsewhere."""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+from collections.abc import Mapping
+from html import escape
+from typing import Any
+
+from rustray.api.progress import EVERY_S, Screen
+from rustray.client.session import Session
+from rustray.console import cells, output
+from rustray.console.bars import Bar, colour_bar, laid_out
+from rustray.integrations.ipykernel import kernel_shell
+from rustray.maps.records import Status
+from rustray.maps.state import MapState
+from rustray.text import clock, colours
+
+
+class MapCard:
+    """The card of a map. Any thread can call `update`.
+
+    Clients without a front end only listen to the running cell. So the last state is repeated after the next cell.
+    Only the card of an earlier kernel's map has a `label`. Its updates stay in the cell that has attached it.
+    """
+
+    def __init__(self, state: MapState, id: str, label: str = "") -> None:
+        self._state = state
+        self._label = label or state.layout.name
+        self._id = f"rustray-{id}"
+        self._shown = 0.0
+        self._is_attached = bool(label)
+        self._parent: Mapping[str, object] | None = None
+
+    def _line(self) -> str:
+        return self._state.summary() + ("" if self._state.has_ended else f" (as of {clock(time.time())})")
+
+    def __repr__(self) -> str:
+        return "\n".join([f"{self._label}: {self._line()}", *self._state.details()])
+
+    def _repr_html_(self) -> str:
+        state = self._state
+        colour = colours.DONE if state.is_success else colours.FAILED if state.errors else colours.CANCELLED
+        if state.report.status in (Status.RUNNING, Status.LEFT):
+            colour = colours.RUNNING
+        rows = "".join(
+            f'<code style="background:none;padding:0">{escape(inputs)}</code><span>{escape(text)}</span>'
+            for inputs, text in state.rows()
+        )
+        look = "display:grid;grid-template-columns:fit-content(40%) 1fr;gap:0 1.5em;align-items:baseline"
+        return laid_out(
+            f'<span style="color:{colour}">&#9679;</span> <b>{escape(self._label)}</b> {escape(self._line())}',
+            colour_bar(state.total, state.done, len(state.errors), state.stopped, state.report.batches),
+            rows and f'<div style="{look}">{rows}</div>',
+            *(f"<small>{escape(sentence)}</small>" for sentence in state.sentences()),
+        )
+
+    def display(self) -> None:
+        from IPython.display import display
+
+        self._shown = time.monotonic()
+        display(self, display_id=self._id)
+        if (shell := kernel_shell()) is not None:
+            if self._is_attached:
+                self._parent = shell.get_parent()
+                self._publish()  # the map may have ended meanwhile
+            else:
+                shell.events.register("post_run_cell", self._on_cell_end)
+
+    def update(self) -> None:
+        if self._shown and (self._state.has_ended or time.monotonic() - self._shown >= 2 * EVERY_S):
+            self._publish()
+
+    def _publish(self) -> None:
+        if (shell := kernel_shell()) is not None:
+            with self._state.changed:  # an older state must not arrive last
+                self._shown = time.monotonic()
+                data = {"text/plain": repr(self), "text/html": self._repr_html_()}
+                content = {"data": data, "metadata": {}, "transient": {"display_id": self._id}}
+                cells.publish(
+                    shell, self._parent or shell.get_parent(), "update_display_data", json.dumps(content)
+                )
+
+    def _on_cell_end(self, *_result: object) -> None:
+        if self._state.has_ended and (shell := kernel_shell()) is not None:
+            shell.events.unregister("post_run_cell", self._on_cell_end)
+        self._publish()
+
+
+class _MapBar(Bar):
+    def words(self) -> str:
+        return self.details[0]
+
+
+class MapBar:
+    """The bar of a map. Lines cannot be changed in a log file, so each failure and each note is printed once."""
+
+    def __init__(self, state: MapState, session: Session, is_blocking: bool) -> None:
+        self._state, self._is_blocking = state, is_blocking
+        self._screen = Screen(session)
+        self._printed: set[str] = set()
+        self._shown = time.monotonic()
+        self._spinner: Any = None
+
+    def display(self) -> None:
+        marimo = sys.modules.get("marimo")
+        if marimo is not None and self._is_blocking and marimo.running_in_notebook():
+            self._context = marimo.status.spinner(self._state.layout.name)
+            self._spinner = self._context.__enter__()
+
+    def update(self) -> None:
+        state = self._state
+        if not state.has_ended and time.monotonic() - self._shown < EVERY_S:
+            return
+        self._shown, summary = time.monotonic(), state.summary()
+        will_raise = (
+            state.has_ended and self._is_blocking and not (state.is_success or state.layout.keeps_errors)
+        )
+        failures = [(text, f"{inputs}   {text}") for inputs, text in state.failures.rows(state.name_of)]
+        for key, line in (
+            () if will_raise else (*failures, *zip(state.sentences(), state.sentences(), strict=True))
+        ):
+            if key not in self._printed:
+                self._printed.add(key)
+                with output.terminal.without_bars():
+                    output.write("stderr", f"{state.layout.name}: {line}\n")
+        failed = len(state.errors)
+        self._screen.show(
+            _MapBar(state.layout.name, state.done, state.total, (summary,), failed, state.stopped)
+        )
+        if self._spinner is not None:
+            self._spinner.update(subtitle=escape(summary))
+        if state.has_ended:
+            self._screen.close()
+            if self._spinner is not None:
+                self._context.__exit__(None, None, None)

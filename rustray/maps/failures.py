@@ -1,0 +1,99 @@
+"""Describes the inputs and the failures of a map in a few lines."""
+
+from __future__ import annotations
+
+import os
+import re
+import reprlib
+from collections.abc import Callable, Mapping, Sequence
+from typing import NamedTuple
+
+from rustray.client.losses import error_line
+from rustray.errors.error_packing import read_summary
+from rustray.errors.task_error import is_rustray_file, is_standard_file
+from rustray.maps.records import Point
+
+MAX_GROUPS = 5
+MAX_NAMED = 3
+"""How many inputs of a group are named."""
+MAX_LABEL, MAX_MESSAGE = 60, 200
+
+_FRAME = re.compile(r'^  File "(.*)", line (\d+), in (.*)$', re.MULTILINE)
+_short = reprlib.Repr()
+_short.maxother = _short.maxstring = MAX_LABEL
+
+
+def label(value: object) -> str:
+    """Return an input or a value in one short line. A long text keeps its end, which identifies a path."""
+    if isinstance(value, str | os.PathLike):
+        text = " ".join(str(value).splitlines())
+        return text if len(text) <= MAX_LABEL else "…" + text[1 - MAX_LABEL :]
+    if type(value) is Point:
+        return f"({', '.join(f'{name}={label(part)}' for name, part in value.items())})"
+    if type(value) is tuple and 1 < len(value) <= 6:
+        return f"({', '.join(map(label, value))})"
+    shape = getattr(value, "shape", None)
+    if isinstance(shape, tuple):
+        return f"{type(value).__name__} of {' × '.join(map(str, shape))}" if shape else str(value)
+    return " ".join(_short.repr(value).split())
+
+
+class Kind(NamedTuple):
+    """Errors of the same kind have the same type, and come from the same line."""
+
+    type: str
+    place: str
+
+
+def place_of(frames: Sequence[tuple[str, object, str]]) -> str:
+    """Return the innermost line of the user's code, such as "solver.py:88 in step()". The outermost frame is first."""
+    frames = [frame for frame in frames if not is_rustray_file(frame[0])]
+    own = [frame for frame in frames if "-packages" not in frame[0] and not is_standard_file(frame[0])]
+    if not own:
+        return ""
+    file, line, function = own[-1]
+    # The files of a notebook's cells have only numbers as their names.
+    where = f"line {line}" if "ipykernel_" in file else f"{os.path.basename(file)}:{line}"
+    return where if function == "<module>" else f"{where} in {function}()"
+
+
+def kind_of(error: bytes) -> Kind:
+    summary = read_summary(error)
+    frames = _FRAME.findall(summary.traceback or summary.message)  # the message of a timeout has the frames
+    return Kind(summary.type_name.rpartition(".")[2], place_of(frames))
+
+
+def describe(error: bytes) -> str:
+    """Return a line such as "ValueError: no header, at read.py:8 in load()"."""
+    line, (kind, place) = error_line(read_summary(error)).removesuffix(": "), kind_of(error)
+    if kind == "TaskTimeoutError" and (limit := re.search(r"timed out after [^,]*", line)):
+        line = limit[0]
+    line = line if len(line) <= MAX_MESSAGE else line[: MAX_MESSAGE - 1] + "…"
+    return f"{line.rstrip('.')}, at {place}" if place else line
+
+
+class FailureGroups:
+    """The failed elements by the kind of their error."""
+
+    def __init__(self) -> None:
+        self._groups: dict[Kind, dict[int, str]] = {}
+
+    def add(self, errors: Mapping[int, bytes]) -> None:
+        for index, error in errors.items():
+            self._groups.setdefault(kind_of(error), {})[index] = describe(error)
+
+    def rows(self, name_of: Callable[[int], str]) -> list[tuple[str, str]]:
+        """Return pairs of inputs and their error. Inputs with the same message share a row."""
+        rows = []
+        groups = sorted(self._groups.items(), key=lambda group: min(group[1]))
+        for kind, lines in groups[:MAX_GROUPS]:
+            named = sorted(lines)[:MAX_NAMED]
+            more = f"and {len(lines) - len(named):,} more" if len(lines) > len(named) else ""
+            if len(set(lines.values())) == 1:
+                rows.append((f"{', '.join(map(name_of, named))} {more}".rstrip(), lines[named[0]]))
+            else:
+                rows += [(name_of(index), lines[index]) for index in named]
+                rows += [(more, f"{kind.type}, at {kind.place}" if kind.place else kind.type)] if more else []
+        if others := sum(len(lines) for _kind, lines in groups[MAX_GROUPS:]):
+            rows.append((f"and {others:,} more", "with other errors"))
+        return rows

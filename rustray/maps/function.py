@@ -1,0 +1,123 @@
+"""`rustray.map`."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
+
+from rustray.api.functions import RemoteFunction, code_hash
+from rustray.client.functions import signature_of
+from rustray.client.session import auto_init
+from rustray.errors import OptionError
+from rustray.integrations.ipykernel import kernel_shell
+from rustray.maps.batch import FunctionCaller
+from rustray.maps.inputs import arguments_of
+from rustray.maps.records import Layout
+from rustray.maps.results import MapResults
+from rustray.maps.run import MapRun, Work, own_job
+from rustray.maps.sent_variables import begin_cell, pickled
+from rustray.maps.shared import FUNCTION
+from rustray.model import option_checks as check
+from rustray.model.options import TaskOptions
+
+if TYPE_CHECKING:
+    from typing import Unpack
+
+    from rustray.api.signatures import TaskKeywords
+
+T = TypeVar("T")
+
+
+def map(
+    function: Callable[..., T] | RemoteFunction,
+    /,
+    *iterables: Iterable[Any],
+    resume: bool = False,
+    errors: Literal["raise", "keep"] = "raise",
+    block: bool = True,
+    seed: int | None = None,
+    **options: Unpack[TaskKeywords],
+) -> MapResults[T]:
+    """Call a function for each input, in parallel, and return the values in order. A card or a bar shows the progress.
+
+    Each element gets its own stream from each random generator that the function uses. docs/map.md has all rules.
+
+    Parameters
+    ----------
+    function: a plain or a remote function.
+    iterables: one for each argument. A dict or a groupby gives its values, and the results keep its keys. The points of
+        `rustray.grid` are passed as keyword arguments. A generator is read only as fast as its elements finish.
+    resume: keep the values of this function's last run that failed or was stopped, even if the code has changed.
+    errors: "keep" returns the results even if elements have failed, and never stops early.
+    block: if False, return at once. See `MapResults.as_completed`, `wait` and `cancel`.
+    seed: seed the global generators of `random`, NumPy and PyTorch for each element, from this number and its index.
+    options: the options of tasks, such as `timeout`, `max_concurrency` and `num_gpus`. They apply to each element.
+        With `cache=True`, each value is saved on disk, and later runs compute only new or changed elements.
+
+    Raises
+    ------
+    MapError: elements have failed. The message names their inputs, and `results` has the other values.
+    SerializationError: the function or an input cannot be pickled.
+
+    Example
+    -------
+    fits = rustray.map(fit, files, timeout=600, cache=True)
+    table = fits.to_pandas()
+    """
+    task_options = TaskOptions()
+    if isinstance(function, RemoteFunction):
+        function, task_options = function._function, function._options
+    task_options = task_options.updated(options)
+    name = task_options.name or _name_of(function)
+    _check(function, name, iterables, task_options)
+    check.one_of("raise", "keep")("errors", errors)
+    if seed is not None:
+        seed = check.count(least=0)("seed", seed)
+    signature = signature_of(function)[0]
+    parameters = signature.parameters.values() if signature else ()
+    positional = [one.name for one in parameters if one.kind <= inspect.Parameter.POSITIONAL_OR_KEYWORD]
+    session = auto_init()
+    session.check_open()
+    inputs, names, spreads = arguments_of(iterables, positional or ["input"])
+    start_owner = own_job
+    if kernel_shell() is not None and not session.is_worker:
+        from rustray.notebook.map_owner import start_in_server as start_owner
+
+    begin_cell(session)
+    work = Work(
+        name,
+        function,
+        {"the number of iterables": len(iterables)},
+        lambda: pickled(session, {FUNCTION: function}, f"function {name}", shared=True),
+        functools.partial(FunctionCaller, spreads),
+        code_hash(function),
+    )
+    layout = Layout(name, inputs.total, names, keeps_errors=errors == "keep")
+    run = MapRun(
+        session, start_owner, work, inputs, layout, task_options, resume=resume, seed=seed, block=block
+    )
+    del inputs, work  # a traceback keeps this frame
+    run.run()
+    results = MapResults[T](run.state)
+    return results.wait() if block else results
+
+
+def _name_of(function: object) -> str:
+    while isinstance(function, functools.partial):
+        function = function.func
+    return str(getattr(function, "__qualname__", type(function).__name__)).rpartition("<locals>.")[2]
+
+
+def _check(function: object, name: str, iterables: tuple[object, ...], options: TaskOptions) -> None:
+    if not callable(function):
+        raise OptionError(f"map() needs a function as its first argument, not {check.type_text(function)}.")
+    if not iterables:
+        raise OptionError(f"map() needs the inputs after the function, such as map({name}, files).")
+    kinds = inspect.isgeneratorfunction, inspect.iscoroutinefunction, inspect.isasyncgenfunction
+    if options.num_returns not in (None, 1) or any(is_kind(function) for is_kind in kinds):
+        raise OptionError(
+            f"map() needs one value from each call of {name}(). It does not work with num_returns, generators or "
+            "async functions. Write a function that returns a tuple or a list, or that calls asyncio.run."
+        )

@@ -1,0 +1,197 @@
+"""The inputs of a map: what iterables mean, and how they are read and pickled in chunks."""
+
+from __future__ import annotations
+
+import itertools
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
+from typing import Any, NamedTuple
+
+from rustray.client.objects import ObjectRef
+from rustray.client.records import INLINE_LIMIT
+from rustray.client.session import Session
+from rustray.errors import OptionError
+from rustray.maps.failures import label
+from rustray.maps.records import Item, Point, are_plain, encode
+from rustray.maps.reuse import identity_of
+from rustray.model.option_checks import type_text
+from rustray.serialization import Packed
+
+MAX_CHUNK = 65_536
+CHUNK_BYTES = 4 << 20
+READ_S = 0.05
+"""After this many seconds, the inputs that were read are sent. So a slow iterator holds nothing back."""
+KEPT_BYTES = 4096
+"""If an input from an iterator is larger, the results keep only its description, unless its element has failed."""
+
+
+def grid(**values: Iterable[object]) -> list[Point]:
+    """Return all combinations of the values as dicts. `rustray.map` passes each dict as keyword arguments.
+
+    The last name changes fastest, as in nested loops. You can filter the list before you use it.
+
+    Raises
+    ------
+    OptionError: a value is a text, or is not iterable.
+
+    Example
+    -------
+    points = rustray.grid(rate=[0.1, 0.01], depth=range(8))
+    table = rustray.map(train, points).to_pandas()  # calls train(rate=0.1, depth=0), ...
+    """
+    for name, options in values.items():
+        if isinstance(options, str | bytes) or not isinstance(options, Iterable):
+            raise OptionError(
+                f"grid() needs a list for {name}, not {type_text(options)}. Write {name}=[{options!r}]."
+            )
+    return [Point(zip(values, point, strict=True)) for point in itertools.product(*values.values())]
+
+
+class Read(NamedTuple):
+    """Consecutive inputs.
+
+    Attributes
+    ----------
+    values: the inputs. shown: what the results have for them, which may be their keys or descriptions.
+    items, labels: `values` and `shown`, encoded. `labels` are only for a new kernel.
+    identities: see `reuse.identity_of`. size: the bytes of the items.
+    """
+
+    values: Sequence[object]
+    shown: Sequence[object]
+    items: Sequence[object]
+    labels: Sequence[object]
+    identities: Sequence[object]
+    is_plain: bool
+    size: int
+
+
+class Inputs:
+    """The inputs of one map. With `has_keys`, the iterable gives pairs of key and input.
+
+    Attributes
+    ----------
+    total: their number, or None for an iterator. shown: what the results have for all of them, if `total` is known.
+    count: how many were read. is_exhausted: whether these are all.
+    """
+
+    def __init__(self, iterable: Iterable[Any], has_keys: bool = False) -> None:
+        self.has_keys = has_keys
+        self._values: Sequence[Any] = ()
+        self._iterator: Iterator[Any] | None = None
+        self.shown: Sequence[object] = ()
+        if isinstance(iterable, Sized):
+            self._values = self.shown = iterable if type(iterable) is range else list(iterable)
+            if has_keys:
+                self._values, self.shown = [one[1] for one in self.shown], [one[0] for one in self._values]
+        else:
+            self._iterator = iter(iterable)
+        self.total = len(self._values) if self._iterator is None else None
+        self.count = 0
+        self.is_exhausted = self.total == 0
+
+    def read(self, session: Session, count: int, name: str) -> Read:
+        """Read at most `count` inputs. Raises SerializationError, and the errors of the iterator."""
+        first, count = self.count, min(count, MAX_CHUNK)
+        if self._iterator is None:
+            values, shown = self._values[first : first + count], self.shown[first : first + count]
+            if not self.has_keys and are_plain(values):
+                read = Read(values, values, values, values, values, True, 0)
+            else:
+                read = self._encode(session, zip(shown, values, strict=True), name)
+            self.is_exhausted = first + len(read.values) == self.total
+        else:
+            read = self._encode(session, self._next_pairs(self._iterator, count), name)
+        self.count += len(read.values)
+        return read
+
+    def _next_pairs(self, iterator: Iterator[Any], count: int) -> Iterator[tuple[object, object]]:
+        for value in itertools.islice(iterator, count):
+            count -= 1
+            yield value if self.has_keys else (value, value)
+        self.is_exhausted = count > 0
+
+    def _encode(self, session: Session, pairs: Iterable[tuple[object, object]], name: str) -> Read:
+        rows: list[tuple[object, ...]] = []
+        size, is_plain, deadline = 0, True, time.monotonic() + READ_S
+        for index, (shown, value) in enumerate(pairs, self.count):
+            what = f"element {index} of {name}"
+            item = identity = value if type(value) is ObjectRef else encode(value, what)
+            is_plain &= item is value and type(value) is not ObjectRef
+            if type(item) is Item:
+                identity, size = identity_of(item), size + item.size
+                if self._iterator is not None and item.size > KEPT_BYTES and not self.has_keys:
+                    shown = label(value)
+                if item.size >= INLINE_LIMIT:
+                    item = session.writer.put_pickled(Packed(item.pickle, item.buffers, item.refs))
+            if self.has_keys:
+                identity = identity_of(encode(shown, what)), identity
+            rows.append((value, shown, item, item if shown is value else encode(shown, what), identity))
+            if size > CHUNK_BYTES or time.monotonic() > deadline:
+                break
+        values, shown_values, items, labels, identities = [list(one) for one in zip(*rows, strict=True)] or [
+            []
+        ] * 5
+        return Read(values, shown_values, items, labels, identities, is_plain, size)
+
+
+class Arguments(NamedTuple):
+    """The inputs of a function, and the names of their columns. With `spreads`, an input is a tuple of arguments."""
+
+    inputs: Inputs
+    names: tuple[str, ...]
+    spreads: bool
+
+
+def arguments_of(iterables: Sequence[Any], parameters: Sequence[str]) -> Arguments:
+    """Combine the iterables of `rustray.map`. `parameters` are the names of the function's first parameters."""
+    for one in iterables:
+        if isinstance(one, str | bytes) or not (isinstance(one, Iterable) or hasattr(one, "__getitem__")):
+            raise OptionError(
+                f"map() needs lists or other iterables after the function, not {type_text(one)}."
+            )
+    keyed = [_keyed(one) for one in iterables]
+    names = tuple(parameters[at] if at < len(parameters) else f"input_{at}" for at in range(len(iterables)))
+    if len(iterables) == 1:
+        pairs, key_names = keyed[0] or (iterables[0], names)
+        return Arguments(Inputs(pairs, keyed[0] is not None), key_names, False)
+    lengths = {len(one) for one in iterables if isinstance(one, Sized)}
+    if len(lengths) > 1:
+        raise OptionError(
+            f"map() got iterables with different lengths: {', '.join(map(str, sorted(lengths)))}. For an argument that "
+            "is the same in all calls, use functools.partial or itertools.repeat."
+        )
+    rows: Iterable[Any] = zip(
+        *(pair[0] if pair else one for pair, one in zip(keyed, iterables, strict=True)), strict=False
+    )
+    if places := [at for at, pair in enumerate(keyed) if pair]:
+        rows, names = (_split_keys(row, places) for row in rows), next(pair[1] for pair in keyed if pair)
+    is_finite = (
+        all(isinstance(one, Sized | itertools.repeat | itertools.count) for one in iterables) and lengths
+    )
+    return Arguments(Inputs(list(rows) if is_finite else rows, bool(places)), names, True)
+
+
+def _split_keys(row: tuple[Any, ...], places: list[int]) -> tuple[object, tuple[object, ...]]:
+    key = row[places[0]][0]
+    if any(row[at][0] != key for at in places[1:]):
+        raise OptionError(
+            "map() got dicts or groups with different keys. Give them the same keys in the same order."
+        )
+    return key, tuple(part[1] if at in places else part for at, part in enumerate(row))
+
+
+def _keyed(iterable: Any) -> tuple[Iterable[tuple[object, object]], tuple[str, ...]] | None:
+    """Return the pairs of key and input and the names of the keys, if the iterable has keys."""
+    if isinstance(iterable, Mapping):
+        return iterable.items(), ("key",)
+    if isinstance(iterable, itertools.groupby):  # a group is only valid until the next one is read
+        return ((key, list(group)) for key, group in iterable), ("key",)
+    if type(iterable).__name__.endswith("GroupBy") and isinstance(iterable, Iterable):
+        keys = vars(iterable).get("keys", vars(iterable).get("by"))  # of pandas, and of Polars
+        names = [keys] if isinstance(keys, str) else keys
+        is_named = isinstance(names, list | tuple) and all(isinstance(name, str) for name in names)
+        # With a list of one name, each key is a tuple of one part.
+        pairs = [(key[0] if type(key) is tuple and len(key) == 1 else key, group) for key, group in iterable]
+        return pairs, tuple(names) if is_named and names else ("key",)
+    return None

@@ -1,0 +1,333 @@
+"""Owns the tasks of one map. One thread submits batches as `plan.Plan` decides, and collects their results."""
+
+from __future__ import annotations
+
+import base64
+import dataclasses
+import os
+import pickle
+import queue
+import threading
+import time
+from array import array
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+
+from rustray.api.functions import scheduling_class
+from rustray.client.cancellation import Stop, Stopped, finish_stop
+from rustray.client.objects import ObjectRef
+from rustray.client.records import ERROR, VALUE, Sink, Task
+from rustray.client.session import Session
+from rustray.errors import RustRayError, TaskTimeoutError, UnsupportedError
+from rustray.errors.error_packing import pack_system_error, read_summary, unpack_error
+from rustray.maps import reuse
+from rustray.maps.failures import kind_of
+from rustray.maps.plan import Batch, Plan
+from rustray.maps.records import (
+    STALL,
+    Chunk,
+    MapRequest,
+    Outcome,
+    Piece,
+    Report,
+    RunningElement,
+    Stall,
+    Status,
+)
+
+LOOK_EVERY_S = 0.1
+SILENT_S = 5.0
+"""If a batch neither ends nor reports a long element for this many seconds, compiled code holds the interpreter's lock.
+Then its worker is killed, so that the other elements are not held back, and the long element runs alone."""
+
+
+@dataclass(eq=False)
+class _Sent:
+    """The task of a batch. `place` is the line of its long element. `is_silent`: it was killed, see `SILENT_S`."""
+
+    task: Task | None
+    refs: list[ObjectRef]
+    place: str = ""
+    is_silent: bool = False
+
+
+class MapJob:
+    """Runs one map. Any thread may call the public methods.
+
+    Parameters
+    ----------
+    output: receives the output of the elements.
+    on_end: called in the job's thread when the map has ended.
+    keeps: keep all labels and results for another kernel. Otherwise they are dropped after their report.
+    """
+
+    def __init__(
+        self, session: Session, request: MapRequest, output: Sink, on_end: Callable[[], object], keeps: bool
+    ) -> None:
+        options = request.options
+        self._session, self._output, self._on_end, self._keeps = session, output, on_end, keeps
+        self.layout, self._options = request.layout, options
+        self._cache = request.cache if request.host == os.uname().nodename else None
+        self._target = scheduling_class(
+            session,
+            request.code,
+            self.layout.name,
+            options,
+            request.content,
+            request.changes,
+            request.surroundings,
+        )
+        self._limit = session.tasks.limit_of(request.id, options.max_concurrency)
+        # These options count or repeat single calls, or forbid a second run after a crash.
+        may_batch = options.max_retries != 0 and not (options.retry_exceptions or options.max_calls)
+        self._plan = Plan[Chunk](may_batch, not self.layout.keeps_errors)
+        self._events: queue.SimpleQueue[Callable[[], object]] = queue.SimpleQueue()
+        self._sent: dict[Batch[Chunk], _Sent] = {}
+        self._unsaved: list[reuse.Finished] = []
+        self._notes: dict[str, None] = {}
+        self._is_complete = self._is_cut = self._must_stop = False
+        self._new: list[Piece] = []
+        self._changed = threading.Condition()  # guards the following attributes
+        self._pieces: list[Piece] = []
+        self._dropped = 0
+        self.labels: list[Sequence[object]] = []
+        self.state = Report(saves=self._cache is not None)
+        threading.Thread(target=self._run, name="rustray-map", daemon=True).start()
+
+    def add(self, chunk: Chunk | None) -> None:
+        """Add the next inputs. None means that there are no more."""
+        if self._keeps and chunk is not None:
+            self.labels.append(chunk.labels)
+        self._events.put(partial(self._on_chunk, chunk))
+
+    def abandon(self) -> None:
+        """The program has ended. If it has not sent all inputs, the map ends after the others."""
+        self._events.put(self._on_abandoned)
+
+    def report(self, received: int, timeout: float) -> Report:
+        """Return the state, and the pieces after the first `received` ones. Wait up to `timeout` seconds for some."""
+        with self._changed:
+            if not self._keeps:
+                del self._pieces[: received - self._dropped]
+                self._dropped = received
+            first = received - self._dropped
+            self._changed.wait_for(lambda: len(self._pieces) > first or self._has_ended, timeout)
+            return dataclasses.replace(self.state, pieces=self._pieces[first:])
+
+    def stop(self) -> Stopped:
+        """Stop the map within two seconds. The finished elements stay."""
+        self._events.put(partial(setattr, self, "_must_stop", True))
+        with self._changed:
+            self._changed.wait_for(lambda: self._has_ended)
+            return self.state.stopped or Stopped()
+
+    @property
+    def _has_ended(self) -> bool:
+        return self.state.status is not Status.RUNNING
+
+    @property
+    def is_busy(self) -> bool:
+        return not self._has_ended and bool(self._plan.waiting or self._sent)
+
+    def drop_results(self) -> None:
+        self._pieces, self.labels = [], []
+
+    # -- the thread ------------------------------------------------------------------------------------
+
+    def _run(self) -> None:
+        status, running = Status.STOPPED, list[RunningElement]()
+        try:
+            while not (self._must_stop or self._plan.gives_up or self._session.ended):
+                running, batches, workers = self._look()
+                while (batch := self._plan.next_batch(workers)) is not None:
+                    self._submit(batch)
+                if self._is_complete and not self._sent:
+                    break
+                self._publish(
+                    running=running,
+                    batches=batches,
+                    window=Plan.window(workers),
+                    room=self._plan.room(workers),
+                )
+                self._handle_events(LOOK_EVERY_S)
+            if self._plan.gives_up:
+                status = Status.GAVE_UP
+            running = self._look()[0]
+        except Exception as error:  # the program shows it, and still gets the finished elements
+            self._notes[f"The map cannot continue: {type(error).__name__}: {error}"] = None
+        finally:
+            stopped = self._stop_tasks()
+            ended = {index for piece in self._new for index in piece.indices} if running else ()
+            if self._is_complete and not (self._is_cut or self._plan.waiting or self._plan.batches):
+                status = Status.DONE
+            self._sent, self._plan = {}, Plan(False, False)
+            del self._target  # its code keeps the shared variables
+            running = [one for one in running if one.element not in ended]
+            self._publish(status=status, running=running, batches=0, stopped=stopped)
+            self._on_end()
+
+    def _handle_events(self, timeout: float) -> None:
+        try:
+            self._events.get(timeout=timeout)()
+            while True:
+                self._events.get_nowait()()
+        except queue.Empty:
+            pass
+
+    def _publish(self, **state: object) -> None:
+        if self._unsaved and self._cache is not None:
+            unsaved, self._unsaved = self._unsaved, []
+            self._notes |= dict.fromkeys(reuse.save(self._cache, unsaved))
+        with self._changed:
+            self._pieces += self._new
+            self._new = []
+            self.state = dataclasses.replace(self.state, notes=list(self._notes), **state)  # type: ignore[arg-type]
+            self._changed.notify_all()
+
+    def _look(self) -> tuple[list[RunningElement], int, int]:
+        """Return the elements that are known to run, the number of running batches, and the number of workers."""
+        running, runners, batches = [], set(), 0
+        with self._session.objects.lock:
+            for batch, sent in self._sent.items():
+                task = sent.task
+                if task is None or task.sent_to is None:
+                    continue
+                runners.add(id(task.sent_to))
+                if (seconds := task.sent_to.run_s(task)) is None:
+                    continue
+                batches += 1
+                if batch.is_alone or batch.stalled is not None:
+                    running.append(RunningElement(batch.chunk.indices[batch.stop - 1], seconds, sent.place))
+                elif seconds > SILENT_S + 2 * self._plan.batch_s and not sent.is_silent:
+                    try:
+                        self._session.tasks.cancel(task, True, True)
+                    except UnsupportedError:
+                        continue
+                    sent.is_silent = True
+        return running, batches, max(batches, len(runners))
+
+    def _submit(self, batch: Batch[Chunk]) -> None:
+        chunk, part, options = batch.chunk, slice(batch.start, batch.stop), self._options
+        args = chunk.indices[part], chunk.items[part], chunk.is_plain, bool(self._plan.changed)
+
+        def output(kind: str, text: str, name: str, pid: int, task: Task | None) -> None:
+            if kind == STALL:
+                self._events.put(partial(self._on_stall, batch, text))
+            else:
+                self._output(kind, text, name, pid, task)
+
+        retries = options.max_retries if batch.is_alone else 0
+        refs = self._session.tasks.submit(
+            self._target,
+            "",
+            args,
+            {},
+            2,
+            retries,
+            options.retry_exceptions,
+            self._submit,
+            output,
+            options.timeout,
+            self._limit,
+        )
+        self._sent[batch] = _Sent(refs[1]._entry.task, refs)
+        self._session.objects.when_ready(
+            refs[1]._entry, lambda: self._events.put(partial(self._on_ended, batch))
+        )
+
+    def _stop_tasks(self) -> Stopped:
+        self._must_stop = True
+        unfinished = self._plan.waiting + sum(batch.stop - batch.start for batch in self._plan.batches)
+        tasks = [sent.task for sent in self._sent.values() if sent.task is not None]
+        stopped = finish_stop(Stop(self._session, tasks), time.monotonic())
+        self._handle_events(0)
+        # Users count elements. Only one element of each batch was running.
+        others = stopped.interrupted + stopped.killed + stopped.left
+        return dataclasses.replace(stopped, dropped=max(0, unfinished - others))
+
+    # -- events ----------------------------------------------------------------------------------------
+
+    def _on_chunk(self, chunk: Chunk | None) -> None:
+        if chunk is None:
+            self._is_complete = True
+        else:
+            self._new += chunk.known
+            self._plan.add(chunk, len(chunk.indices))
+            if chunk.known:
+                self._plan.on_success()
+
+    def _on_abandoned(self) -> None:
+        if not self._is_complete:
+            self._is_complete = self._is_cut = True
+            self._notes["The kernel ended before it had read all inputs."] = None
+
+    def _on_stall(self, batch: Batch[Chunk], text: str) -> None:
+        if batch in self._sent:
+            stall: Stall = pickle.loads(base64.b64decode(text))
+            self._sent[batch].place = stall.place
+            positions = self._plan.on_stall(batch, stall.position, stall.before is not None)
+            if stall.before is not None:
+                self._finish(batch, positions, stall.before)
+
+    def _on_ended(self, batch: Batch[Chunk]) -> None:
+        sent = self._sent.pop(batch)
+        ref, error = sent.refs[0], sent.refs[1]._entry.payload if sent.refs[1]._entry.state == ERROR else None
+        if is_cancelled := error is not None and read_summary(error).cancelled:
+            self._must_stop |= not sent.is_silent  # for example by `cancel_all`
+        outcome: Outcome | None = None
+        if ref._entry.state != ERROR:
+            try:
+                outcome = self._session.reader.value_of(ref._entry)
+            except RustRayError as lost:
+                error = pack_system_error(lost)
+        if outcome is not None:
+            count = len(outcome.values) - (outcome.has_raised and is_cancelled)
+            if outcome.has_raised and error is not None:
+                outcome.errors[len(outcome.values) - 1] = error
+            if count > len(outcome.errors):
+                self._plan.on_success()
+            positions = self._plan.on_outcome(
+                batch, count, sum(outcome.seconds), outcome.check_s, outcome.changed
+            )
+            self._finish(batch, positions, outcome, None if ref._entry.state == VALUE else ref)
+            for name in outcome.changed:
+                self._notes[changed_note(name)] = None
+        elif not is_cancelled or sent.is_silent:
+            error = error or ref._entry.payload
+            lost_with = None if read_summary(error).function_name else unpack_error(error)
+            index = lost_with.element if isinstance(lost_with, TaskTimeoutError) else None
+            if positions := self._plan.on_lost(
+                batch, None if index is None else batch.chunk.indices.index(index)
+            ):
+                batch.first = positions.start
+                self._finish(batch, positions, Outcome([None], array("d", [float("nan")]), {0: error}))
+
+    def _finish(
+        self, batch: Batch[Chunk], positions: range, outcome: Outcome, ref: ObjectRef | None = None
+    ) -> None:
+        """Publish final results. A large outcome is passed on as its `ref`."""
+        if not positions:
+            return
+        chunk, part, offset = (
+            batch.chunk,
+            slice(positions.start, positions.stop),
+            positions.start - batch.first,
+        )
+        errors = {
+            chunk.indices[batch.first + at]: error
+            for at, error in outcome.errors.items()
+            if batch.first + at in positions
+        }
+        self._plan.on_errors({index: kind_of(error) for index, error in errors.items()})
+        self._new.append(Piece(chunk.indices[part], ref or outcome, offset, errors))
+        if self._cache is not None:
+            self._unsaved += reuse.finished(self._new[-1], outcome, chunk.keys[part])
+
+
+def changed_note(name: str) -> str:
+    what = f"`{name}`" if name.isidentifier() else name
+    return (
+        f"An element has changed {what}, but only its own copy. Other elements and your program do not see the change. "
+        "Return what you need as the element's value."
+    )

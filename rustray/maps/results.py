@@ -1,0 +1,283 @@
+"""`MapResults`: the values of a map, with their inputs."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cached_property
+from html import escape
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, overload
+
+from rustray.errors import GetTimeoutError, MapError, RustRayError, TaskCancelledError
+from rustray.errors.error_packing import unpack_error
+from rustray.maps.failures import describe, label
+from rustray.maps.plan import FIRST_ELEMENTS
+from rustray.maps.records import Layout, Origin, Point, Report, Status
+from rustray.maps.state import MISSING, MapState
+from rustray.text.table import html_table
+
+if TYPE_CHECKING:
+    import pandas
+    from IPython.lib.pretty import RepresentationPrinter
+
+T = TypeVar("T")
+SHOWN_ROWS = 10
+
+
+class Failed(NamedTuple):
+    input: Any
+    error: RustRayError
+
+
+class MapResults(Sequence[T]):
+    """The values of `rustray.map` or `%%remote --map`, in the order of the inputs. A notebook shows them as a table.
+
+    An element that has failed or was stopped has its exception in place of a value. If the map is still running, all
+    that needs its values waits for its end.
+
+    Example
+    -------
+    fits = rustray.map(fit, files, errors="keep")
+    for path, error in fits.failed:
+        print(path, error)
+    table = fits.to_pandas(time=True)
+    """
+
+    def __init__(self, state: MapState, column: int = 0) -> None:
+        self._state = state
+        self._column = column
+
+    @property
+    def done(self) -> bool:
+        """Whether the map has ended."""
+        return self._state.has_ended
+
+    @property
+    def failed(self) -> list[Failed]:
+        """The pairs of input and error for the elements that have failed so far. Stopped elements have not failed."""
+        state = self._state
+        return [Failed(state.inputs[index], self._value(index)) for index in sorted(state.errors.copy())]
+
+    def items(self) -> list[tuple[Any, T]]:
+        """Return the pairs of input and value. For a dict or a groupby, a pair has the key instead of the input."""
+        return list(zip([self._state.inputs[index] for index in self._indices], self._values, strict=True))
+
+    def as_completed(self) -> Iterator[tuple[Any, T]]:
+        """Yield the pairs of input and value as the elements finish. At the end, raise an error as `wait` does."""
+        state, count = self._state, 0
+        while True:
+            with state.changed:
+                while count == len(state.order) and not state.has_ended:
+                    state.changed.wait()
+                pieces = state.order[count:]
+            if not pieces:
+                break
+            count += len(pieces)
+            for index in (index for piece in pieces for index in piece):
+                if index not in state.errors and not self._is_skipped(index):
+                    yield state.inputs[index], self._value(index)
+        self.wait()
+
+    def wait(self, timeout: float | None = None) -> MapResults[T]:
+        """Wait for the end of the map, and return these results. `rustray.get` does the same, and returns a list.
+
+        Raises
+        ------
+        MapError: an element has failed or was stopped, unless the map has errors="keep".
+        GetTimeoutError: the map has not ended after `timeout` seconds. It continues.
+        """
+        state = self._wait(timeout)
+        if state.problem is not None:
+            raise state.problem
+        if not (state.is_success or state.layout.keeps_errors):
+            raise self._error()
+        return self
+
+    def _get(self, timeout: float | None) -> list[T]:
+        """`rustray.get` calls this."""
+        return list(self.wait(timeout))
+
+    def cancel(self) -> None:
+        """Stop the map, and wait until it has ended. The finished elements keep their values."""
+        self._state.cancel()
+        self._wait()
+
+    def to_pandas(self, *, time: bool = False, error: bool = False) -> pandas.DataFrame:
+        """Return a table with a row for each element. The inputs and the values are its columns.
+
+        A value that is a dict, a named tuple, a dataclass or a Series fills several columns. A failed element has
+        missing values.
+
+        Parameters
+        ----------
+        time: add the column "seconds" with the running time of each element.
+        error: add the column "error" with a description of each failure.
+        """
+        import pandas
+
+        return pandas.DataFrame(self._table(self._indices, time, error))
+
+    # -- values ----------------------------------------------------------------------------------------
+
+    def _wait(self, timeout: float | None = None) -> MapState:
+        state = self._state
+        with state.changed:
+            if not state.changed.wait_for(lambda: state.has_ended, timeout):
+                raise GetTimeoutError(
+                    f"{state.layout.name} has not ended after {timeout} s: {state.summary()}."
+                )
+        return state
+
+    def _is_skipped(self, index: int) -> bool:
+        value = self._state.values[index]
+        return self._state.layout.may_skip and value is not MISSING and not value
+
+    def _value(self, index: int) -> Any:
+        state = self._state
+        if (value := state.values[index]) is not MISSING:
+            return value[self._column] if state.layout.outputs else value
+        return unpack_error(state.errors[index]) if index in state.errors else self._stopped
+
+    @cached_property
+    def _stopped(self) -> TaskCancelledError:
+        return TaskCancelledError(f"{self._state.layout.name} was stopped before this element had finished.")
+
+    @cached_property
+    def _indices(self) -> Sequence[int]:
+        indices = range(len(self._wait().values))
+        return (
+            [one for one in indices if not self._is_skipped(one)] if self._state.layout.may_skip else indices
+        )
+
+    @cached_property
+    def _values(self) -> list[T]:
+        state = self._wait()
+        is_ready = state.done == len(state.values) and not state.layout.outputs
+        return state.values if is_ready else [self._value(index) for index in self._indices]
+
+    def _error(self) -> MapError:
+        state = self._state
+        lines = [f"{state.layout.name}: {state.summary()}", *state.details()]
+        if state.report.status is Status.GAVE_UP:
+            option = "--keep-errors" if state.layout.outputs else 'errors="keep"'
+            lines.append(
+                f"The first {FIRST_ELEMENTS} elements failed in the same way. To run all, add {option}."
+            )
+        error = MapError("\n".join([*lines, state.resume_hint]).rstrip(), results=self)
+        error.__cause__ = self._value(min(state.errors)) if state.errors else None
+        return error
+
+    def __len__(self) -> int:
+        layout = self._state.layout
+        return len(self._indices) if layout.total is None or layout.may_skip else layout.total
+
+    @overload
+    def __getitem__(self, index: int) -> T: ...
+    @overload
+    def __getitem__(self, index: slice) -> list[T]: ...
+    def __getitem__(self, index: int | slice) -> T | list[T]:
+        return self._values[index]
+
+    def __iter__(self) -> Iterator[T]:
+        return iter(self._values)
+
+    def __eq__(self, other: object) -> bool:
+        return self._values == list(other) if isinstance(other, list | MapResults) else NotImplemented
+
+    def __add__(self, other: Sequence[T]) -> list[T]:
+        return [*self, *other]
+
+    def __radd__(self, other: Sequence[T]) -> list[T]:
+        return [*other, *self]
+
+    def __reduce__(self) -> tuple[object, ...]:
+        state = self._wait()
+        values = {index: value for index, value in enumerate(state.values) if value is not MISSING}
+        # The run times are left out, so that equal results have equal keys in the cache.
+        return _restored, (state.layout, state.inputs, values, state.errors, self._column)
+
+    # -- tables ----------------------------------------------------------------------------------------
+
+    def _table(self, indices: Sequence[int], time: bool, error: bool) -> dict[object, list[object]]:
+        """Return columns by their names."""
+        state, rows = self._state, [self._row(index) for index in indices]
+        names = dict.fromkeys(name for row in rows for name in row)
+        columns = {name: [row.get(name) for row in rows] for name in names}
+        if time:
+            columns["seconds (map)" if "seconds" in names else "seconds"] = [
+                state.seconds[one] for one in indices
+            ]
+        if error:
+            columns["error (map)" if "error" in names else "error"] = [self._problem(one) for one in indices]
+        return columns
+
+    def _row(self, index: int) -> dict[object, object]:
+        state = self._state
+        names, given = state.layout.inputs, state.inputs[index]
+        is_split = len(names) > 1 and isinstance(given, tuple | list) and len(given) == len(names)
+        row: dict[object, object] = {}
+        for name, part in zip(names, given, strict=True) if is_split else [(", ".join(names), given)]:
+            row.update(part.items() if type(part) is Point else [(name, part)])
+        if state.values[index] is not MISSING:
+            fields = _fields(self._value(index), (state.layout.outputs or ["value"])[self._column])
+            row |= {f"{name} (value)" if name in row else name: part for name, part in fields.items()}
+        return row
+
+    def _problem(self, index: int) -> str | None:
+        if index in self._state.errors:
+            return describe(self._state.errors[index])
+        return "stopped" if self._state.values[index] is MISSING else None
+
+    def _repr_html_(self) -> str:
+        if not self.done:
+            return escape(repr(self))
+        indices, half = self._indices, SHOWN_ROWS // 2
+        is_long = len(indices) > SHOWN_ROWS
+        shown = [*indices[:half], *indices[-half:]] if is_long else indices
+        columns = self._table(shown, False, any(map(self._problem, shown)))
+        rows = [[_cell(part) for part in row] for row in zip(*columns.values(), strict=True)]
+        if is_long:
+            rows.insert(half, ["…"] * len(columns))
+        numbers = [at for at, column in enumerate(columns.values()) if isinstance(column[0], int | float)]
+        counts = f"{len(indices):,} elements" + (
+            f", {len(self._state.errors):,} failed" if self._state.errors else ""
+        )
+        return f"{html_table(map(str, columns), rows, numbers)}<small>{counts}</small>"
+
+    def _repr_pretty_(self, printer: RepresentationPrinter, cycle: bool) -> None:
+        if self.done:
+            printer.pretty(self._values)
+        else:
+            printer.text(repr(self))
+
+    def __repr__(self) -> str:
+        return repr(self._values) if self.done else f"<{self._state.layout.name}: {self._state.summary()}>"
+
+
+def _cell(value: object) -> str:
+    if isinstance(value, float):
+        return f"{value:.6g}"
+    return "" if value is None else value[:200] if isinstance(value, str) else label(value)
+
+
+def _fields(value: Any, name: str) -> Mapping[object, object]:
+    """Return the columns of one value. `name` is for a value without named parts."""
+    if isinstance(value, Mapping) or type(value).__name__ == "Series" and hasattr(value, "items"):
+        return dict(value.items())
+    if isinstance(value, tuple) and hasattr(value, "_fields"):
+        return dict(zip(value._fields, value, strict=True))
+    if dataclasses.is_dataclass(type(value)):
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    return {name: value}
+
+
+def _restored(
+    layout: Layout, inputs: list[object], values: dict[int, object], errors: dict[int, bytes], column: int
+) -> MapResults[Any]:
+    state = MapState(layout, 0.0)
+    state.add_inputs(inputs)
+    state.values = [values.get(index, MISSING) for index in range(len(inputs))]
+    state.errors, state.order, state.counts[Origin.COMPUTED] = errors, [[*values, *errors]], len(values)
+    state.report = Report(Status.DONE if len(values) + len(errors) == len(inputs) else Status.STOPPED)
+    state.end()
+    return MapResults(state, column)

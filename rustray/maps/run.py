@@ -1,0 +1,348 @@
+"""Runs a map for the program: sends the inputs that have no value yet, and collects the results."""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+import sys
+import threading
+import time
+import uuid
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Protocol
+
+from rustray.api.functions import changed_surroundings
+from rustray.cache import Uncacheable
+from rustray.cache.fingerprints import Fingerprint
+from rustray.cache.results import Key
+from rustray.client.cancellation import Stopped
+from rustray.client.functions import LimitedCalls
+from rustray.client.records import Task
+from rustray.client.session import Session
+from rustray.console.output import output_of
+from rustray.errors import DurableStoreError, RustRayError
+from rustray.integrations import Settings
+from rustray.integrations.ipykernel import is_restart, kernel_shell
+from rustray.maps import reuse
+from rustray.maps.batch import BatchRunner
+from rustray.maps.card import MapBar, MapCard
+from rustray.maps.inputs import MAX_CHUNK, Inputs, Read
+from rustray.maps.job import MapJob
+from rustray.maps.records import Chunk, Item, Layout, MapRequest, Origin, Report, Status, encode
+from rustray.maps.results import MapResults
+from rustray.maps.sent_variables import Sent
+from rustray.maps.shared import Build
+from rustray.maps.state import MISSING, MapState
+from rustray.maps.streams import Splitter
+from rustray.model.options import TaskOptions
+from rustray.text import counted
+
+REPORT_S = 0.25
+AHEAD_BYTES = 256 << 20
+"""How far an iterator is read ahead, unless workers would have nothing to do."""
+CACHED_CHUNK = 2000
+"""Looking for this many inputs in the cache takes about 50 ms."""
+
+
+class Owner(Protocol):
+    """Owns the tasks of a map: a `MapJob`, or its proxy in a kernel."""
+
+    def add(self, chunk: Chunk | None) -> None: ...
+    def report(self, received: int, timeout: float) -> Report: ...
+    def stop(self) -> Stopped: ...
+    def drop_results(self) -> None: ...
+
+
+def own_job(session: Session, request: MapRequest) -> Owner:
+    def show(kind: str, text: str, name: str, pid: int, task: Task | None) -> None:
+        if (sink := output_of(session).sink) is not None:
+            sink(kind, text, name, pid, task)
+
+    return MapJob(session, request, show, lambda: None, keeps=False)
+
+
+@dataclass(frozen=True)
+class Work:
+    """What each element does.
+
+    Attributes
+    ----------
+    identity: the name under which the cache and `resume` find earlier runs.
+    code, values: the arguments of `Fingerprint`.
+    pickle: pickles the shared variables, for `build`.
+    content: the key of its run times. settings: the settings of libraries for a cell.
+    """
+
+    identity: str
+    code: object
+    values: Mapping[str, object]
+    pickle: Callable[[], Sent]
+    build: Build
+    content: bytes | None
+    settings: Mapping[str, Settings] = field(default_factory=dict)
+
+
+class Follower:
+    """Collects the results of a map that its owner runs, and shows the progress. A new kernel uses this class alone."""
+
+    def __init__(self, state: MapState, owner: Owner, card: MapCard | MapBar) -> None:
+        self.state, self._owner, self._card = state, owner, card
+        state.cancel = owner.stop
+
+    def follow_in_thread(self) -> None:
+        def follow() -> None:
+            try:
+                self._follow()
+            except Exception as error:  # `MapResults.wait` raises it
+                self.state.problem = error
+                self.state.notes[f"{type(error).__name__}: {error}"] = None
+                self._stop()
+            finally:
+                self._end()
+
+        threading.Thread(target=follow, name="rustray-map-results", daemon=True).start()
+
+    def _follow(self) -> None:
+        while self.state.report.status is Status.RUNNING:
+            self.receive(0.0 if self._feed() else REPORT_S)
+
+    def _feed(self) -> bool:
+        """Send more inputs if they are needed. Return whether there were any."""
+        return False
+
+    def receive(self, timeout: float) -> None:
+        report = self._owner.report(len(self.state.order), timeout)
+        self._take(report)
+        self.state.report = dataclasses.replace(report, pieces=())
+        if report.status is Status.RUNNING:
+            self._card.update()
+
+    def _take(self, report: Report) -> None:
+        for piece in report.pieces:
+            self.state.add_piece(piece)
+
+    def _stop(self) -> str:
+        """Stop the map, and get the finished elements. Return a description."""
+        try:
+            stopped = self._owner.stop()
+            self.receive(0.0)
+        except RustRayError as error:
+            return f"{self.state.layout.name} could not be stopped: {error}"
+        return f"{self.state.layout.name}: {stopped}"
+
+    def _end(self) -> None:
+        state = self.state
+        if state.report.status is Status.RUNNING:
+            state.report = dataclasses.replace(state.report, status=Status.STOPPED, batches=0)
+        state.end()
+        self._card.update()
+
+
+class MapRun(Follower):
+    """Starts a map. `start_owner` creates the owner of its tasks.
+
+    Raises SerializationError if the shared variables cannot be pickled.
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        start_owner: Callable[[Session, MapRequest], Owner],
+        work: Work,
+        inputs: Inputs,
+        layout: Layout,
+        options: TaskOptions,
+        *,
+        resume: bool,
+        seed: int | None,
+        block: bool,
+    ) -> None:
+        self._session, self._identity, self._block = (
+            session,
+            " ".join((work.identity, *layout.outputs[1:])),
+            block,
+        )
+        self._inputs: Inputs | None = inputs
+        state = self.state = MapState(layout, time.time())
+        state.add_inputs(inputs.shown)
+        self._identities: list[Sequence[object]] = []
+        self._large: dict[
+            int, object
+        ] = {}  # the unfinished inputs for which the results have only a description
+        self._input_bytes = 0.0
+        self._keys: dict[int, Key | None] = {}
+        self._earlier, self._input_keys = reuse.recall(self._identity) if resume else {}, reuse.InputKeys()
+        if resume and not self._earlier:
+            state.notes["There is no failed or stopped run to resume."] = None
+        changes = session.code.module_changes()  # before the variables are pickled
+        self._fingerprint = self._open_cache(work, options, seed) if options.cache else None
+        self._splitter = Splitter()
+        with self._splitter.active():
+            shared = work.pickle()
+        self._splitter.advance(inputs.total or 0)
+        id = uuid.uuid4().hex
+        runner = BatchRunner(id, layout.name, shared, work.build, work.settings, seed, "torch" in sys.modules)
+        code = session.code.pack(
+            LimitedCalls(runner, options.max_calls) if options.max_calls else runner, layout.name, 3
+        )
+        cache, place = self._fingerprint and self._fingerprint.cache, changed_surroundings(session)
+        request = MapRequest(
+            id, layout, code, options, work.content, changes, place, cache, os.uname().nodename
+        )
+        is_card = kernel_shell() is not None and not session.is_worker
+        card = MapCard(state, id) if is_card else MapBar(state, session, block)
+        super().__init__(state, start_owner(session, request), card)
+
+    def _open_cache(self, work: Work, options: TaskOptions, seed: int | None) -> Fingerprint | None:
+        try:
+            values = {**work.values, "the seed": seed}
+            fingerprint = Fingerprint(work.identity, work.code, options, values, by_position=seed is not None)
+            if changes := fingerprint.cache.changes():
+                self.state.notes[f"Not from the cache: {', '.join(changes[:3])}."] = None
+        except (Uncacheable, DurableStoreError) as reason:
+            self.state.notes[f"The cache is not used: {str(reason).rstrip('.')}."] = None
+            return None
+        return fingerprint
+
+    def run(self) -> None:
+        """Run the map, or only start it. Errors of the program, such as an interrupt, get the attribute `results`."""
+        state = self.state
+        try:
+            self._card.display()
+            if not self._block:
+                while (
+                    state.layout.total is not None and self._feed()
+                ):  # the program may change its inputs later
+                    pass
+                return self.follow_in_thread()
+            self._follow()
+        except BaseException as error:
+            try:
+                if isinstance(error, KeyboardInterrupt) and self._session.backend.is_native and is_restart():
+                    state.report = dataclasses.replace(state.report, status=Status.LEFT)
+                    error.add_note(
+                        f"{state.layout.name} continues; %rustray attach shows it in the next kernel"
+                    )
+                else:
+                    error.add_note(self._stop())
+            finally:
+                self._end()
+                if lines := [*state.details(), *filter(None, [state.resume_hint])]:
+                    error.add_note("\n".join(lines))
+                error.results = MapResults(state)  # type: ignore[attr-defined]
+            raise
+        self._end()
+
+    def _feed(self) -> bool:
+        inputs, state = self._inputs, self.state
+        if inputs is None:
+            return False
+        if inputs.is_exhausted:
+            self._owner.add(None)
+            self._drop_inputs()
+            return False
+        count = CACHED_CHUNK if self._fingerprint else MAX_CHUNK
+        if inputs.total is None:
+            report, unfinished = state.report, inputs.count - state.done - len(state.errors)
+            most = max(report.window + 1, min(report.room, int(AHEAD_BYTES / (self._input_bytes + 1))))
+            count = min(count, most - unfinished)
+            if count <= 0:
+                return False
+        first, read = inputs.count, inputs.read(self._session, count, state.layout.name)
+        if inputs.total is None:
+            state.add_inputs(read.shown)
+            self._input_bytes = read.size / max(1, len(read.values))
+            if not inputs.has_keys:
+                pairs = enumerate(zip(read.values, read.shown, strict=True), first)
+                self._large |= {index: value for index, (value, shown) in pairs if shown is not value}
+        self._identities.append(read.identities)
+        self._owner.add(self._chunk(range(first, inputs.count), read))
+        return True
+
+    def _drop_inputs(self) -> None:
+        if self._inputs is not None and self._inputs.total is None:
+            self._splitter.advance(self._inputs.count)
+        self._inputs = None
+
+    def _chunk(self, indices: range, read: Read) -> Chunk:
+        if self._fingerprint is None and not self._earlier:
+            return Chunk(read.labels, [], indices, read.items, (), read.is_plain)
+        keys, cached = self._from_cache(indices, read)
+        earlier = {}
+        for index, identity in zip(indices, read.identities, strict=True) if self._earlier else ():
+            found = self._earlier.get(self._input_keys.next(identity))
+            if found is not None and index not in cached:
+                earlier[index] = encode(found[0], f"the earlier value of element {index}"), found[1]
+        known = reuse.known_piece(Origin.CACHE, cached) + reuse.known_piece(Origin.EARLIER, earlier)
+        rest = [at for at, index in enumerate(indices) if index not in cached and index not in earlier]
+        self._keys |= {indices[at]: keys[at] for at in rest}
+        parts = [[column[at] for at in rest] for column in (indices, read.items, keys)]
+        return Chunk(read.labels, known, parts[0], parts[1], parts[2], read.is_plain)  # type: ignore[arg-type]
+
+    def _from_cache(
+        self, indices: range, read: Read
+    ) -> tuple[list[Key | None], dict[int, tuple[object, float]]]:
+        """Return the key of each input, and the values that the cache has."""
+        if self._fingerprint is None:
+            return [None] * len(indices), {}
+        keys: dict[int, Key] = {}
+        for index, key in zip(indices, self._fingerprint.keys(read.values), strict=True):
+            if isinstance(key, Uncacheable):
+                self.state.notes[f"Not saved in the cache: {key}."] = None
+            else:
+                keys[index] = key
+        try:
+            results = dict(zip(keys, self._fingerprint.cache.load(list(keys.values())), strict=True))
+        except DurableStoreError as error:
+            self.state.notes[str(error)], results = None, {}
+        cached = {index: (Item(*one.value), one.seconds) for index, one in results.items() if one is not None}
+        return [keys.get(index) for index in indices], dict(cached)
+
+    def _take(self, report: Report) -> None:
+        state, unsaved = self.state, []
+        for piece in report.pieces:
+            outcome = state.add_piece(piece)
+            for index in piece.indices if self._large else ():
+                value = self._large.pop(index, state.inputs[index])
+                if index in state.errors:
+                    state.inputs[index] = value
+            if self._keys and piece.origin is Origin.COMPUTED:
+                keys = [self._keys.pop(index, None) for index in piece.indices]
+                unsaved += [] if report.saves else reuse.finished(piece, outcome, keys)
+        if unsaved and self._fingerprint is not None:
+            state.notes |= dict.fromkeys(reuse.save(self._fingerprint.cache, unsaved))
+
+    def _end(self) -> None:
+        state = self.state
+        try:
+            if state.is_success:
+                reuse.forget(self._identity)
+            elif state.done and state.report.status is not Status.LEFT:
+                self._remember()
+            if self._block and state.report.status is not Status.LEFT:
+                self._owner.drop_results()
+        finally:
+            self._drop_inputs()
+            self._identities, self._earlier, self._large = [], {}, {}  # a traceback keeps this object
+            super()._end()
+
+    def _remember(self) -> None:
+        state, keys = self.state, reuse.InputKeys()
+        identities = (identity for chunk in self._identities for identity in chunk)
+        runs = zip(map(keys.next, identities), state.values, state.seconds, strict=False)
+        # A run that was stopped may not have reached all values that it could resume.
+        earlier = self._earlier | {
+            key: (value, seconds) for key, value, seconds in runs if value is not MISSING
+        }
+        state.notes |= dict.fromkeys(reuse.remember(self._identity, earlier))
+        where, option = "The attribute `results` of this error has", "resume=True"
+        if names := state.layout.outputs[1:]:
+            where = f"{', '.join(names)} {'have' if len(names) > 1 else 'has'}"
+        elif state.layout.outputs:
+            where = f"rustray_cells[{state.layout.name!r}] has"
+        option = "--resume" if state.layout.outputs else option
+        state.resume_hint = (
+            f"{where} the {counted(state.done, 'finished value')}. To compute only the others, also after you have "
+            f"changed the code, run it again with {option}."
+        )

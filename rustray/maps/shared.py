@@ -1,0 +1,112 @@
+"""A worker's copy of the variables that all elements of a map share, and the search for changes in it."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from types import FunctionType
+from typing import Any
+
+from rustray.integrations.cloudpickle import is_importable
+from rustray.maps import streams
+from rustray.maps.sent_variables import Sent, open_sent
+from rustray.serialization import classes, collecting
+from rustray.serialization.pickler import DigestPickler
+
+FUNCTION = "the function"
+"""The name of the only variable if the map has a function and not a cell."""
+Build = Callable[[dict[str, Any]], Callable[[Any], object]]
+"""Creates the function that runs an element, from the shared variables."""
+
+
+class SharedCopy:
+    """One copy of the variables.
+
+    Attributes
+    ----------
+    call: runs an element.
+    streams: the random generators in the variables.
+    load_s, check_s: the seconds that the copy and the last search for changes have taken.
+    """
+
+    def __init__(self, sent: Sent, build: Build) -> None:
+        began = time.perf_counter()
+        with streams.arriving() as self.streams, classes.recording() as self._updates:
+            self._variables: dict[str, Any] = open_sent(sent)
+        self.call = build(self._variables)
+        self.load_s, self.check_s = time.perf_counter() - began, 0.0
+        self._digests: dict[str, bytes] = {}
+
+    def restore_classes(self) -> None:
+        """Other tasks may have brought other versions of the program's classes to this worker."""
+        for update in self._updates:
+            update()
+
+    def watch(self) -> bool:
+        """Record the state of the variables. Return whether changes can be found."""
+        self._digests = self._digest()
+        return all(self._digests.values())
+
+    def changes(self) -> tuple[str, ...]:
+        """Return the first variable that has changed since `watch`, if any. Later digests depend on earlier ones."""
+        now = self._digest()
+        return tuple(name for name in now if now[name] != self._digests.get(name))[:1]
+
+    def _digest(self) -> dict[str, bytes]:
+        began, digests = time.perf_counter(), {}
+        pickler = _Pickler({id(generator) for generator, _prepare in self.streams})
+        # Code comes last, because it refers to the data. A change should be reported under the name of the data.
+        for name, value in sorted(self._named(), key=lambda item: isinstance(item[1], FunctionType | type)):
+            digests[name] = pickler.digest(value)
+        self.check_s = time.perf_counter() - began
+        return digests
+
+    def _named(self) -> list[tuple[str, object]]:
+        named: dict[str, object] = {}
+        for value in self._variables.values():
+            named |= _captured(value)
+        return [item for item in (named | self._variables).items() if not item[0].startswith("__")]
+
+
+def _captured(function: object) -> Iterator[tuple[str, object]]:
+    """Yield the variables that have arrived with a function."""
+    if isinstance(function, partial):
+        yield from function.keywords.items()
+        yield from _captured(function.func)
+    elif isinstance(function, FunctionType) and not is_importable(function):
+        yield from list(function.__globals__.items())
+        for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+            with contextlib.suppress(ValueError):  # the variable has no value
+                yield name, cell.cell_contents
+
+
+class _Pickler(DigestPickler):
+    """Hashes values one after another. It visits each object once, and ignores the states of the `generators`."""
+
+    def __init__(self, generators: set[int]) -> None:
+        super().__init__(self)
+        self._generators = generators
+
+    def update(self, data: bytes | memoryview, /) -> None:
+        self._hash.update(data)
+
+    def digest(self, value: object) -> bytes:
+        self._hash = hashlib.sha1(usedforsecurity=False)
+        try:
+            with collecting():
+                self.dump(value)
+        except Exception:  # the value can no longer be pickled, which also shows a change
+            return b""
+        return self._hash.digest()
+
+    def reducer_override(self, value: Any) -> object:
+        if id(value) in self._generators:
+            return str, ()
+        if issubclass(type(value), type) and classes.travels_by_value(value):
+            # Its methods lead to the global variables that they use.
+            kinds = FunctionType | classmethod | staticmethod | property
+            return list, (), None, iter([part for part in vars(value).values() if isinstance(part, kinds)])
+        return super().reducer_override(value)

@@ -1,0 +1,192 @@
+"""What a program knows about one map: its inputs, its values and its progress. One thread writes it."""
+
+from __future__ import annotations
+
+import statistics
+import threading
+import time
+from array import array
+from collections import Counter, deque
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from rustray.console.bars import task_counts
+from rustray.errors import RustRayError
+from rustray.errors.error_packing import pack_system_error
+from rustray.maps.failures import MAX_NAMED, FailureGroups, label
+from rustray.maps.records import Item, Layout, Origin, Outcome, Piece, Report, Status, decode
+from rustray.text import rate_text, short_duration, time_left
+
+MISSING: Any = object()
+"""Stands for the value of an element that has failed or has not ended."""
+SLOW_S, SLOW_FACTOR = 3.0, 5.0
+"""A running element is named if it has run for this many seconds, and this many times as long as the median."""
+MAX_NOTES = 5
+
+
+class MapState:
+    """The state of a map.
+
+    Attributes
+    ----------
+    inputs: the inputs that were read so far. For a dict or a groupby, their keys.
+    values, seconds: for each of these inputs. errors: the packed errors, by index.
+    order: the indices of each piece, in the order of arrival.
+    report: the last report of the owner, without pieces.
+    problem: an error of the map as a whole, such as an error of the iterator.
+    has_ended: whether nothing changes any more. `changed` is notified for this and for each piece.
+    cancel: stops the map.
+    """
+
+    def __init__(self, layout: Layout, started: float, ended: float | None = None) -> None:
+        self.layout = layout
+        self.inputs: list[Any] = []
+        self.values: list[Any] = []
+        self.seconds = array("d")
+        self.errors: dict[int, bytes] = {}
+        self.order: list[Sequence[int]] = []
+        self.report = Report()
+        self.notes: dict[str, None] = {}
+        self.problem: BaseException | None = None
+        self.has_ended = False
+        self.changed = threading.Condition()
+        self.cancel: Callable[[], object] = lambda: None
+        self.counts: Counter[Origin] = Counter()
+        self.resume_hint = ""
+        self._started, self._ended = started, ended
+        self._saved_s = 0.0
+        self._recent: deque[float] = deque(maxlen=200)
+        self.failures = FailureGroups()
+
+    def add_inputs(self, inputs: Sequence[object]) -> None:
+        self.values += [MISSING] * len(inputs)
+        self.seconds += array("d", [float("nan")]) * len(inputs)
+        self.inputs += inputs
+
+    def add_piece(self, piece: Piece) -> Outcome:
+        """Take finished elements. If an interrupt comes before `order` has grown, the call can be repeated."""
+        indices, errors = piece.indices, dict(piece.errors)
+        outcome: Outcome = decode(piece.outcome)
+        part = slice(piece.offset, piece.offset + len(indices))
+        values, seconds = outcome.values[part], outcome.seconds[part]
+        if errors or Item in set(map(type, values)):
+            for at, index in enumerate(indices):
+                try:
+                    values[at] = MISSING if index in errors else decode(values[at])
+                except RustRayError as error:
+                    values[at], errors[index] = MISSING, pack_system_error(error)
+        if type(indices) is range:
+            self.values[indices.start : indices.stop] = values
+            self.seconds[indices.start : indices.stop] = seconds
+        else:
+            for index, value, spent in zip(indices, values, seconds, strict=True):
+                self.values[index], self.seconds[index] = value, spent
+        self.errors |= errors
+        self.failures.add(errors)
+        with self.changed:
+            self.order.append(indices)
+            self.counts[piece.origin] += len(indices) - len(errors)
+            self.changed.notify_all()
+        if piece.origin is not Origin.COMPUTED:
+            self._saved_s += sum(seconds)
+        elif not errors:
+            self._recent += seconds[-50:]
+        return outcome
+
+    def end(self) -> None:
+        with self.changed:
+            self._ended, self.has_ended, self.cancel = self._ended or time.time(), True, lambda: None
+            self.changed.notify_all()
+
+    # -- descriptions ----------------------------------------------------------------------------------
+
+    @property
+    def done(self) -> int:
+        return self.counts.total()
+
+    @property
+    def total(self) -> int | None:
+        return len(self.inputs) if self.has_ended and self.layout.total is None else self.layout.total
+
+    @property
+    def stopped(self) -> int:
+        is_over = self.has_ended and self.report.status is not Status.LEFT
+        return (self.total or 0) - self.done - len(self.errors) if is_over else 0
+
+    @property
+    def is_success(self) -> bool:
+        return self.report.status is Status.DONE and not self.errors and self.problem is None
+
+    def summary(self) -> str:
+        """Return a line such as "40 of 100 done, 2 failed, 4 running, 6/s, for 7.0 s, about 10 s left"."""
+        report, computed = self.report, self.counts[Origin.COMPUTED]
+        seconds = max(1e-6, (self._ended or time.time()) - self._started)
+        parts = task_counts(self.total, self.done, len(self.errors), self.stopped, report.batches)
+        reused = [
+            f"{self.counts[one]:,} {one.value}" for one in (Origin.CACHE, Origin.EARLIER) if self.counts[one]
+        ]
+        if self.total is None:
+            parts[0] += " done"
+        if self.has_ended and reused:
+            saved = [f"saved {short_duration(self._saved_s)}"] if self._saved_s >= 0.1 else []
+            return ", ".join([*reused, f"{computed:,} computed", *parts[1:], *saved])
+        parts += reused + ([rate_text(computed / seconds)] if computed else [])
+        if not self.has_ended:
+            return ", ".join(
+                filter(None, [*parts, f"for {short_duration(seconds)}", self._time_left(seconds)])
+            )
+        ending = {Status.DONE: "" if self.errors else "done ", Status.STOPPED: ""}.get(report.status)
+        parts.append(
+            f"{f'{report.status.value} ' if ending is None else ending}after {short_duration(seconds)}"
+        )
+        return ", ".join(parts + ["%rustray attach shows it"] * (report.status is Status.LEFT))
+
+    def _time_left(self, seconds: float) -> str:
+        ended = self.counts[Origin.COMPUTED] + len(self.errors)
+        left = (self.total or 0) - self.done - len(self.errors)
+        if ended < 3 or left <= 0:
+            return ""
+        estimate = left * seconds / ended
+        # The pace says nothing about an element that already takes much longer than the others.
+        return (
+            ""
+            if any(one.seconds > max(estimate, self._slow_s()) for one in self.report.running)
+            else time_left(estimate)
+        )
+
+    def _slow_s(self) -> float:
+        return SLOW_FACTOR * statistics.median(self._recent) if self._recent else float("inf")
+
+    def rows(self) -> list[tuple[str, str]]:
+        """Return the failed inputs and the slow inputs, each with a description."""
+        rows = self.failures.rows(self.name_of)
+        running = sorted(self.report.running, key=lambda one: -one.seconds)
+        if self.report.status is Status.STOPPED:
+            text = "was stopped after {}"
+        elif self.report.status is Status.RUNNING and self._recent:
+            running = [one for one in running if one.seconds > max(SLOW_S, self._slow_s())]
+            text = f"has run for {{}} (median {short_duration(statistics.median(self._recent))})"
+        else:
+            return rows
+        for index, seconds, place in running[:MAX_NAMED]:
+            rows.append(
+                (self.name_of(index), text.format(short_duration(seconds)) + (place and f", at {place}"))
+            )
+        return rows
+
+    def name_of(self, index: int) -> str:
+        value, names = self.inputs[index], self.layout.inputs
+        is_opaque = bool(getattr(value, "shape", None))  # many arrays have the same label
+        return f"{names[0]} {index} ({label(value)})" if is_opaque else label(value)
+
+    def sentences(self) -> list[str]:
+        return [*self.notes, *self.report.notes][:MAX_NOTES]
+
+    def details(self) -> list[str]:
+        """Return `rows` and `sentences` as indented lines."""
+        rows = self.rows()
+        width = min(40, max((len(inputs) for inputs, _text in rows), default=0))
+        return [
+            f"  {line}"
+            for line in (*(f"{inputs:{width}}   {text}" for inputs, text in rows), *self.sentences())
+        ]

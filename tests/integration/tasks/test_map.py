@@ -1,0 +1,261 @@
+"""`rustray.map` in a program."""
+
+from __future__ import annotations
+
+import collections
+import itertools
+import os
+import pickle
+import random
+import re
+import threading
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+import rustray
+from rustray.errors import (
+    GetTimeoutError,
+    OptionError,
+    SerializationError,
+    TaskCancelledError,
+    TaskTimeoutError,
+    WorkerCrashedError,
+)
+from tests.support import Gate, eventually, tick, ticks
+from tests.unit.cache.programs import run
+
+
+def test_values_are_in_order() -> None:
+    squares = rustray.map(lambda x: x * x, range(50_000))
+    assert squares == [x * x for x in range(50_000)] and not squares.failed
+    assert (squares[-1], squares[1:3], squares.items()[3]) == (49_999**2, [1, 4], (3, 9))
+    assert rustray.map(abs, []) == [] and rustray.map(abs, iter([])) == []
+    assert rustray.map(rustray.remote(pow), [2, rustray.put(3)], itertools.repeat(2)) == [4, 9]
+    assert pickle.loads(pickle.dumps(squares)).items()[3] == (3, 9)
+
+
+def test_keys_are_kept_and_points_are_keywords() -> None:
+    assert rustray.map(len, {"a": [1], "b": [1, 2]}).items() == [("a", 1), ("b", 2)]
+    assert rustray.map(len, itertools.groupby("aab")).items() == [("a", 2), ("b", 1)]
+    assert rustray.map(pow, {"a": 2, "b": 3}, [3, 2]).items() == [("a", 8), ("b", 9)]
+    sums = rustray.map(lambda b, a: 10 * a + b, rustray.grid(a=[1, 2], b=range(2)))
+    assert sums == [10, 11, 20, 21] and "<th" in sums._repr_html_()
+
+
+@pytest.mark.parametrize(
+    ("arguments", "options"),
+    [
+        ((abs,), {}),
+        (([1], abs), {}),
+        ((abs, "text"), {}),
+        ((pow, [1], [1, 2]), {}),
+        ((abs, [1]), {"errors": "skip"}),
+    ],
+)
+def test_wrong_arguments(arguments: Any, options: Any) -> None:
+    with pytest.raises(OptionError):
+        rustray.map(*arguments, **options)
+
+
+def test_large_inputs_and_values_with_a_reused_buffer() -> None:
+    def fill(x: Any) -> Any:
+        buffer = vars(np).setdefault("_buffer_of_a_test", np.zeros(100))
+        buffer[:] = x[0]
+        return buffer, x + 1
+
+    inputs = [np.full(50_000 if n % 50 == 0 else 3, n) for n in range(200)]
+    assert [(a[0], b[-1]) for a, b in rustray.map(fill, inputs)] == [(n, n + 1) for n in range(200)]
+
+
+def test_failures_name_their_inputs_and_can_be_resumed(tmp_path: Path) -> None:
+    def fit(path: str) -> Any:
+        if path in ("run_77", "run_300"):
+            raise ValueError("no header")
+        return threading.Lock() if path == "run_200" else "old"
+
+    files = [f"run_{n}" for n in range(400)]
+    with pytest.raises(rustray.MapError) as raised:
+        rustray.map(fit, files)
+    text, results = str(raised.value), raised.value.results
+    assert re.search(r"run_77, run_300 +ValueError: no header, at test_map.py:\d+ in fit\(\)", text)
+    assert "397 of 400 done, 3 failed" in text and "resume=True" in text
+    assert [path for path, _error in results.failed] == ["run_77", "run_200", "run_300"]
+    assert isinstance(results[77], ValueError) and isinstance(results[200], SerializationError)
+    assert isinstance(raised.value.__cause__, ValueError)
+    fixed = rustray.map(lambda path: "new", ["other", *reversed(files)], resume=True, name="fit")
+    assert collections.Counter(fixed) == {"old": 397, "new": 4} and fixed[400 - 77] == "new"
+    assert fixed._state.summary().startswith("397 from earlier code, 4 computed")
+    assert rustray.map(lambda path: "newer", files[:1], resume=True, name="fit") == ["newer"]
+
+
+def test_a_map_stops_early_unless_it_keeps_errors(tmp_path: Path) -> None:
+    def broken(x: int) -> None:
+        tick(tmp_path / "runs")
+        raise KeyError(x)
+
+    with pytest.raises(rustray.MapError, match="failed in the same way") as raised:
+        rustray.map(broken, range(100_000))
+    assert ticks(tmp_path / "runs") < 50_000 and isinstance(raised.value.results[-1], TaskCancelledError)
+    assert len(rustray.map(broken, range(40), errors="keep").failed) == 40
+
+
+def test_a_long_element_holds_nothing_back_and_is_named(tmp_path: Path) -> None:
+    gate = Gate(tmp_path / "gate")
+    results = rustray.map(lambda x: gate.wait() if x == 700 else x, range(3000), block=False, num_cpus=0.5)
+    finished = dict(itertools.islice(results.as_completed(), 2999))
+    assert finished == {x: x for x in range(3000) if x != 700} and not results.done
+    with pytest.raises(GetTimeoutError):
+        results.wait(0)
+    eventually(lambda: any(one.place for one in results._state.report.running))
+    results.cancel()
+    assert isinstance(results[700], TaskCancelledError) and results[701] == 701 and not results.failed
+    with pytest.raises(rustray.MapError, match=r"700 +was stopped after .*, at "):
+        rustray.get(results)
+
+
+@pytest.mark.slow
+def test_a_crash_is_blamed_on_its_element() -> None:
+    results = rustray.map(
+        lambda x: os._exit(3) if x == 1234 else x, range(5000), errors="keep", max_retries=1
+    )
+    ((failed, error),) = results.failed
+    assert failed == 1234 and isinstance(error, WorkerCrashedError) and results[1233:1236:2] == [1233, 1235]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("hang", [lambda: time.sleep(600), lambda: sum(itertools.count())])
+def test_each_element_has_its_own_time_limit(hang: Any) -> None:
+    results = rustray.map(lambda x: hang() if x == 500 else x, range(1000), errors="keep", timeout=2)
+    ((failed, error),) = results.failed
+    assert failed == 500 and isinstance(error, TaskTimeoutError) and results[499:502:2] == [499, 501]
+    assert "timed out after 2" in results._state.rows()[0][1]
+
+
+@pytest.mark.slow
+def test_an_element_that_holds_the_lock_of_the_interpreter_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("rustray.maps.job.SILENT_S", 0.5)
+    results = rustray.map(
+        lambda x: sum(itertools.count()) if x == 50 else x, range(200), block=False, num_cpus=0.5
+    )
+    assert len(list(itertools.islice(results.as_completed(), 199))) == 199
+    eventually(lambda: results._state.report.running)
+    results.cancel()
+    assert results._state.rows()[0][0] == "50"
+
+
+def test_options_apply_to_each_element(tmp_path: Path) -> None:
+    def flaky(x: int) -> int:
+        (tmp_path / "only").mkdir()
+        (tmp_path / "only").rmdir()
+        if not (tmp_path / str(x)).exists():
+            (tmp_path / str(x)).touch()
+            raise ConnectionError
+        return x
+
+    assert rustray.map(flaky, range(12), retry_exceptions=[ConnectionError], max_concurrency=1) == [
+        *range(12)
+    ]
+
+
+def test_an_iterator_is_read_as_needed(tmp_path: Path) -> None:
+    gate, count = Gate(tmp_path / "gate"), itertools.count()
+    results = rustray.map(lambda x: gate.wait(), (next(count) for _ in itertools.count()), block=False)
+    gate.wait_for_waiters()
+    results.cancel()
+    assert next(count) < 20
+
+    def arrays() -> Iterator[Any]:
+        yield from (np.full(10_000, n) for n in range(3))
+
+    kept = rustray.map(lambda x: 1 / int(x[0]), arrays(), errors="keep")
+    assert kept.failed[0].input.shape == (10_000,) and kept.items()[1] == ("ndarray of 10000", 1.0)
+    with pytest.raises(ZeroDivisionError):
+        rustray.map(abs, (1 / n for n in (1, 0)))
+
+
+def test_each_element_has_its_own_random_numbers() -> None:
+    def draws(**options: Any) -> list[Any]:
+        rng, python, legacy = np.random.default_rng(5), random.Random(5), np.random.RandomState(5)
+
+        def draw(_x: int) -> tuple[float, ...]:
+            own = rng.random(), rng.spawn(1)[0].random(), python.random(), legacy.rand()
+            return *own, random.random(), np.random.rand()
+
+        return [*rustray.map(draw, range(60), seed=1, **options), *rustray.map(draw, range(10), seed=2)]
+
+    first = draws()
+    assert [row[0] for row in first] == [child.random() for child in np.random.default_rng(5).spawn(70)]
+    assert len({number for row in first for number in row}) == 6 * 70
+    assert first == draws(max_retries=0)  # without batches
+
+
+class Counted:
+    def __init__(self, path: Path) -> None:
+        self.path = path
+
+    def __setstate__(self, state: dict[str, Path]) -> None:
+        self.path = state["path"]
+        tick(self.path)
+
+
+def test_shared_inputs_are_loaded_once_per_worker(tmp_path: Path) -> None:
+    table = Counted(tmp_path / "loads")
+    pids = rustray.map(lambda x: table and os.getpid(), range(100), max_retries=0)
+    assert ticks(tmp_path / "loads") < 10 * len(set(pids))
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "out = []\ndef f(x):\n    if x % 100 == 99: out.append(x)\n    return len(out)",
+        "out = 0\ndef f(x):\n    global out\n    out += x % 100 == 99\n    return out",
+        "import numpy\nout = numpy.zeros(500_000)\ndef f(x):\n    out[0] += x % 100 == 99\n    return out[0]",
+        "out = []\nclass A:\n    def add(self, x):\n        if x % 100 == 99: out.append(x)\n        return len(out)\n"
+        "def f(x): return A().add(x)",
+    ],
+)
+def test_no_element_sees_the_changes_of_another(source: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert rustray.map(run(source)["f"], range(300)) == [x % 100 == 99 for x in range(300)]
+    assert "An element has changed `out`" in capsys.readouterr().err or "numpy" in source
+
+
+def test_the_cache_has_unchanged_elements(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    source = "import os\ndef load(path): return open(path).read()\ndef cached_fit(path): return load(path), os.urandom(8)"
+    files = [tmp_path / f"{n}.txt" for n in range(6)]
+    for path in files:
+        path.write_text("1")
+    first = rustray.map(run(source)["cached_fit"], files[:5], cache=True)
+    files[0].write_text("2")
+    second = rustray.map(run("\n" + source)["cached_fit"], files, cache=True)
+    assert second[1:5] == first[1:] and second[0][0] == "2"
+    assert "4 from the cache, 2 computed" in capsys.readouterr().err
+    rustray.map(run(source.replace("read()", "read(5)"))["cached_fit"], files, cache=True)
+    assert "`load` has changed" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_tables() -> None:
+    pandas = pytest.importorskip("pandas")
+    points = rustray.grid(rate=[1, 0], depth=[2])
+    table = rustray.map(lambda rate, depth: {"loss": depth / rate}, points, errors="keep").to_pandas(
+        time=True, error=True
+    )
+    assert list(table) == ["rate", "depth", "loss", "seconds", "error"] and table.loss.isna().tolist() == [
+        False,
+        True,
+    ]
+    assert table.error[1].startswith("ZeroDivisionError") and (table.seconds >= 0).all()
+    frame = pandas.DataFrame({"a": [1, 1, 2], "b": ["x", "y", "x"], "v": [1.0, 2.0, 3.0]})
+    means = rustray.map(lambda group: group[["v"]].mean(), frame.groupby(["a", "b"])).to_pandas()
+    assert means.equals(frame)
+    assert rustray.map(len, frame.groupby("a")).to_pandas().to_dict("list") == {"a": [1, 2], "value": [2, 1]}
+
+
+@pytest.mark.slow
+def test_a_map_in_a_task() -> None:
+    assert rustray.map(lambda n: sum(rustray.map(abs, range(n))), range(5)) == [0, 0, 1, 3, 6]
