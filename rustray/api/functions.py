@@ -220,12 +220,13 @@ def scheduling_class(
     content: bytes | None = None,
     changes: ModuleEdits | None = None,
     place: Changes | None = None,
+    is_batch: bool = False,
 ) -> Target:
     """Return the scheduling class of a function's tasks, for `Tasks.submit`.
 
     `content` is the key under which the function's run times are kept: see `code_hash`. By default it is the hash of
     the pickle. `changes` are the edited modules of the program, and `place` is its changed working directory and
-    variables. By default, both come from this process.
+    variables. By default, both come from this process. `is_batch` is described at `Code`.
     """
     session.backend.check_options(options)
     key = hashlib.sha1(code.pickle, usedforsecurity=False).digest()[:KEY_BYTES]
@@ -246,7 +247,9 @@ def scheduling_class(
         "env_key": env_key,
         **places,
     }
-    return session.backend.function(class_key, Code(key, code.pickle, name, tuple(code.refs), place), spec)
+    return session.backend.function(
+        class_key, Code(key, code.pickle, name, tuple(code.refs), place, is_batch), spec
+    )
 
 
 def placement_fields(session: Session, options: TaskOptions | ActorOptions) -> PlacingSpec:

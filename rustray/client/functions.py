@@ -47,6 +47,8 @@ class Code(NamedTuple):
     refs: tuple[ObjectRef, ...] = ()
     surroundings: Changes = UNCHANGED
     """The working directory and the environment variables of its tasks."""
+    is_batch: bool = False
+    """Whether each task is a batch itself. A worker then gets one task at a time, so none waits behind a long one."""
 
 
 class LastCall(BaseException):

@@ -208,7 +208,7 @@ class SchedulingClass:
                     best = lease
             if best is None:
                 return
-            room = self.run_times.depth - len(best.in_flight)
+            room = (1 if self.code.is_batch else self.run_times.depth) - len(best.in_flight)
             if room <= 0:
                 return
             if not queue:

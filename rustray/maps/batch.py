@@ -18,6 +18,7 @@ from rustray.client.objects import ObjectRef
 from rustray.client.records import INLINE_LIMIT, NUMBERS, Running
 from rustray.client.session import current
 from rustray.errors.error_packing import pack_error, pack_system_error
+from rustray.errors.task_error import Frame, user_stack
 from rustray.integrations import Settings
 from rustray.integrations.cell_settings import use_settings
 from rustray.maps.failures import place_of
@@ -218,10 +219,12 @@ class _Run:
                 return
             self._deadline, self._due = 0.0, now + REPORT_EVERY_S
             count = len(self.outcome.values)  # read after the deadline was set, so no later element starts
-            stack = traceback.StackSummary.extract(
-                traceback.walk_stack(frame_of(self._thread)), lookup_lines=False
-            )[::-1]
-            place = place_of([(one.filename, one.lineno, one.name) for one in stack])
+            frames = reversed(list(traceback.walk_stack(frame_of(self._thread))))
+            place = place_of(
+                user_stack(
+                    [Frame(one.f_code.co_filename, line or 0, one.f_code.co_name) for one, line in frames]
+                )
+            )
             before = None if self._has_reported or not count else self._finished(count)
             self._has_reported = True
             text = base64.b64encode(pickle.dumps(Stall(count, place, before), 5)).decode()

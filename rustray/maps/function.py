@@ -68,7 +68,7 @@ def map(
     """
     task_options = TaskOptions()
     if isinstance(function, RemoteFunction):
-        function, task_options = function._function, function._options
+        task_options, function = function._options, function._function
     task_options = task_options.updated(options)
     name = task_options.name or _name_of(function)
     _check(function, name, iterables, task_options)

@@ -81,9 +81,9 @@ class Inputs:
         self._iterator: Iterator[Any] | None = None
         self.shown: Sequence[object] = ()
         if isinstance(iterable, Sized):
-            self._values = self.shown = iterable if type(iterable) is range else list(iterable)
+            self._values = self.shown = iterable if isinstance(iterable, range) else list(iterable)
             if has_keys:
-                self._values, self.shown = [one[1] for one in self.shown], [one[0] for one in self._values]
+                self.shown, self._values = [one[0] for one in self._values], [one[1] for one in self._values]
         else:
             self._iterator = iter(iterable)
         self.total = len(self._values) if self._iterator is None else None

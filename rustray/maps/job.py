@@ -77,6 +77,7 @@ class MapJob:
             request.content,
             request.changes,
             request.surroundings,
+            is_batch=True,
         )
         self._limit = session.tasks.limit_of(request.id, options.max_concurrency)
         # These options count or repeat single calls, or forbid a second run after a crash.

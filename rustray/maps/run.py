@@ -186,7 +186,7 @@ class MapRun(Follower):
         code = session.code.pack(
             LimitedCalls(runner, options.max_calls) if options.max_calls else runner, layout.name, 3
         )
-        cache, place = self._fingerprint and self._fingerprint.cache, changed_surroundings(session)
+        cache, place = self._fingerprint.cache if self._fingerprint else None, changed_surroundings(session)
         request = MapRequest(
             id, layout, code, options, work.content, changes, place, cache, os.uname().nodename
         )

@@ -107,6 +107,6 @@ class _Pickler(DigestPickler):
             return str, ()
         if issubclass(type(value), type) and classes.travels_by_value(value):
             # Its methods lead to the global variables that they use.
-            kinds = FunctionType | classmethod | staticmethod | property
+            kinds = FunctionType, classmethod, staticmethod, property
             return list, (), None, iter([part for part in vars(value).values() if isinstance(part, kinds)])
         return super().reducer_override(value)

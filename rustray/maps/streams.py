@@ -69,7 +69,8 @@ class Splitter:
 @contextlib.contextmanager
 def arriving() -> Iterator[list[Stream]]:
     """Collect the generators that this thread unpickles."""
-    token = _arrived.set(streams := [])
+    streams: list[Stream] = []
+    token = _arrived.set(streams)
     try:
         yield streams
     finally:

@@ -30,7 +30,7 @@ def test_cards_in_a_notebook_that_ran_without_a_front_end(tmp_path: Path) -> Non
         "_ = rustray.wait([rustray_cells['over']])",
         f"gate = Gate(Path({str(tmp_path / 'gate')!r}))",
         "%%remote -b --map 'n in range(4)' --name held\nif n: gate.wait()\nn",
-        "_ = rustray.wait(rustray_cells['held'])",
+        "_ = next(rustray_cells['held'].as_completed())",
         "1",
     )
     saved = new_notebook(cells=[new_code_cell(code) for code in codes])

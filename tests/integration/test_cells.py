@@ -73,27 +73,46 @@ def test_a_big_variable_is_sent_once(notebook: Notebook) -> None:
     eventually(lambda: notebook.run(big).value == "[]")
 
 
-def test_errors_of_elements_are_grouped(notebook: Notebook) -> None:
-    shown = notebook.run("%%remote --map 'n in range(6)'\n1 / (n % 3)")
-    assert "ZeroDivisionError" in shown.kind
-    assert "2 of 6" in shown.error and "(element 0, 3)" in shown.error
-    assert "line 2\n    1 / (n % 3)" in shown.error
+def test_failures_name_their_inputs_and_a_fixed_cell_resumes(notebook: Notebook) -> None:
+    shown = notebook.run("%%remote --map 'n in range(6)' -o thirds\n6 // (n % 3)")
+    assert shown.kind == "MapError" and "line 2\n    6 // (n % 3)" in shown.error
+    for text in (shown.error, shown.card):
+        assert "thirds: 4 of 6 done, 2 failed" in text and re.search(r"0, 3 +ZeroDivisionError", text)
+    assert "thirds has the 4 finished values" in shown.error and "--resume" in shown.error
+    kept = "thirds[1:3], isinstance(thirds[3], ZeroDivisionError), rustray_cells['thirds'][4:]"
+    assert notebook.run(kept).value == "([6, 3], True, [6, 3])"
+    shown = notebook.run("%%remote --map 'n in range(6)' -o thirds --resume\n-n")
+    assert shown.value == "[0, 6, 3, -3, 6, 3]" and "4 from earlier code, 2 computed" in shown.card
 
 
-def test_values_of_other_elements_are_kept_after_an_error(notebook: Notebook) -> None:
-    shown = notebook.run("%%remote --map 'n in range(4)' --name thirds\n6 // (n % 3)")
-    assert "rustray_cells['thirds']" in shown.error
-    kept = "import sys\nsys.last_value.results is rustray_cells['thirds'], rustray_cells['thirds'][1:3]"
-    assert notebook.run(kept).value == "(True, [6, 3])"
-    assert "ZeroDivisionError" in (notebook.run("type(rustray_cells['thirds'][3]).__mro__").value or "")
-    shown = notebook.run("%%remote --map 'n in range(2)' --name none\n1 / 0")
-    assert "2 of 2" in shown.error and "rustray_cells" not in shown.error
+def test_a_grid_with_skipped_elements(notebook: Notebook) -> None:
+    loops = "%%remote --map 'a in (1, 2)' --map 'b, c in [(1, 0), (2, 0)]' -o total\n"
+    shown = notebook.run(loops + "for _ in 'x':\n    continue\nif a == b:\n    continue\ntotal = 10 * a + b")
+    assert (shown.error, shown.value) == ("", None)
+    assert notebook.run("total.items()").value == "[((1, (2, 0)), 12), ((2, (1, 0)), 21)]"
+    assert notebook.run(loops + "total = 1\nbreak").kind == "SyntaxError"
 
 
-def test_variables_of_other_elements_are_kept_after_an_error(notebook: Notebook) -> None:
-    shown = notebook.run("%%remote --map 'n in range(3)' -o score\nscore = n\n6 // n")
-    assert "score contains the values" in shown.error
-    assert notebook.run("score[1:], isinstance(score[0], ZeroDivisionError)").value == "([1, 2], True)"
+def test_elements_of_a_cell_are_independent(notebook: Notebook) -> None:
+    notebook.run("import random\nrng, out, count = random.Random(), [], 0")
+    shown = notebook.run(
+        "%%remote --map 'n in range(50)'\ncount += 1\nout.append(n)\nrng.random(), len(out), count"
+    )
+    assert "`out`" in shown.card
+    assert notebook.run("len({row[0] for row in _}), {row[1:] for row in _}").value == "(50, {(1, 1)})"
+    notebook.run("adders = rustray.map(lambda n: lambda: n + count, range(9))")
+    notebook.run("%%remote --map 'n in range(50)' -o later\nlambda: n")
+    assert notebook.run("adders[8](), [f() for f in later] == [*range(50)]").value == "(8, True)"
+
+
+def test_a_cached_cell(notebook: Notebook) -> None:
+    cell = "%%remote --map 'n in range({})' -o scaled --cache\nif n == 1: continue\nn * factor"
+    notebook.run("factor = 2")
+    assert notebook.run(cell.format(3)).value == "[0, 4]"
+    assert "scaled: 3 from the cache, 1 computed" in notebook.run(cell.format(4)).card
+    notebook.run("factor = 3")
+    shown = notebook.run(cell.format(4))
+    assert shown.value == "[0, 6, 9]" and "`factor` has changed" in shown.card
 
 
 def test_a_failed_cell_returns_the_variables_that_it_has_assigned(notebook: Notebook) -> None:
@@ -136,12 +155,13 @@ def test_values_of_finished_elements_are_kept_after_a_stop(notebook: Notebook, s
         notebook.read_text("end 1", "end 2")
         notebook.interrupt()
     shown = notebook.finish(cell)
-    assert shown.kind == ("KeyboardInterrupt" if stop == "button" else "GetTimeoutError")
+    assert shown.kind == ("KeyboardInterrupt" if stop == "button" else "MapError")
     assert "rustray_cells['part']" in shown.error
+    assert re.search(r"60 +(was stopped|timed out) after", shown.error)
     kept = notebook.run(
         "rustray_cells['part'][::2], [type(one).__name__ for one in rustray_cells['part'][1::2]]"
     )
-    assert kept.value == "([1, 2], ['TaskCancelledError', 'TaskCancelledError'])"
+    assert kept.value == str(([1, 2], 2 * ["TaskCancelledError" if stop == "button" else "TaskTimeoutError"]))
 
 
 def test_the_card_of_a_cell_that_cannot_be_submitted_shows_the_failure(notebook: Notebook) -> None:
@@ -217,24 +237,13 @@ def test_refs_of_background_cells_are_cancelled_and_have_logs(notebook: Notebook
     eventually(lambda: notebook.run("str(rustray.logs(extra))").value == r"'held on\n'")
     notebook.run("rustray.cancel(extra)")
     assert "TaskCancelledError" in notebook.run("rustray.get(held)").kind
-    loop = notebook.run("%%remote -b --map 'n in range(3)' --name some\ngate.wait()\nn")
-    gate.wait_for_waiters(3)
-    # Cancel only one element.
-    assert "1 task" in notebook.run("%rustray cancel rustray_cells['some'][1]").text["stdout"]
-    gate.open()
-    notebook.run("%xmode Minimal")
-    shown = notebook.run("[rustray.get(rustray_cells['some'][n]) for n in (0, 2)]")
-    assert shown.value == "[0, 2]"
-    assert "TaskCancelledError" in notebook.run("rustray.get(rustray_cells['some'])").kind
-    notebook.wait_until(lambda: "2 of 3 done, 1 stopped, " in loop.card)
-    assert "done after" not in loop.card
 
 
 def test_a_loop_with_cancelled_elements_is_not_done(notebook: Notebook, tmp_path: Path) -> None:
     gate = notebook.make_gate(tmp_path / "gate")
     loop = notebook.run("%%remote -b --map 'n in range(3)' --name none\ngate.wait()")
-    gate.wait_for_waiters(3)
-    notebook.run("for ref in rustray_cells['none']: rustray.cancel(ref)")
+    gate.wait_for_waiters()
+    assert "3 tasks stopped" in notebook.run("%rustray cancel none").text["stdout"]
     notebook.wait_until(lambda: "0 of 3 done, 3 stopped, after" in loop.card)
     assert CANCELLED in next(iter(loop.html.values())).partition("</span>")[0]  # the dot
 
@@ -248,9 +257,9 @@ def test_a_running_cell_is_not_shown_as_waiting(notebook: Notebook, tmp_path: Pa
         assert STOPPED.search(printed)
 
 
-def test_a_background_loop_returns_a_list_of_refs(notebook: Notebook) -> None:
+def test_a_background_loop_returns_at_once(notebook: Notebook) -> None:
     powers = notebook.run("%%remote -b --map 'n in range(5)' --name powers -o cube\ncube = n ** 3\nn ** 2")
-    assert powers.value and powers.value.count("ObjectRef(") == 3 and powers.value.endswith(", …] (5 refs)")
+    assert (powers.error, powers.value) == ("", None)
     assert notebook.run("rustray.get(rustray_cells['powers']), rustray.get(cube)").value == (
         "([0, 1, 4, 9, 16], [0, 1, 8, 27, 64])"
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 from pathlib import Path
 
 import psutil
@@ -132,6 +133,58 @@ def test_large_variables_elements_and_results_survive_a_restart(tmp_path: Path, 
         gate.open()
         shown = notebook.run("[int(x[-1]) for x in rustray.get(rustray_cells['sweep'])]")
         assert shown.value == str([n + 5 for n in range(9)]), shown.error
+    finally:
+        notebook.close()
+
+
+@pytest.mark.slow
+def test_a_function_with_a_failure_continues_after_a_restart(tmp_path: Path) -> None:
+    notebook = Notebook()
+    try:
+        notebook.run(OPEN)
+        gate = notebook.make_gate(tmp_path / "gate")
+        notebook.start(
+            "def invert(n):\n    gate.wait()\n    return 1 / n\nrustray.map(invert, {'a': 0, 'b': 2})"
+        )
+        gate.wait_for_waiters()
+        notebook.restart()
+        notebook.run(OPEN)
+        notebook.run("%rustray attach")
+        gate.open()
+        shown = notebook.run("results = rustray_cells['invert']\nresults.items()[1], results.failed[0].input")
+        assert shown.value == "(('b', 0.5), 'a')", shown.error
+    finally:
+        notebook.close()
+
+
+@pytest.mark.slow
+def test_a_cached_sweep_survives_the_death_of_kernel_and_cluster(tmp_path: Path) -> None:
+    sweep = "%%remote --map 'n in range(100)' -o squares --cache\nwork(n)"
+    # The cache cannot see these files, because only the environment of the processes has their folder.
+    setup = (
+        "import os, time\nfrom tests.support import ticks\ndef work(n):\n    folder = os.environb[b'SWEEP'].decode() + os.sep\n"
+        "    while ticks(Path(folder + 'runs')) >= 60 and not os.path.exists(folder + 'open'):\n        time.sleep(0.02)\n"
+        "    tick(Path(folder + 'runs'))\n    return n * n"
+    )
+    notebook = Notebook(SWEEP=str(tmp_path))
+    try:
+        notebook.run(OPEN)
+        notebook.run(setup)
+        kernel = psutil.Process(int(notebook.run("os.getpid()").value or 0))
+        server = psutil.Process(server_of(notebook))
+        notebook.start(sweep)
+        notebook.read(lambda message: bool(re.search(r"6\d of 100 done", str(message["content"]))))
+        for process in [kernel, *server.children(recursive=True), server]:
+            with contextlib.suppress(psutil.NoSuchProcess):
+                process.kill()
+        before = ticks(tmp_path / "runs")
+        (tmp_path / "open").touch()
+        notebook.restart(crash=True)
+        notebook.run(OPEN)
+        notebook.run(setup)
+        assert " from the cache, " in notebook.run(sweep).card
+        assert ticks(tmp_path / "runs") - before <= 41
+        assert notebook.run("squares == [n * n for n in range(100)]").value == "True"
     finally:
         notebook.close()
 

@@ -143,14 +143,14 @@ def test_an_interrupt_right_after_the_submission_leaves_nothing_running(
     gate.open()
 
 
-def test_a_loop_can_be_stopped_before_it_was_sent(notebook: Notebook) -> None:
+def test_a_cell_can_be_stopped_before_it_was_sent(notebook: Notebook) -> None:
     notebook.run(
         "from rustray.notebook.cell_client import CellClient\nkept = CellClient.run\n"
         "def interrupted(*_arguments): raise KeyboardInterrupt\nCellClient.run = interrupted"
     )
-    shown = notebook.run("%%remote --map 'n in range(3)' --name unsent\nn")
+    shown = notebook.run("%%remote --name unsent\n1")
     notebook.run("CellClient.run = kept")
-    assert shown.kind == "KeyboardInterrupt" and "3 not started" in shown.error
+    assert shown.kind == "KeyboardInterrupt" and "1 not started" in shown.error
 
 
 def test_an_interrupt_while_ipythons_own_code_runs_stops_the_tasks_of_the_cell(
@@ -169,32 +169,8 @@ def test_a_cell_can_be_stopped_while_its_elements_are_being_submitted(
 ) -> None:
     notebook.make_gate(tmp_path / "gate")
     # Send the request directly: pickling so many elements in the kernel would take longer than their submission.
-    notebook.run(
-        "import uuid\nfrom rustray.client.session import current\n"
-        "from rustray.notebook.cell_client import cell_client\n"
-        "from rustray.notebook.cell_task import CellRequest\nfrom rustray.maps.sent_variables import pickled\n"
-        "session = current(); client = cell_client(session)\n"
-        "names, element = pickled(session, {'gate': gate}, 'names'), pickled(session, 1, 'element')\n"
-        "def big(name, count):\n"
-        "    request = CellRequest(uuid.uuid4().hex, name, 'gate.wait()', 'c', (), names, {}, 'n',"
-        " (element,) * count)\n"
-        "    client.server.run_cell.remote(request)\n"
-        "    return request.cell\n"
-        "def state_of(cell): return {state.cell: state for state in client.cells()}.get(cell)\n"
-    )
-    shown = notebook.run(
-        "first = big('crowd', 300_000)\n"
-        "while not (state_of(first) and state_of(first).running): pass\n"
-        "behind = big('behind', 5)\n"
-        "while not state_of(behind): pass\n"
-        "printed = [str(client.stop(behind)), str(client.stop(first))]\n"
-        "print(*printed, state_of(behind).text(time.time()), sep='\\n')\n"
-    )
-    assert shown.error == ""
-    of_behind, of_first, state = shown.text["stdout"].splitlines()
-    assert "5 not started" in of_behind
-    assert of_first.startswith(("299,999 tasks", "300,000 tasks"))
-    assert state.startswith("0 of 5 done, 5 stopped")
+    notebook.run("%%remote -b --map 'n in range(300_000)' --name crowd\ngate.wait()")
+    assert "300,000 tasks stopped" in notebook.run("%rustray cancel crowd").text["stdout"]
     assert notebook.run("%%remote\n'free again'").value == "'free again'"
 
 

@@ -225,7 +225,8 @@ def test_no_element_sees_the_changes_of_another(source: str, capsys: pytest.Capt
 
 
 def test_the_cache_has_unchanged_elements(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    source = "import os\ndef load(path): return open(path).read()\ndef cached_fit(path): return load(path), os.urandom(8)"
+    source = "import os\ndef load(path): return open(path).read()\n"
+    source += "def cached_fit(path): return load(path), os.urandom(8)"
     files = [tmp_path / f"{n}.txt" for n in range(6)]
     for path in files:
         path.write_text("1")

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from rustray.api.progress import Count, TaskCounter, _refs, bar, seconds_left, work_left
+from rustray.api.progress import Count, TaskCounter, _refs, bar, seconds_left
 from rustray.client.losses import cancelled
 from rustray.client.records import ERROR, VALUE, Entry, Task, TaskState
 from rustray.console import bars, output
@@ -25,14 +25,8 @@ from tests.support.leases import scheduling_class
 # -- estimates -----------------------------------------------------------------------------------------------
 
 
-def test_the_time_left_comes_from_run_times_shared_by_the_workers() -> None:
-    assert work_left(1.0, 8, [0.0, 0.5]) == 9.5
-    assert seconds_left(Count(10, 0, 0, 2, workers=2, work_s=9.5), 0.5, 0) == 4.75
-    assert work_left(2.4, 0, [60.0]) == 0.0, "a task that takes longer than usual is about to end"
-
-
-def test_the_pace_is_used_if_a_run_time_is_unknown() -> None:
-    count = Count(10, 4, 0, 1, workers=1)
+def test_the_time_left_comes_from_the_pace() -> None:
+    count = Count(10, 4, 0, 1)
     assert seconds_left(count, 8.0, 0) == 12.0
     assert seconds_left(count, 8.0, 1) == 16.0
     assert seconds_left(count, 8.0, 2) is None, "two tasks have no pace yet"

@@ -19,16 +19,14 @@ from rustray.notebook.cell_card import (
     LEFT,
     LOST,
     RUNNING,
-    STOPPED,
     CellCard,
     CellState,
     clock,
 )
-from rustray.notebook.cell_magics import REMOTE, map_clause
+from rustray.notebook.cell_magics import REMOTE
 from rustray.notebook.cell_source import read_cell
-from rustray.notebook.cell_task import CellRequest, content_hash
-from rustray.notebook.worker_cell import PickledValue
-from rustray.serialization import serialize
+from rustray.notebook.cell_task import content_hash
+from rustray.notebook.map_cell import map_clause
 from rustray.text.command_line import parse_line
 
 
@@ -105,16 +103,16 @@ def test_invalid_values_are_refused(line: str) -> None:
         parse_line(REMOTE, line)
 
 
-def test_the_loop_variable_is_assigned_before_the_cell_runs() -> None:
-    packed = PickledValue(serialize({"k": 2}).pickle)
-    assert worker_cell.task("a = x * k\na", "c", ("a",), "x", packed, 4) == (8, 8)
-    pair = PickledValue(serialize((1, [2, 3])).pickle)
-    assert worker_cell.task("[a, b, c]", "c", (), "a, (b, c)", {}, pair) == [1, 2, 3]
-    assert worker_cell.task("1 + 1", "c", (), "", {}) == 2
+def test_each_element_begins_with_the_same_variables() -> None:
+    variables = {"k": 2, worker_cell.GLOBALS_NAME: eval("lambda: 0", {})}
+    cell = worker_cell.MappedCell(
+        "if not a: continue\nk *= a + b + c\n-k", "c", ("k",), "a, (b, c)", variables
+    )
+    assert [cell(element) for element in [(1, [2, 3]), (0, [1, 1]), (1, [0, 0])]] == [(-12, 12), (), (-2, 2)]
 
 
 def test_a_semicolon_suppresses_the_value() -> None:
-    assert worker_cell.task("a = 1\na;\n", "c", ("a",), "", {}) == (None, 1)
+    assert worker_cell.task("a = 1\na;\n", "c", ("a",), {}) == (None, 1)
 
 
 def test_equal_errors_are_grouped() -> None:
@@ -141,43 +139,24 @@ def test_text_of_stopped_tasks(stopped: Stopped, expected: str) -> None:
     assert str(stopped) == expected
 
 
-def cell(status: str = RUNNING, total: int = 1, done: int = 0, failed: int = 0, **more: Any) -> CellState:
-    ended = None if status == RUNNING else 112.0
-    return CellState("id", "<fit>", status, total, done, failed, more.pop("running", 0), 100.0, ended, **more)
+def cell(status: str = RUNNING, **more: Any) -> CellState:
+    return CellState("id", "<fit>", status, started=100.0, ended=None if status == RUNNING else 112.0, **more)
 
 
 @pytest.mark.parametrize(
     ("state", "expected"),
     [
-        (cell(running=1), "running for 5.0 s"),
+        (cell(running=True), "running for 5.0 s"),
         (cell(), "waiting for a worker for 5.0 s"),
-        (cell(running=1, ends=117.3), "running for 5.0 s, about 12 s left"),
-        (cell(running=1, ends=104.0), "running for 5.0 s"),
-        (cell(running=1, ends=105.04), "running for 5.0 s"),
-        (
-            cell(total=40, done=10, running=2, mapped=True, ends=120.0),
-            "10 of 40 done, 2 running, 2/s, for 5.0 s, about 15 s left",
-        ),
-        (cell(DONE, done=1), "done after 12 s"),
-        (cell(FAILED, failed=1), "failed after 12 s"),
-        (cell(FAILED, failed=1, failure="ValueError: no"), "failed after 12 s: ValueError: no"),
-        (cell(FAILED, failed=1, failure="E: " + 99 * "x"), f"failed after 12 s: E: {76 * 'x'}…"),
-        (
-            cell(FAILED, 4, 3, 1, mapped=True, failure="KeyError: 3"),
-            "3 of 4 done, 1 failed, 15/min, failed after 12 s: KeyError: 3",
-        ),
-        (
-            cell(total=40, done=10, failed=1, running=2, mapped=True),
-            "10 of 40 done, 1 failed, 2 running, 2/s, for 5.0 s",
-        ),
-        (cell(DONE, 4, 4, mapped=True), "4 of 4 done, 20/min, done after 12 s"),
-        (cell(STOPPED, 4, 0, 1, mapped=True), "0 of 4 done, 1 failed, 3 stopped, after 12 s"),
-        (cell(DONE, 4, 3, stopped=1, mapped=True), "3 of 4 done, 1 stopped, 15/min, done after 12 s"),
-        (
-            cell(LEFT, 8, 1, 0, mapped=True),
-            "1 of 8 done, 5/min, left running after 12 s, %rustray attach shows it",
-        ),
-        (cell(LOST, running=1), "connection lost after 12 s"),
+        (cell(running=True, ends=117.3), "running for 5.0 s, about 12 s left"),
+        (cell(running=True, ends=104.0), "running for 5.0 s"),
+        (cell(running=True, ends=105.04), "running for 5.0 s"),
+        (cell(DONE), "done after 12 s"),
+        (cell(FAILED), "failed after 12 s"),
+        (cell(FAILED, failure="ValueError: no"), "failed after 12 s: ValueError: no"),
+        (cell(FAILED, failure="E: " + 99 * "x"), f"failed after 12 s: E: {76 * 'x'}…"),
+        (cell(LEFT), "left running after 12 s, %rustray attach shows it"),
+        (cell(LOST, running=True), "connection lost after 12 s"),
     ],
 )
 def test_text_of_a_card(state: CellState, expected: str) -> None:
@@ -185,32 +164,27 @@ def test_text_of_a_card(state: CellState, expected: str) -> None:
 
 
 def test_only_the_card_of_a_running_cell_has_a_time() -> None:
-    running, done = CellCard(cell(total=40, done=10, mapped=True)), CellCard(cell(DONE, done=1))
+    running, done = CellCard(cell()), CellCard(cell(DONE))
     assert "(as of " in repr(running) and "(as of " in running._repr_html_()
-    assert "width:25.0%;background:#14976f" in running._repr_html_()
     assert repr(done) == "<fit>: done after 12 s"
     assert "&lt;fit&gt;" in done._repr_html_() and "(as of " not in done._repr_html_()
 
 
 def test_an_older_state_does_not_replace_the_end_of_a_cell() -> None:
     card = CellCard(cell())
-    card.update(cell(DONE, done=1))
-    card.update(cell(running=1))
+    card.update(cell(DONE))
+    card.update(cell(running=True))
     assert repr(card) == "<fit>: done after 12 s"
 
 
 def test_cells_with_the_same_source_share_their_run_times() -> None:
-    def cell_of(source: str, file: str, target: str = "") -> CellRequest:
-        return CellRequest("id", file, source, file, (), PickledValue(b""), target=target)
-
-    first = content_hash(cell_of("\nfit(data)", "Cell In[3]"))
-    assert first == content_hash(cell_of("\n\nfit(data)\n", "Cell In[9]"))
-    assert first != content_hash(cell_of("\nfit(data, 2)", "Cell In[3]"))
-    assert first != content_hash(cell_of("\nfit(data)", "Cell In[3]", "data"))
+    first = content_hash("\nfit(data)", ())
+    assert first == content_hash("\n\nfit(data)\n", ())
+    assert first not in (content_hash("\nfit(data, 2)", ()), content_hash("\nfit(data)", (), "data"))
 
 
 def test_the_card_of_an_earlier_kernel_shows_its_start_and_its_variables() -> None:
-    card = CellCard(cell(DONE, done=1, wanted=("model",)), "fit#1", True)
+    card = CellCard(cell(DONE, wanted=("model",)), "fit#1", True)
     assert repr(card) == f"fit#1: done after 12 s; started {clock(100.0)}; variables: model"
 
 

@@ -25,8 +25,8 @@ class Report:
     parts: list[Any]
 
 
-def value_of(source: str, *element: object, waited_for: bool = True, **names: object) -> Any:
-    return worker_cell.task(source, "c", (), "x" if element else "", names, *element, waited_for=waited_for)
+def value_of(source: str, waited_for: bool = True, **names: object) -> Any:
+    return worker_cell.task(source, "c", (), names, waited_for=waited_for)
 
 
 def received(value: object) -> Any:
@@ -89,11 +89,11 @@ def test_figures_are_returned_at_any_depth() -> None:
 
 def test_returned_variables_contain_their_figures() -> None:
     (line,) = Figure().subplots().plot(np.arange(3.0))
-    (_value, given) = worker_cell.task("lines = {'a': line}\n1", "c", ("lines",), "", {"line": line})
+    (_value, given) = worker_cell.task("lines = {'a': line}\n1", "c", ("lines",), {"line": line})
     received(given)["a"].get_xdata()[0] = 7
 
 
 def test_loops_and_background_cells_return_figures() -> None:
     (line,) = Figure().subplots().plot([1, 2])
-    assert received(value_of("[line, x]", 3, waited_for=False, line=line))[1] == 3
+    assert received(value_of("[line, x]", x=3, waited_for=False, line=line))[1] == 3
     assert type(received(value_of("line", waited_for=False, line=line))) is type(line)
