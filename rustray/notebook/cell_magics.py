@@ -378,12 +378,12 @@ def _run(
     try:
         with run:
             value, *results = run.start() if background else run.results()
+            shell.user_ns.update(zip(wanted, results, strict=True))
+            if background:
+                named_cells(shell.user_ns)[name] = value
     finally:
         shell.user_ns.update(run.variables)
         request = request.without_values()
-    shell.user_ns.update(zip(wanted, results, strict=True))
-    if background:
-        named_cells(shell.user_ns)[name] = value
     return value
 
 

@@ -124,7 +124,7 @@ def test_an_interrupt_right_after_the_submission_leaves_nothing_running(
     notebook: Notebook, tmp_path: Path, background: bool
 ) -> None:
     gate = notebook.make_gate(tmp_path / "gate")
-    place = "cell_magics, '_bind'" if background else "cell_client.CellClient, 'run'"
+    place = "cell_magics.CellRun, 'start'" if background else "cell_client.CellClient, 'run'"
     notebook.run(
         "from rustray.notebook import cell_client, cell_magics\n"
         "def interrupted(*arguments):\n    kept(*arguments)\n    raise KeyboardInterrupt\n"

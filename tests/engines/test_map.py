@@ -1,0 +1,41 @@
+"""`rustray.map` on real clusters of Ray and Dask."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+import rustray
+from tests.support import Gate
+
+pytestmark = pytest.mark.timeout(300)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def cluster(address: str) -> Iterator[None]:
+    rustray.init(address)
+    yield
+    rustray.shutdown()
+
+
+def test_values_failures_and_random_numbers() -> None:
+    rng, table = np.random.default_rng(0), np.arange(500_000)
+    results = rustray.map(lambda n: (1 / int(table[n]), rng.random()), range(500), errors="keep")
+    assert [n for n, _error in results.failed] == [0]
+    assert results[499] == (1 / 499, np.random.default_rng(0).spawn(500)[499].random())
+    assert [x[0] for x in rustray.map(np.negative, [table + 1, table + 2])] == [-1, -2]
+
+
+def test_a_stop_keeps_the_neighbours_of_a_long_element(tmp_path: Path) -> None:
+    gate = Gate(tmp_path / "gate")
+    results = rustray.map(lambda n: gate.wait() if n == 299 else n, range(300), block=False)
+    try:
+        assert len(list(itertools.islice(results.as_completed(), 299))) == 299
+        results.cancel()
+        assert results[:299] == [*range(299)]
+    finally:
+        gate.open()
