@@ -29,15 +29,15 @@ class SharedCopy:
     ----------
     call: runs an element.
     streams: the random generators in the variables.
-    load_s, check_s: the seconds that the copy and the last search for changes have taken.
+    load_s, check_s: the CPU seconds that the copy and the last search for changes have taken.
     """
 
     def __init__(self, sent: Sent, build: Build) -> None:
-        began = time.perf_counter()
+        began = time.thread_time()
         with streams.arriving() as self.streams, classes.recording() as self._updates:
             self._variables: dict[str, Any] = open_sent(sent)
         self.call = build(self._variables)
-        self.load_s, self.check_s = time.perf_counter() - began, 0.0
+        self.load_s, self.check_s = time.thread_time() - began, 0.0
         self._digests: dict[str, bytes] = {}
 
     def restore_classes(self) -> None:
@@ -56,12 +56,12 @@ class SharedCopy:
         return tuple(name for name in now if now[name] != self._digests.get(name))[:1]
 
     def _digest(self) -> dict[str, bytes]:
-        began, digests = time.perf_counter(), {}
+        began, digests = time.thread_time(), {}
         pickler = _Pickler({id(generator) for generator, _prepare in self.streams})
         # Code comes last, because it refers to the data. A change should be reported under the name of the data.
         for name, value in sorted(self._named(), key=lambda item: isinstance(item[1], FunctionType | type)):
             digests[name] = pickler.digest(value)
-        self.check_s = time.perf_counter() - began
+        self.check_s = time.thread_time() - began
         return digests
 
     def _named(self) -> list[tuple[str, object]]:

@@ -162,7 +162,7 @@ def test_a_cached_sweep_survives_the_death_of_kernel_and_cluster(tmp_path: Path)
     sweep = "%%remote --map 'n in range(100)' -o squares --cache\nwork(n)"
     # The cache cannot see these files, because only the environment of the processes has their folder.
     setup = (
-        "import os, time\nfrom tests.support import ticks\ndef work(n):\n"
+        "import os, time\nfrom pathlib import Path\nfrom tests.support import tick, ticks\ndef work(n):\n"
         "    folder = os.environb[b'SWEEP'].decode() + os.sep\n"
         "    while ticks(Path(folder + 'runs')) >= 60 and not os.path.exists(folder + 'open'):\n"
         "        time.sleep(0.02)\n"
