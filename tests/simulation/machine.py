@@ -107,6 +107,9 @@ class Socket:
 class Page(bytearray):
     """A mapped page of shared memory."""
 
+    def tell(self) -> int:
+        return 0  # simulated workers send each answer at once
+
     def close(self) -> None:
         pass
 
