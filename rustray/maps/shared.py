@@ -68,7 +68,13 @@ class SharedCopy:
         named: dict[str, object] = {}
         for value in self._variables.values():
             named |= _captured(value)
-        return [item for item in (named | self._variables).items() if not item[0].startswith("__")]
+        # A running cell has new variables. If a function reads a new variable, the digest of the function changes.
+        known = self._digests or named | self._variables
+        return [
+            item
+            for item in (named | self._variables).items()
+            if item[0] in known and not item[0].startswith("__")
+        ]
 
 
 def _captured(function: object) -> Iterator[tuple[str, object]]:

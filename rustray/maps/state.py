@@ -15,7 +15,7 @@ from rustray.errors import RustRayError
 from rustray.errors.error_packing import pack_system_error
 from rustray.maps.failures import MAX_NAMED, FailureGroups, label
 from rustray.maps.records import Item, Layout, Origin, Outcome, Piece, Report, Status, decode
-from rustray.text import rate_text, short_duration, time_left
+from rustray.text import duration, rate_text, short_duration, time_left
 
 MISSING: Any = object()
 """Stands for the value of an element that has failed or has not ended."""
@@ -165,7 +165,7 @@ class MapState:
             text = "was stopped after {}"
         elif self.report.status is Status.RUNNING and self._recent:
             running = [one for one in running if one.seconds > max(SLOW_S, self._slow_s())]
-            text = f"has run for {{}} (median {short_duration(statistics.median(self._recent))})"
+            text = f"has run for {{}} (median {duration(statistics.median(self._recent))})"
         else:
             return rows
         for index, seconds, place in running[:MAX_NAMED]:
