@@ -81,7 +81,7 @@ def remote(*args: object, **options: object) -> object:
     max_retries: how often a task is retried if its worker dies; 3 by default, -1 for no limit.
     retry_exceptions: also retry the task if it raises an exception: True, or a list of exception types.
     timeout: seconds that each task may run. Then it is stopped, and `get` raises TaskTimeoutError.
-    max_concurrency: number of tasks of this function that this process lets run at a time.
+    max_concurrency: number of tasks of this function that may run at a time.
     preemptible: whether this task may be suspended, and may share its CPUs with quick tasks; True by default.
     replicas: the number of nodes that keep a large result. So the task need not run again if a node is lost.
     cache: save the result on disk. A later call with the same code, arguments and files returns it without running.

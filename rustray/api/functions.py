@@ -170,8 +170,9 @@ class RemoteFunction:
             pickled = origin._pickled = _PickledFunction(*purpose, code, Bindings(self._function))
             session.code.on_expiry(origin)
         watch = call_settings.watch()
-        target = scheduling_class(session, pickled.code, self._name, self._options, code_hash(self._function))
-        self._limit = session.tasks.limit_of(self._function, self._options.max_concurrency)
+        content, limit = code_hash(self._function), self._options.max_concurrency
+        target = scheduling_class(session, pickled.code, self._name, self._options, content, limit=limit)
+        self._limit = session.tasks.limit_of(self._function, limit)
         self._target = watch, target
         self._session, self._placement_group = session, session.hooks.placement_group
         self._bindings, self._surroundings = pickled.bindings or None, revision
@@ -221,12 +222,14 @@ def scheduling_class(
     changes: ModuleEdits | None = None,
     place: Changes | None = None,
     is_batch: bool = False,
+    limit: int | None = None,
 ) -> Target:
     """Return the scheduling class of a function's tasks, for `Tasks.submit`.
 
     `content` is the key under which the function's run times are kept: see `code_hash`. By default it is the hash of
     the pickle. `changes` are the edited modules of the program, and `place` is its changed working directory and
-    variables. By default, both come from this process. `is_batch` is described at `Code`.
+    variables. By default, both come from this process. `is_batch` is described at `Code`. `limit` is the number of
+    tasks with this `content` that may run at once in the whole job.
     """
     session.backend.check_options(options)
     key = hashlib.sha1(code.pickle, usedforsecurity=False).digest()[:KEY_BYTES]
@@ -237,11 +240,12 @@ def scheduling_class(
     places = placement_fields(session, options)
     place = place or changed_surroundings(session)
     folder = surroundings.folder_number()  # a worker enters the folder only at the start of a lease
-    named = repr((session.info["job"], sorted(resources.items()), places, place, folder)).encode()
+    named = repr((session.info["job"], sorted(resources.items()), places, place, folder, limit)).encode()
     class_key = hashlib.sha1(key + env_key + named, usedforsecurity=False).digest()[:KEY_BYTES]
     spec: ClassSpec = {
         "name": name,
         "function": content or key,
+        "limit": limit,
         "resources": resources,
         "runtime_env": env,
         "env_key": env_key,

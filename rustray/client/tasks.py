@@ -429,6 +429,11 @@ class Tasks:
             if is_in_queue:
                 task.target.resume(task)
 
+    def cancel_children(self, lease: int, number: int) -> None:
+        """Cancel the unfinished tasks that a task of this worker has submitted."""
+        for task in list(self.children.get((lease, number), ())):
+            self.cancel(task, False, True)
+
     def take_from_queues(self, tasks: Iterable[Task]) -> list[Task]:
         """Remove `tasks` from the queues, so that they cannot start. The caller must `drop` the returned tasks."""
         waiting: dict[Target, set[Task]] = {}
@@ -549,6 +554,9 @@ class Arguments:
         objects = self._objects
         is_awaited = task.limit is None and self._is_awaited_by_backend(task)
         entries = [] if is_awaited else [entry for _position, entry in task.deps]
+        if task.limit is not None:
+            # The task may `get` a reference inside an argument. So it must not take the place that this result needs.
+            entries += [entry for entry in task.pins if _waits_for_limit(entry.task, task.limit)]
         objects.want(entry for entry in entries if entry.state == PENDING)
 
         def on_ready() -> None:
@@ -615,6 +623,10 @@ class Arguments:
             limit.admitted.add(task)
         task.move(QUEUED)
         return True
+
+
+def _waits_for_limit(task: Task | None, limit: ConcurrencyLimit) -> bool:
+    return task is not None and task.limit is limit and task.state is WAITING
 
 
 def _waits_in_queue(task: Task) -> bool:

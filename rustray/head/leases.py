@@ -73,7 +73,7 @@ class Leases(Part):
 
     def _add_class(self, link: ConnectedNode, key: bytes, job: JobNumber, spec: ClassSpec) -> None:
         if key not in self._classes:
-            estimate = self._run_times.estimate(spec)
+            estimate, limit = self._run_times.estimate(spec), spec.get("limit")
             event = events.ClassAdded(
                 key,
                 job,
@@ -85,6 +85,7 @@ class Leases(Part):
                 preemptible=spec.get("preemptible", True),
                 retriable=spec.get("retriable", False),
                 constraint=Constraint.of(spec.get("constraint")),
+                limit=events.FunctionLimit(spec.get("function", key), limit) if limit else None,
             )
             self._classes[key] = TaskClass(job, spec)
             self._step(event)

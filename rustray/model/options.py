@@ -196,7 +196,7 @@ class TaskOptions(_PlacementOptions):
     _generator_backpressure_num_objects: a generator waits while it has this many untaken values. -1 means no limit.
     replicas: the number of nodes that keep a large result.
     timeout: the limit of each task's running time, in seconds.
-    max_concurrency: how many tasks of the function from one process may run at once.
+    max_concurrency: how many tasks of the function may run at once.
     cache: whether results are saved on disk and used again: see docs/cache.md.
     """
 

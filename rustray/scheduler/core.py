@@ -14,6 +14,7 @@ from math import inf
 from typing import Any
 
 from rustray.scheduler import events
+from rustray.scheduler.concurrency import FunctionLimits
 from rustray.scheduler.dispatch import grant_free
 from rustray.scheduler.events import Action, Infeasible, Revoke
 from rustray.scheduler.ledger import Ledger
@@ -50,6 +51,7 @@ class Scheduler:
         self._groups = Groups(self.ledger)
         self._preemption = Preemption(self.ledger)
         self._memory = MemoryPlanner(self.ledger)
+        self._limits = FunctionLimits(self.ledger)
         self._reclaimer = Reclaimer(self.ledger, self._preemption, self._memory)
         self.status = Status(self.ledger, self._groups)
 
@@ -63,6 +65,7 @@ class Scheduler:
         kind = type(event)
         changed_demand = _HANDLERS[kind](self, event)
         if not self._recovering:
+            self._limits.update()
             self._rank_queues(kind)
             self._place(kind)
             self._reclaim(kind, changed_demand)
@@ -184,12 +187,15 @@ class Scheduler:
             return None
         demand = self.ledger.demand(cls, event.client)
         self.ledger.set_demand(demand, max(0, event.count), event.near)
+        if cls.limit is not None:
+            self._limits.on_demand(cls, cls.limit, event)
         if not demand.wanted:
             self._memory.on_demand_ended(demand)
         self._report_infeasible(demand)
         return demand
 
     def _on_client_gone(self, event: events.ClientGone) -> None:
+        self._limits.on_client_gone(event.client)
         for demand in list(self.ledger.demands_of.get(event.client, ())):
             self.ledger.remove_demand(demand)
 

@@ -6,6 +6,7 @@ Some of them are messages, which the head passes on between the scheduler and a 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import NamedTuple
 
 from rustray.model.ids import ClientNumber, JobNumber, LeaseNumber
 from rustray.model.resources import Match, Resources
@@ -141,6 +142,13 @@ class NodeRemoved(Struct, frozen=True):
     node: str
 
 
+class FunctionLimit(NamedTuple):
+    """A job has at most `leases` leases for all classes with this limit. `function` is a hash of their code."""
+
+    function: bytes
+    leases: int
+
+
 class ClassAdded(Struct, frozen=True):
     """A job has a new scheduling class. The event is ignored if the class is known already.
 
@@ -154,6 +162,7 @@ class ClassAdded(Struct, frozen=True):
     preemptible: whether workers can be suspended, or share their CPUs with an extra slot. Ignored for actors and GPUs.
     retriable: whether tasks can run again if their node runs out of memory.
     constraint: on which nodes leases can be placed.
+    limit: the option `max_concurrency`.
     """
 
     key: bytes
@@ -167,6 +176,7 @@ class ClassAdded(Struct, frozen=True):
     preemptible: bool = True
     retriable: bool = False
     constraint: Constraint = ANYWHERE
+    limit: FunctionLimit | None = None
 
 
 class EstimateChanged(Struct, frozen=True):

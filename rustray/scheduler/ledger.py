@@ -178,7 +178,7 @@ class Ledger:
         job = self.job(event.job)
         priority = event.priority + job.priority
         cls = SchedulingClass(
-            event.key, job, event.name, event.pinned, shape, priority, event.retriable, is_bundle
+            event.key, job, event.name, event.pinned, shape, priority, event.retriable, is_bundle, event.limit
         )
         cls.tier, cls.used_at, cls.idle_since = -priority, self.now, self.now
         self.classes[event.key] = job.classes[event.key] = cls

@@ -12,7 +12,7 @@ from math import inf
 
 from rustray.model.ids import ClientNumber, LeaseNumber
 from rustray.model.resources import CPU, MEMORY, UNIT, Match, Resources
-from rustray.scheduler.events import Constraint, Suspend
+from rustray.scheduler.events import Constraint, FunctionLimit, Suspend
 from rustray.scheduler.ranked import ChangeLog, Rank, RankedQueue
 
 
@@ -360,6 +360,7 @@ class SchedulingClass:
     retriable: bool = False
     is_bundle: bool = False
     """Its lease reserves a bundle of a placement group and has no worker."""
+    limit: FunctionLimit | None = None
     memory: int = 0
     """Expected memory of a worker in bytes, or 0 if it is unknown."""
     run_s: float | None = None

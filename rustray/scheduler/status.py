@@ -206,6 +206,9 @@ class Status:
         """
         cls = self._ledger.classes.get(key)
         demand = cls.demands.get(client) if cls is not None else None
+        if demand is None and cls is not None and cls.limit is not None:
+            reason = f"other processes run the function, and it has max_concurrency={cls.limit.leases}"
+            return {"state": "unknown", "reason": reason}
         if demand is None:
             return {"state": "unknown"}
         answer: Row = {

@@ -147,10 +147,11 @@ class Executor:
         finally:
             if interruption.current is task:
                 interruption.allowed = False
-                if cancelled or interruption.interrupted is task:
-                    interruption.programs.end()
-                if self.output is not None and not self.keeps_resources:
-                    self.output.restore()
+                if not self.keeps_resources:  # the programs and the streams of an actor are part of its state
+                    if cancelled or interruption.interrupted is task:
+                        interruption.programs.end()
+                    if self.output is not None:
+                        self.output.restore()
                 interruption.current = interruption.cancelled = None
             running.reset(token)
         return self.end(task, outcome, lent, start, cancelled)
@@ -392,6 +393,8 @@ class Executor:
         if is_cancellation(error, number):
             return cancellation(name)
         is_own_timeout = task.clock is not None and error is task.clock.error
+        if is_own_timeout:
+            self.session.tasks.cancel_children(task.channel.lease, number)
         if isinstance(error, RustRayError) and (is_own_timeout or not error.__traceback__):
             return Failure(error_packing.pack_system_error(error))
         return Failure(

@@ -334,9 +334,7 @@ class Worker:
 
     def _cancel(self, channel: Channel, number: int, recursive: bool) -> None:
         if recursive:
-            tasks = self._session.tasks
-            for task in list(tasks.children.get((channel.lease, number), ())):
-                tasks.cancel(task, False, True)
+            self._session.tasks.cancel_children(channel.lease, number)
         if self._actor is not None and self._actor.cancel(channel, number):
             return
         waiting = self._inbox.take_out(channel, number)

@@ -73,7 +73,7 @@ class Env:
 
     def cls(self, key: str, job: int = 1, cpu: float = 1, pinned: bool = False, **more: Any) -> Env:
         options: dict[str, Any] = {"predicted": 60.0}
-        for name in ("predicted", "predicted_memory", "priority", "preemptible", "retriable"):
+        for name in ("predicted", "predicted_memory", "priority", "preemptible", "retriable", "limit"):
             if name in more:
                 options[name] = more.pop(name)
         request = Resources.of(CPU=cpu, GPU=more.pop("gpu", 0), **more)

@@ -10,7 +10,7 @@ import pytest
 
 import rustray
 from rustray.exceptions import TaskTimeoutError
-from tests.support import eventually
+from tests.support import Gate, eventually
 
 SHORT_S, NEVER_S = 0.05, 3600.0
 FUNCTIONS = """
@@ -134,6 +134,13 @@ class Limits:
         with pytest.raises(KeyError):
             rustray.get(refs.pop(3))
         assert rustray.get(refs) == [0, 1, 2, 4, 5, 6, 7, 7]
+
+    def test_a_task_does_not_take_the_place_of_a_task_in_its_arguments(self, tmp_path):
+        gate = Gate(tmp_path / "gate")
+        total = rustray.remote(max_concurrency=1)(lambda x: sum(rustray.get(x)) if isinstance(x, list) else x)
+        ref = total.remote([total.remote(rustray.remote(lambda gate: gate.wait() or 7).remote(gate))])
+        gate.open()
+        assert rustray.get(ref) == 7
 
 
 class Kills:

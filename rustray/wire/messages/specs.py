@@ -134,6 +134,7 @@ class ClassSpec(PlacingSpec):
     env_key: bytes
     runtime_env: NotRequired[PreparedEnv | None]
     function: NotRequired[bytes]
+    limit: NotRequired[int | None]  # the option `max_concurrency` of a function
 
 
 class HandleSpec(TypedDict):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import subprocess
 import time
 
 import pytest
@@ -66,6 +67,64 @@ class TestLimits(Limits):
         gate.wait_for_waiters(2)
         gate.open()
         assert rustray.get(third) == 2
+
+    def test_max_concurrency_holds_for_nested_tasks(self, tmp_path):
+        folder = str(tmp_path / "alone")
+
+        @rustray.remote(max_concurrency=1)
+        def alone(number):
+            os.mkdir(folder)  # fails if two tasks run at once
+            time.sleep(0.05)
+            os.rmdir(folder)
+            return number
+
+        outer = rustray.remote(lambda: rustray.get([alone.remote(number) for number in range(2)]))
+        refs = [outer.remote(), outer.remote(), *(alone.remote(number) for number in range(4))]
+        assert rustray.get(refs) == [[0, 1], [0, 1], 0, 1, 2, 3]
+
+    def test_a_recursive_function_with_max_concurrency(self):
+        @rustray.remote(max_concurrency=1)
+        def depth(levels):
+            return levels and 1 + rustray.get(depth.remote(levels - 1))
+
+        assert rustray.get([depth.remote(2), depth.remote(1)]) == [2, 1]
+
+    def test_a_timeout_cancels_the_subtasks(self, tmp_path):
+        gate = Gate(tmp_path / "gate")
+
+        @rustray.remote(timeout=1)
+        def parent():
+            yield hold.remote(gate)
+            time.sleep(NEVER_S)
+
+        first, last = parent.remote()
+        timeout_of(last)
+        with pytest.raises(TaskCancelledError):
+            rustray.get(rustray.get(first))
+
+    def test_a_cancelled_call_leaves_the_programs_of_its_actor_alone(self, tmp_path):
+        @rustray.remote
+        class Server:
+            def __init__(self):
+                self.program = subprocess.Popen(["sleep", "3600"])
+
+            def wait(self, gate):
+                gate.wait()
+
+            def interrupt(self):
+                raise KeyboardInterrupt
+
+            def exit_code(self):
+                return self.program.poll()
+
+        server, gate = Server.remote(), Gate(tmp_path / "gate")
+        ref = server.wait.remote(gate)
+        gate.wait_for_waiters()
+        rustray.cancel(ref)
+        gate.open()
+        with pytest.raises(TaskCancelledError):
+            rustray.get(server.interrupt.remote())
+        assert rustray.get(server.exit_code.remote()) is None
 
 
 @pytest.mark.slow
