@@ -100,7 +100,7 @@ def test_nodes_ignore_commands_of_the_old_leader(network):
         orders = ""
         with Demands(near) as demands, Writer() as writer:
             # Repeat this until the ignored messages contain more than heartbeats and estimates.
-            while not {"grant", "revoke", "class"} & set(orders.split(", ")):
+            while not {"Grant", "Revoke", "AddClass"} & set(orders.split(", ")):
                 old = cluster.leader
                 here, epoch = index(cluster, old), old.registered.epoch
                 network.cut([here], {0, 1, 2, 4} - {here})

@@ -91,6 +91,7 @@ class TestGateway:
         program = """
             import sys, rustray
             from rustray.client.session import current
+            from rustray.wire.messages.queries import StoreStats
             from tests.support import eventually
             rustray.init(sys.argv[1])
             for number in range(4):
