@@ -64,9 +64,7 @@ class Recipe:
     users: int = 0  # existing results, running repeats, and inputs of other recipes
     results: dict[bytes, Result] = field(default_factory=dict)  # the existing results
     remade: dict[int, Entry] = field(default_factory=dict)  # the newest entries of results that were freed
-    lost: list[bytes] = field(
-        default_factory=list
-    )  # results that wait while the node is asked about the others
+    asked: frozenset[bytes] = frozenset()  # the node has not yet answered whether these results are lost
 
 
 class Lineage:

@@ -360,22 +360,23 @@ class Tasks:
                 self._give_up(oid, error_packing.NOT_REPEATABLE)
             elif oid in objects.results and objects.results[oid].state == PENDING:
                 objects.lost.add(oid)  # only other processes refer to it, and its task is running again
-            elif len(recipe.results) == 1 and not recipe.lost:
-                self._run_again(recipe, [oid])
-            else:
-                recipe.lost.append(oid)
-                if len(recipe.lost) == 1:
-                    self._ask_for_lost(recipe)
+            elif oid not in recipe.asked:
+                self._ask_for_lost(recipe)
 
     def _ask_for_lost(self, recipe: Recipe) -> None:
-        """Find all lost results of a task, so that it runs only once for them."""
+        """Find all lost results of a task, so that it runs only once for them.
+
+        Only the answer counts. The node may have asked for a value just before a repeat stored it.
+        """
 
         def on_answer(oids: list[bytes]) -> None:
             with self._objects.lock:
-                lost, recipe.lost = recipe.lost, []
-                self._run_again(recipe, {*lost, *oids})
+                recipe.asked = recipe.asked.difference(asked)
+                self._run_again(recipe, oids)
 
-        self._requests.query_soon(FindLost(list(recipe.results)), on_answer)
+        asked = list(recipe.results)
+        recipe.asked = frozenset(asked)
+        self._requests.query_soon(FindLost(asked), on_answer)
 
     def _run_again(self, recipe: Recipe, oids: Iterable[bytes]) -> None:
         results = [recipe.results[oid] for oid in oids if oid in recipe.results]

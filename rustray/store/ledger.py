@@ -323,9 +323,9 @@ class ObjectLedger:
         return entry is None or entry.state < INLINE
 
     def lost(self, oids: Iterable[bytes]) -> list[bytes]:
-        """Return the objects that have no copy left."""
-        entries = self._table.entries
-        return [oid for oid in oids if oid in entries and entries[oid].state == LOST]
+        """Return the objects that have no copy left, or that their owner was asked for and has not supplied yet."""
+        entries = [entry for oid in oids if (entry := self._table.entries.get(oid)) is not None]
+        return [entry.oid for entry in entries if entry.state == LOST or entry.is_recovering]
 
     def contents(self, oid: bytes) -> tuple[bytes, ...]:
         """Return the objects whose refs a value on this node contains."""

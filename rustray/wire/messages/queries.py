@@ -115,7 +115,7 @@ class IsMissing(NodeQuery[bool]):
 
 
 class FindLost(NodeQuery[list[Id]]):
-    """Which of these objects have no copy left."""
+    """Which of these objects have no copy left, or still wait for the result of `RecoverObject`."""
 
     objects: list[Id]
 

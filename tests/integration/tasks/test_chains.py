@@ -12,6 +12,7 @@ from rustray.client import lineage
 from rustray.client.session import current
 from rustray.exceptions import ObjectLostError
 from rustray.model import ids
+from rustray.wire.messages.queries import StoreStats
 from tests.integration.tasks.functions import BIG, hold, lose
 from tests.support import WAIT_S, Gate, eventually, tick, ticks
 
@@ -306,6 +307,15 @@ class TestGenerators:
             values = [10 * run + number for number in range(4)]
             assert [*map(first_value, readers)] == [*values, *(value + 1 for value in values)]
         assert ticks(tmp_path / "runs") == 3
+
+    @pytest.mark.parametrize("count", [1, 4])
+    def test_a_late_request_for_a_value_that_exists_repeats_nothing(self, tmp_path, count):
+        """The node's request and the result of a repeat come through different connections."""
+        refs = [*rustray.remote(numbered).remote(tmp_path / "runs", 4)][:count]
+        wait_until_only(*refs)
+        current().tasks.on_recover(refs[0].binary())
+        current().requests.query(StoreStats())  # the node answers in order
+        assert first_value(refs[0]) == 10 and ticks(tmp_path / "runs") == 1
 
     def test_a_lost_value_does_not_wait_for_the_end_of_its_generator(self, tmp_path):
         @rustray.remote

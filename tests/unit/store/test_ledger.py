@@ -368,6 +368,7 @@ def test_owners_are_asked_for_unknown_objects_that_clients_wait_for(store: Store
     assert store.ledger.ask_owners() == [], "the owner is asked only at the second call"
     assert store.ledger.ask_owners() == [SendToClient(A, RecoverObject(X))]
     assert store.ledger.ask_owners() == []
+    assert store.ledger.lost([X]) == [X]
     assert store.do("publish", A, X, 1, "lost", ()) == [
         Deliver(B, X, 1, "lost"),
         SendToClient(A, ObjectsFreed([X])),
