@@ -208,7 +208,8 @@ def test_a_card_shows_the_expected_end_from_earlier_runs(notebook: Notebook) -> 
     took = re.fullmatch(r"first: done after ([\d.]+) s", card)
     assert took
     notebook.run("from rustray.client.session import current")
-    learned = "[f['name'] for f in current().requests.query('functions') if f['run_s']]"
+    notebook.run("from rustray.wire.messages.queries import ListEstimates")
+    learned = "[f['name'] for f in current().requests.query(ListEstimates()) if f['run_s']]"
     eventually(lambda: "'first'" in (notebook.run(learned).value or ""))
     shown = notebook.run(f"%%remote -b --name again\n{body}")
     texts: set[str] = set()
