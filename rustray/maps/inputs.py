@@ -81,9 +81,9 @@ class Inputs:
         self._iterator: Iterator[Any] | None = None
         self.shown: Sequence[object] = ()
         if isinstance(iterable, Sized):
-            self._values = self.shown = iterable if isinstance(iterable, range) else list(iterable)
-            if has_keys:
-                self.shown, self._values = [one[0] for one in self._values], [one[1] for one in self._values]
+            rows: Sequence[Any] = iterable if isinstance(iterable, range) else list(iterable)
+            self.shown = [key for key, _value in rows] if has_keys else rows
+            self._values = [value for _key, value in rows] if has_keys else rows
         else:
             self._iterator = iter(iterable)
         self.total = len(self._values) if self._iterator is None else None
