@@ -164,7 +164,9 @@ class RemoteFunction:
         pickled = origin._pickled
         purpose = session, calls, self._fingerprint
         if pickled is None or pickled[:3] != purpose or pickled.bindings.changed():
-            function = TimedCalls(self._function) if self._options.cache else self._function
+            function = (
+                TimedCalls(self._function, self._fingerprint) if self._options.cache else self._function
+            )
             function = LimitedCalls(function, calls) if calls else function
             code = session.code.pack(function, f"function {self._name}", stacklevel=3)
             pickled = origin._pickled = _PickledFunction(*purpose, code, Bindings(self._function))

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 _DROPPED = frozenset({"EXTENDED_ARG", "NOP", "PUSH_NULL"})
 _RENAMED = {"LOAD_METHOD": "LOAD_ATTR"}
 _BEFORE_KEYS = frozenset({"BINARY_SUBSCR", "BUILD_CONST_KEY_MAP", "CALL_KW", "IMPORT_NAME", "STORE_SUBSCR"})
-"""The constant before such an instruction is a key or a keyword, as in `row["data"]`. It is not a path."""
+"""The constant before such an instruction is a key or keyword. A plain word, as in `row["data"]`, is not a path."""
 
 
 class CodeFacts(NamedTuple):
@@ -23,19 +23,21 @@ class CodeFacts(NamedTuple):
     ----------
     digests: the hash of the whole code, followed by the hash of each function and class inside it.
     names: the names of variables and attributes that it may read.
-    texts: the constants that may be paths or the names of environment variables.
+    words: all constant texts. They may name attributes or environment variables.
+    texts: the constants that may be paths, or parts of paths.
     imports: the modules that it may import. Relative names begin with dots.
     """
 
     digests: list[bytes]
     names: set[str]
+    words: set[str]
     texts: list[str]
     imports: list[str]
 
 
 @functools.lru_cache(4096)
 def read_code(code: CodeType) -> CodeFacts:
-    facts = CodeFacts([], set(code.co_names), [], [])
+    facts = CodeFacts([], set(code.co_names), set(), [], [])
     bytecode: Any = dis.Bytecode(code)
     steps = [step for step in bytecode if step.opname not in _DROPPED]
     position = functools.partial(bisect_left, [step.offset for step in steps])
@@ -58,16 +60,18 @@ def read_code(code: CodeType) -> CodeFacts:
             inner = read_code(value)
             facts.digests.extend(inner.digests)
             facts.names.update(inner.names)
+            facts.words.update(inner.words)
             facts.texts.extend(inner.texts)
             facts.imports.extend(inner.imports)
             value = inner.digests[0]
         elif step.opcode in dis.hasconst:
             texts = _texts(value)
-            facts.names.update(texts)  # for `getattr`
-            if steps[index - 1].opname.startswith("FORMAT") or after.opname == "BINARY_OP":
+            facts.words.update(texts)
+            if after.opname in _BEFORE_KEYS or after.argrepr == "[]":
+                texts = [text for text in texts if not text.isidentifier()]
+            elif steps[index - 1].opname.startswith("FORMAT") or after.opname == "BINARY_OP":
                 texts = [text.lstrip("/") for text in texts]  # f"{folder}/run" does not mean "/run"
-            if after.opname not in _BEFORE_KEYS and after.argrepr != "[]":
-                facts.texts.extend(text for text in texts if text.strip("./~"))
+            facts.texts.extend(text for text in texts if text.strip("./~"))
         lines.append((_RENAMED.get(step.opname, step.opname), stable_repr(value)))
     facts.digests.insert(0, sha256(ascii(lines).encode()).digest())
     return facts

@@ -69,7 +69,7 @@ class Fingerprint:
         paths.settle()
         self.cache = FunctionCache(store_folder(), name, digest, hasher.parts, hasher.files | hasher.sources)
         self.generator = hasher.generator
-        self._identities = hasher.identities
+        self._identities, self._endings = hasher.identities, paths.endings
         self._by_position = by_position or bool(self.generator)
         self._position = 0
         self._repeats: Counter[bytes] = Counter()
@@ -79,7 +79,7 @@ class Fingerprint:
 
         Equal inputs get different keys, in their order, because repeated runs of a simulation have different results.
         """
-        paths = Paths()
+        paths = Paths(self._endings)
         hasher = _InputHasher(paths)
         keys: list[Key | Uncacheable] = []
         for value in inputs:

@@ -41,11 +41,15 @@ def package_versions(top: str) -> dict[str, bytes] | None:
     spec = find_spec(top)
     if spec is None:
         return {} if top in sys.stdlib_module_names else None
-    place = next(iter(spec.submodule_search_locations or ()), spec.origin or "")
-    if top == "rustray" or top in sys.stdlib_module_names and not _is_outside_python(place):
+    places = list(spec.submodule_search_locations or ()) or [spec.origin or ""]
+    if top == "rustray" or top in sys.stdlib_module_names and not _is_outside_python(places[0]):
         return {}
-    folder = os.path.dirname(place)
-    return _versions(top, folder, os.stat(folder).st_mtime_ns) if os.path.isdir(folder) else None
+    versions: dict[str, bytes] = {}
+    for folder in map(os.path.dirname, places):  # a namespace package may have installed parts and own parts
+        if not os.path.isdir(folder) or not (found := _versions(top, folder, os.stat(folder).st_mtime_ns)):
+            return None
+        versions |= found
+    return versions
 
 
 def _is_outside_python(place: str) -> bool:

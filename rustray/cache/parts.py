@@ -33,6 +33,8 @@ _IGNORED = GENERATED | {"__doc__", "__static_attributes__"}
 _IMMUTABLE = 1 << 8
 """The flag of compiled classes (Py_TPFLAGS_IMMUTABLETYPE)."""
 _ADDRESS = re.compile(r" at 0x\w+")
+_ROOTS = {"~": {"home", "~"}, "..": {"cwd", "getcwd", "pardir", ".."}}
+"""Folders from which code may build a path, with the names and texts that show this, as in `Path.home() / "data"`."""
 
 
 class _Body:
@@ -71,7 +73,9 @@ class PartHasher(ValueHasher):
             self._titles[title] += 1
             name = title if self._titles[title] == 1 else f"{title}\n{self._titles[title]}"
             self._known[identity] = name, value
-            self._waiting.append((name, value))
+            # Code comes first, because it has the endings that it adds to the texts in variables.
+            is_code = issubclass(type(value), _Body | CodeType | FunctionType | type)
+            self._waiting.insert(0 if is_code else len(self._waiting), (name, value))
         return self._known[identity][0]
 
     def add_plain(self, title: str, value: object) -> None:
@@ -97,7 +101,7 @@ class PartHasher(ValueHasher):
         if kind is _Body:
             value.add()
         elif kind is CodeType:
-            self._add_bytecode(value, "")
+            self._add_bytecode(value, {})
         elif kind is CellType:
             self._write("cell", None)
             with contextlib.suppress(ValueError):  # the variable has no value yet
@@ -107,6 +111,9 @@ class PartHasher(ValueHasher):
 
     def _note_text(self, text: str) -> None:
         super()._note_text(text)
+        self._note_environment(text)
+
+    def _note_environment(self, text: str) -> None:
         if text.isidentifier() and text in os.environ:
             self.add(f"the environment variable {text}", os.environ[text])
 
@@ -133,7 +140,7 @@ class PartHasher(ValueHasher):
         if special is not None:
             return self._add(special)
         self._write(function.__module__, function.__name__, function.__doc__)
-        self._add_bytecode(code, variables.get("__package__") or "")
+        self._add_bytecode(code, variables)
         self._add((function.__defaults__, function.__kwdefaults__, function.__closure__, vars(function)))
         with contextlib.suppress(NameError, AttributeError):  # the name exists only for type checkers
             self._add(inspect.get_annotations(function))
@@ -155,15 +162,27 @@ class PartHasher(ValueHasher):
         members = {name: member.value for name, member in getattr(cls, "_member_map_", {}).items()}
         self._add((type(cls), cls.__bases__, vars(cls).get("__slots__"), state, members))
 
-    def _add_bytecode(self, code: CodeType, package: str) -> None:
+    def _add_bytecode(self, code: CodeType, variables: dict[str, Any]) -> None:
         facts = read_code(code)
         self._write("code", facts.digests[0])
-        self._names |= facts.names
-        for text in facts.texts:
-            self._note_text(text)
-        for name in _imported(facts, package):
+        self._names |= facts.names | facts.words  # words for `getattr`
+        self._note_constants(facts, str(variables.get("__file__", "")))
+        for name in _imported(facts, variables.get("__package__") or ""):
             if self._use_module(name) and name in sys.modules:
                 self._open_modules[id(sys.modules[name])] = vars(sys.modules[name])
+
+    def _note_constants(self, facts: CodeFacts, file: str) -> None:
+        """Note the environment variables and the paths that code names. `file` is the file of the code."""
+        for word in sorted(facts.words):
+            self._note_environment(word)
+        self._paths.add_endings(facts.texts)
+        used, folder = facts.names | facts.words, os.path.dirname(file)
+        roots = [folder, os.path.dirname(folder)] if "__file__" in used else []
+        roots += [root for root, signs in _ROOTS.items() if signs & used]
+        for text in facts.texts:
+            self._note_text(text)
+            for root in roots:
+                self._note_text(os.path.join(root, text))
 
     def _use_module(self, name: str) -> bool:
         """Add the parts for a module and for the modules that it imports. Return whether it is an own module."""
@@ -183,8 +202,8 @@ class PartHasher(ValueHasher):
         self.sources[file] = self._paths.stamp(file)
         facts = self._facts[name] = modules.read_module(name, file)
         self.parts[f"the module {name}"] = facts.digests[0]
-        for text in facts.texts if name not in sys.modules else ():  # its variables are not known here
-            self._note_text(text)
+        if name not in sys.modules:  # its variables are not known here
+            self._note_constants(facts, file)
         for imported in _imported(facts, package):
             self._use_module(imported)
 

@@ -21,7 +21,7 @@ from rustray.model.options import TaskOptions
 from rustray.serialization import Packed
 
 Submit = Callable[[bytes], list[ObjectRef]]
-"""Takes the hash of the code, or b"" if there is none. Returns the refs of the task's value and of its running time."""
+"""Takes the version of the code and its files, or b"". Returns the refs of the task's value and of its running time."""
 
 
 class _Unsaved(NamedTuple):
@@ -41,6 +41,9 @@ class CachedTasks:
         self._saving = threading.Lock()
         self._saver = ThreadPoolExecutor(1, "rustray-cache")
         self._explained: set[bytes] = set()
+        self._stamps: dict[str, bytes] = {}
+        self._edits = 0
+        """How often a file in the input of a task has changed."""
         session.on_leave.append(self._save)
         session.on_end.append(lambda: self._saver.shutdown(wait=False))
 
@@ -60,7 +63,9 @@ class CachedTasks:
         except (Uncacheable, DurableStoreError) as reason:
             _warn(name, reason)
             return submit(b"")[0]
-        unsaved = _Unsaved(cache, key, *submit(cache.digest))
+        self._edits += any(self._stamps.get(path, stamp) != stamp for path, stamp in key.files.items())
+        self._stamps |= key.files
+        unsaved = _Unsaved(cache, key, *submit(b"%s%d" % (cache.digest, self._edits)))
         # The value is settled first, so it is there when its time is.
         self.session.objects.when_ready(unsaved.seconds._entry, lambda: self._on_finished(unsaved))
         return unsaved.value

@@ -35,6 +35,7 @@ _MAX_MISSING = 100
 _WITHOUT_STATE = frozenset({"_thread.lock", "_thread.RLock", "os._Environ"})
 _KNOWN_BY_NAME = frozenset({"ParamSpec", "TypeAliasType", "TypeVar", "TypeVarTuple", "sentinel"})
 _ARROW_TEXTS = frozenset({"pyarrow.lib.LargeStringArray", "pyarrow.lib.StringArray"})
+_POLARS_TEXTS = frozenset({"Categorical", "Enum", "String"})
 
 
 class ValueHasher(ABC):
@@ -94,7 +95,7 @@ class ValueHasher(ABC):
             self._write("marker", self._substitute(reduce_marker(value)[1][0]))
         elif kind.__module__.startswith("pathlib") and isinstance(value, PurePath):
             self._write("path", str(value), kind.__name__)
-            self._note_path(str(value))
+            self._note_file(str(value))
         elif id(value) in self._seen:
             self._write("same", *self._seen[id(value)][1:])
         else:
@@ -131,17 +132,18 @@ class ValueHasher(ABC):
             self._write(name, repr(value))  # their pickles have random identities
         elif name in _ARROW_TEXTS:  # a column of pandas may have paths
             self._add_items(name, value.to_pylist())
+        elif name.startswith("pandas.") and kind.__name__ in ("DatetimeArray", "TimedeltaArray"):
+            # Their pickles change when the user only looks at a row.
+            self._add_items(name, (kind, value.dtype, value.view("i8"), getattr(value, "freq", None)))
         elif name == "numba.core.registry.CPUDispatcher":  # its pickle has a random identity
             signatures = None if value._can_compile else repr(value.signatures)
             self._add_items(name, (kind, value.py_func, value.targetoptions, repr(value.locals), signatures))
         else:
             self._add_reduced(value, kind)
             if issubclass(kind, os.PathLike):
-                self._note_path(os.fsdecode(value))
-            elif issubclass(kind, str):
-                self._note_text("".join(value))
-            elif name == "numpy.ndarray" and value.dtype.kind in "UT":
-                self._add_items("texts", value.ravel().tolist())
+                self._note_file(os.fsdecode(value))
+            for texts in _hidden_texts(value, name):
+                self._add_items("texts", texts)
 
     def _add_reduced(self, value: Any, kind: type) -> None:
         reduced = self._pickler.reducer_override(value)
@@ -176,7 +178,29 @@ class ValueHasher(ABC):
         is_watched = len(self.files) < _MAX_MISSING and len(text) < 256 and LIKE_PATH.fullmatch(text)
         if is_watched and text.strip("/") or self._paths.names_file(text):
             self._note_path(text)
+        for path in self._paths.completions(text):
+            self._note_path(path)
+
+    def _note_file(self, text: str) -> None:
+        """Note a text that is known to be a path."""
+        for path in (text, *self._paths.completions(text)):
+            self._note_path(path)
 
     def _note_path(self, text: str) -> None:
         path = os.path.join(self._paths.folder, os.path.expanduser(text))
         self.files[path] = self._paths.stamp(path)
+
+
+def _hidden_texts(value: Any, name: str) -> list[list[Any]]:
+    """Return the columns of texts that the pickle of a value contains only as bytes. They may have paths."""
+    if isinstance(value, str):
+        return [["".join(value)]]
+    if name.startswith("polars.") and name.endswith((".DataFrame", ".Series")):
+        columns = [value] if name.endswith(".Series") else value.get_columns()
+        return [each.to_list() for each in columns if type(each.dtype).__name__ in _POLARS_TEXTS]
+    if "numpy" in sys.modules and isinstance(value, sys.modules["numpy"].ndarray | sys.modules["numpy"].void):
+        columns = [value[field] for field in value.dtype.names] if value.dtype.names else [value]
+        return [
+            each.ravel().tolist() for each in columns if hasattr(each, "dtype") and each.dtype.kind in "UT"
+        ]
+    return []

@@ -82,11 +82,14 @@ class LimitedCalls:
 
 
 class TimedCalls:
-    """A function with the option `cache`. It returns its value and its running time in seconds."""
+    """A function with the option `cache`. It returns its value and its running time in seconds.
 
-    def __init__(self, function: Callable[..., object]) -> None:
+    A new `version` changes the pickle. So workers load a new copy, which has not kept the old content of a file.
+    """
+
+    def __init__(self, function: Callable[..., object], version: bytes) -> None:
         functools.update_wrapper(self, function, updated=())
-        self._function = function
+        self._function, self._version = function, version
 
     def __call__(self, /, *args: object, **kwargs: object) -> tuple[object, float]:
         start = time.monotonic()

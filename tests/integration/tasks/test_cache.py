@@ -58,6 +58,19 @@ def test_a_variable_that_changes_in_place_reaches_the_task() -> None:
     assert call(names["f"]) == first
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("path", ["args[0]", "PATH"])
+def test_a_worker_does_not_keep_the_old_content_of_a_file(path: str, tmp_path: Path) -> None:
+    names = run(
+        f"import functools\nload = functools.cache(lambda path: path.read_text())\n{DRAW}load({path})"
+    )
+    file = names["PATH"] = tmp_path / "input"
+    for text in "abcdef":  # more calls than workers
+        file.write_text(text)
+        assert call(names["f"], *[file] * (path != "PATH"))[1] == text
+        cached_tasks(current())._save()
+
+
 def test_an_error_is_not_saved() -> None:
     f = run("def fail(): raise KeyError(os.urandom(8))\n" + DRAW + "fail()")["f"]
     errors = set()

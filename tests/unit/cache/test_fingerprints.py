@@ -121,6 +121,61 @@ edit("file in the code", "the path n.txt", "f = lambda x: open('n.txt').read()",
 edit("folder in the code", "the path d/", "f = lambda x: open(f'd/{x}').read()", d_IN_n_txt="«1|2»")
 edit("pattern", "the path d/*.txt", "import glob\nf = lambda x: glob.glob('d/*.txt')", d_IN_n_txt="«1|2»")
 edit("file among many texts", "the path n", "p = [*map(str, range(1100)), 'n']\nf = lambda x: p", n="«1|2»")
+edit(
+    "environment by key",
+    "the environment variable MODE",
+    "import os\nos.environ['MODE'] = '«a|b»'\nf = lambda x: os.environ['MODE']",
+)
+edit("file as a key", "the path n.txt", "f = lambda x: {'n.txt': 1, 'm.txt': x}", n_txt="«1|2»")
+for built in (
+    "f'd/run{x}.txt'",
+    "'d/run' + str(x) + '.txt'",
+    "'d/run{}.txt'.format(x)",
+    "'d/%s.txt' % x",
+    "'d/run?.txt'",
+    "'d/run[0-9].txt'",
+):
+    edit(built, "the path d/run1.txt", f"f = lambda x: {built}", d_IN_run1_txt="«1|2»")
+for built in ("f'run{x:d}.txt'", "'run{}.txt'.format(x)", "'run*'"):
+    edit(built, "the path run1.txt", f"f = lambda x: {built}", run1_txt="«1|2»")
+edit("numbered folder", "the path d_1", "f = lambda x: f'd_{x}/n.txt'", d_1_IN_n_txt="«1|2»")
+edit(
+    "stem in a variable",
+    "the path n.txt",
+    "A = 'n'\ng = lambda s: s + '.txt'\nf = lambda x: g(A)",
+    n_txt="«1|2»",
+)
+edit("stem as input", "", "f = lambda x: f'{x}.txt'\nx = 'n'", n_txt="«1|2»")
+edit("stem of a path as input", "", F + "x = 'd/n'", d_IN_n_txt="«1|2»")
+edit(
+    "file beside the input",
+    "",
+    "import pathlib\nf = lambda x: x.with_suffix('.hdr')\nx = pathlib.Path('n.img')",
+    n_img="",
+    n_hdr="«1|2»",
+)
+edit(
+    "file beside a module",
+    "the path p/n.txt",
+    "from p.m import f",
+    p_IN_m_py="from pathlib import Path\nf = lambda x: Path(__file__).parent / 'n.txt'",
+    p_IN_n_txt="«1|2»",
+)
+edit(
+    "parent folder",
+    "the path ../n.txt",
+    "import os\nf = lambda x: os.path.join('..', 'n.txt')",
+    **{"../n_txt": "«1|2»"},
+)
+edit(
+    "home",
+    "the path h/n.txt",
+    "from pathlib import Path\nf = lambda x: Path.home() / 'n.txt'",
+    h_IN_n_txt="«1|2»",
+)
+edit("log of SQLite", "", F + "x = 'n.db'", n_db="", **{"n.db-wal": "«1|2»"})
+edit("record array", "", F + "import numpy\nx = numpy.rec.array([('n.txt', 1)])", n_txt="«1|2»")
+edit("record", "", F + "import numpy\nx = numpy.array([('n.txt', 1)], 'U9,i4')[0]", n_txt="«1|2»")
 edit("input", "", F + "x = «1|2»")
 edit("type of the input", "", F + "x = «1|True»")
 edit("nesting of the input", "", F + "x = «[[1], 2]|[[1, 2]]»")
@@ -146,6 +201,7 @@ def version(text: str, which: int) -> str:
 def test_an_edit_gives_no_stale_hit(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     part, program, files = EDITS[name]
     monkeypatch.setenv("MODE", "")
+    monkeypatch.setenv("HOME", os.path.abspath("h"))
     monkeypatch.setattr(modules, "STARTED", float("inf"))  # each version stands for a new process
     with decimal.localcontext():
         write({path: version(text, 1) for path, text in files.items()})
@@ -192,6 +248,18 @@ def test_versions_of_used_packages_and_of_their_requirements(
         ]
 
 
+def test_an_own_part_of_an_installed_namespace_package(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.syspath_prepend(Path("site").absolute())
+    monkeypatch.setattr(modules, "STARTED", float("inf"))
+    install("core", "1")
+    write({"site/lab/core.py": "", "site/core-1.dist-info/RECORD": "lab/core.py,,"})
+    digests = set()
+    for number in (1, 2):
+        write({"lab/tools.py": f"N = {number}"})
+        digests.add(describe("def f(x):\n import lab.tools")[1].digest)
+    assert len(digests) == 2
+
+
 def test_only_the_edited_part_is_named() -> None:
     program = "def load(): return «1|2»\ndef clean(): return load()\ndef f(x): return clean()"
     fingerprint, key = describe(version(program, 1))
@@ -218,6 +286,50 @@ def test_keys_and_columns_are_not_folders() -> None:
     before = describe(program)[1].digest
     write({"data/new.txt": ""})
     assert describe(program)[1].digest == before
+
+
+def test_files_that_the_code_cannot_build_change_nothing() -> None:
+    write({"d/run1.csv": ""})
+    program = "f = lambda x: (open(f'{x}.csv', 'r'), f'fit_{x}', 'table')\nx = 'd/run1'"
+    before = describe(program)[1].digest
+    write(dict.fromkeys(["d/run10.csv", "d/run2.csv", "results.csv", "table.png", "fit_all.ipynb"], ""))
+    assert describe(program)[1].digest == before
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("value", ["DataFrame({'a': ['n.txt'], 'b': [1]})", "Series(['n.txt'])"])
+def test_paths_in_polars(value: str) -> None:
+    pytest.importorskip("polars")
+    digests = set()
+    for text in "12":
+        write({"n.txt": text})
+        digests.add(describe(F + f"import polars\nx = polars.{value}")[1].digest)
+    assert len(digests) == 2
+
+
+@pytest.mark.slow
+def test_dates_in_a_table_count_but_a_look_at_them_does_not() -> None:
+    def digest(dates: str, look: str = "") -> bytes:
+        return describe(F + f"import pandas as p\nx = p.DataFrame({{'a': 1, 'b': p.{dates}}})\n{look}")[
+            1
+        ].digest
+
+    assert digest("to_datetime(['2020'])") == digest("to_datetime(['2020'])", "x.loc[0], x.values")
+    others = ("(['2020'])", "(['2021'])", "(['2020'], utc=True)", "(['2020'], utc=True).tz_convert('CET')")
+    assert len({digest("to_datetime" + dates) for dates in others}) == len(others)
+
+
+def test_a_link_to_another_file_with_the_same_size_and_times(monkeypatch: pytest.MonkeyPatch) -> None:
+    write({"a": "1", "b": "2"})
+    stat, times = os.stat, {"st_mtime_ns": 1, "st_ctime_ns": 1}
+    stamps = set()
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "stat", lambda path: os.stat_result(stat(path), times))
+        for target in "ab":
+            os.symlink(target, "latest")
+            stamps.add(paths.Paths().stamp("latest"))
+            os.remove("latest")
+    assert len(stamps) == 2
 
 
 def test_a_new_input_file_leaves_the_keys_of_the_others() -> None:
