@@ -110,7 +110,7 @@ def _add_surroundings(hasher: PartHasher, options: TaskOptions) -> None:
         env, copied_at = session.info["engine_env"]
         hasher.add("the runtime_env of init()\nengine", dict(env))
         for path in filter(None, (env.get("working_dir"), *env.get("py_modules", ()))):
-            if (paths := Paths()).stamp(path) and paths.newest > copied_at:
+            if (paths := Paths()).stamp(path) and paths.changed.get(path, 0.0) > copied_at:
                 raise Uncacheable(f"{path} has changed since init() sent it to the cluster")
     job = session and session.info.get("runtime_env") or {}
     # The name of a copied folder is a hash of its content. Its parent is new in each session.

@@ -34,7 +34,7 @@ _INSIDE_WORD = re.compile(r"[^\W\d_]{2}|\d\d")
 class Paths:
     """Looks at paths. It looks at each path only once, so use a new object for each batch.
 
-    `newest` is the time of the last change of any file that it has seen. `endings` are the extensions that the code
+    `changed` has the time of the last change of the files of each stamp. `endings` are the extensions that the code
     may add to a text.
     """
 
@@ -43,7 +43,7 @@ class Paths:
         self.endings = endings
         self._listings: dict[str, list[str]] = {}
         self._stamps: dict[str, bytes] = {}
-        self.newest = 0.0
+        self.changed: dict[str, float] = {}
         self._texts = 0
         self._names: set[str] | None = None
         self._settled = 0.0
@@ -128,7 +128,7 @@ class Paths:
                     # file, or a renamed folder: files that were written within one tick have the same times.
                     facts = status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino
                     digest.update(b"%d %d %d %d\0" % facts)
-                    self.newest = max(self.newest, status.st_ctime)
+                    self.changed[path] = max(self.changed.get(path, 0.0), status.st_ctime)
                     tick = FINE_TICK_S if status.st_ctime_ns % 10**9 else COARSE_TICK_S
                     self._settled = max(self._settled, min(status.st_ctime, time.time()) + tick)
                 elif name == path != os.devnull:

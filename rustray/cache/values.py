@@ -7,6 +7,7 @@ exactly the state that a task receives. Subclasses decide what to do with code.
 
 from __future__ import annotations
 
+import contextlib
 import marshal
 import os
 import pickle
@@ -189,6 +190,20 @@ class ValueHasher(ABC):
     def _note_path(self, text: str) -> None:
         path = os.path.join(self._paths.folder, os.path.expanduser(text))
         self.files[path] = self._paths.stamp(path)
+
+
+class FileTimes(ValueHasher):
+    """Finds the files in values, and ignores their code."""
+
+    def last_change(self, value: object) -> float:
+        """Return the time of the last change of a file that the value names, or 0."""
+        self.files, self._seen = {}, {}
+        with contextlib.suppress(Uncacheable):  # such as a ref, which names no file
+            self.digest("the input", value)
+        return max((self._paths.changed.get(path, 0.0) for path in self.files), default=0.0)
+
+    def _add_code(self, value: FunctionType | type | ModuleType) -> None:
+        pass
 
 
 def _hidden_texts(value: Any, name: str) -> list[list[Any]]:

@@ -56,8 +56,8 @@ def known_piece(origin: Origin, known: dict[int, tuple[object, float]]) -> list[
 # The last run is found by the name of its function or cell, because its code may have changed. Elements are found by
 # their inputs, so the list of inputs may have changed too.
 
-Earlier = dict[object, tuple[Any, float]]
-"""The value and the seconds of each finished element, by its key from `InputKeys`."""
+Earlier = dict[object, tuple[Any, float, float]]
+"""The value, the seconds and the end of the run of each finished element, by its key from `InputKeys`."""
 MAX_RUNS = 20
 
 _runs: dict[str, Earlier] = {}

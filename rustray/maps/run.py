@@ -15,7 +15,9 @@ from typing import Protocol
 from rustray.api.functions import changed_surroundings
 from rustray.cache import Uncacheable
 from rustray.cache.fingerprints import Fingerprint
+from rustray.cache.paths import FINE_TICK_S, Paths
 from rustray.cache.results import Key
+from rustray.cache.values import FileTimes
 from rustray.client.cancellation import Stopped
 from rustray.client.functions import LimitedCalls
 from rustray.client.records import Task
@@ -269,10 +271,11 @@ class MapRun(Follower):
         if self._fingerprint is None and not self._earlier:
             return Chunk(read.labels, [], indices, read.items, (), read.is_plain)
         keys, cached = self._from_cache(indices, read)
-        earlier = {}
-        for index, identity in zip(indices, read.identities, strict=True) if self._earlier else ():
+        earlier, files = {}, FileTimes(Paths())
+        elements = zip(indices, read.identities, read.values, strict=True)
+        for index, identity, value in elements if self._earlier else ():
             found = self._earlier.get(self._input_keys.next(identity))
-            if found is not None and index not in cached:
+            if found is not None and index not in cached and files.last_change(value) <= found[2]:
                 earlier[index] = encode(found[0], f"the earlier value of element {index}"), found[1]
         known = reuse.known_piece(Origin.CACHE, cached) + reuse.known_piece(Origin.EARLIER, earlier)
         rest = [at for at, index in enumerate(indices) if index not in cached and index not in earlier]
@@ -328,12 +331,13 @@ class MapRun(Follower):
             super()._end()
 
     def _remember(self) -> None:
-        state, keys = self.state, reuse.InputKeys()
+        state, keys, now = self.state, reuse.InputKeys(), time.time()
+        time.sleep(FINE_TICK_S)  # the clock of files may be behind, and their next change must be after `now`
         identities = (identity for chunk in self._identities for identity in chunk)
         runs = zip(map(keys.next, identities), state.values, state.seconds, strict=False)
         # A run that was stopped may not have reached all values that it could resume.
         earlier = self._earlier | {
-            key: (value, seconds) for key, value, seconds in runs if value is not MISSING
+            key: (value, seconds, now) for key, value, seconds in runs if value is not MISSING
         }
         state.notes |= dict.fromkeys(reuse.remember(self._identity, earlier))
         where, option = "The attribute `results` of this error has", "resume=True"

@@ -93,6 +93,20 @@ def test_failures_name_their_inputs_and_can_be_resumed(tmp_path: Path) -> None:
     assert rustray.map(lambda path: "newer", files[:1], resume=True, name="fit") == ["newer"]
 
 
+@pytest.mark.parametrize("kind", [str, Path])
+def test_resume_computes_an_element_again_if_its_file_has_changed(kind: type, tmp_path: Path) -> None:
+    same, edited, missing = files = [tmp_path / name for name in "abc"]
+    same.write_text("a")
+    edited.write_text("b")
+    inputs = list(map(kind, files))
+    with pytest.raises(rustray.MapError):
+        rustray.map(lambda path: Path(path).read_text(), inputs, name="read")
+    edited.write_text("x")
+    missing.write_text("c")
+    fixed = rustray.map(lambda path: Path(path).read_text().upper(), inputs, resume=True, name="read")
+    assert fixed == ["a", "X", "C"]
+
+
 def test_a_map_stops_early_unless_it_keeps_errors(tmp_path: Path) -> None:
     def broken(x: int) -> None:
         tick(tmp_path / "runs")
