@@ -10,9 +10,10 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum
 from time import monotonic
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 from rustray import serialization
+from rustray.errors import TaskTimeoutError
 from rustray.metrics.functions import Owned
 from rustray.metrics.histogram import Histogram
 from rustray.model.ids import NO_NODE, ClientNumber, NodeNumber
@@ -32,8 +33,7 @@ from rustray.wire.messages.tasks import (
     Value,
 )
 
-if TYPE_CHECKING:
-    from rustray.worker.time_limits import Clock
+T = TypeVar("T")
 
 PENDING, VALUE, BLOCK, ERROR = 0, 1, 2, ERROR_STATUS
 """The states of an `Entry`. Messages contain them as numbers."""
@@ -444,13 +444,25 @@ class OutputChannel(Protocol):
     def flush(self) -> None: ...
 
 
+class TaskClock(Protocol):
+    """The part of `worker.time_limits.Clock` that code inside a task uses."""
+
+    error: TaskTimeoutError | None
+
+    @property
+    def frames(self) -> Sequence[object] | None: ...
+    def stop(self) -> None: ...
+    def run(self, function: Callable[..., T], *args: object) -> T: ...
+    def run_element(self, index: int, function: Callable[..., T], *args: object) -> T: ...
+
+
 class Running(Struct, eq=False):
     """A task that this process runs, and the channel to its submitter."""
 
     channel: OutputChannel
     number: int
     name: str
-    clock: Clock | None = None  # only with a time limit, or in a batch of elements
+    clock: TaskClock | None = None  # only with a time limit, or in a batch of elements
 
 
 class OwnActor(NamedTuple):
@@ -471,7 +483,7 @@ class WorkerHooks:
     """Returns the task that was interrupted last, because it was cancelled, or None."""
     function_name: Callable[[], str | None] = lambda: None
     """Returns the module and the name of the running function, such as "module.Class.method"."""
-    clock: Callable[[Running], Clock] | None = None
+    clock: Callable[[Running], TaskClock] | None = None
     """Returns the clock of a running task, for `Clock.run_element`."""
     lend: Callable[[], AbstractContextManager[None]] | None = None
     """Lends the worker's slot to other tasks while the running task waits."""

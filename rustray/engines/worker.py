@@ -5,7 +5,6 @@ from __future__ import annotations
 import builtins
 import itertools
 import os
-import tempfile
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -23,7 +22,7 @@ from rustray.engines.channel import EngineChannel
 from rustray.engines.records import Native, Promised, Request, Status, Timed
 from rustray.errors import ActorDiedError, error_packing
 from rustray.serialization.hooks import opened_files
-from rustray.system.processes import has_proc
+from rustray.system.processes import create_process_file
 from rustray.wire.clock_file import ClockFile
 from rustray.wire.messages.client_node import ActorConstructed, ActorFailed
 from rustray.wire.messages.queries import ReadLine
@@ -143,11 +142,7 @@ class EngineWorker:
 
 
 def _open_clock_file() -> ClockFile:
-    fd, path = tempfile.mkstemp(prefix="rustray-clock-")
-    if has_proc():  # the file then ends with this process
-        os.unlink(path)
-        path = f"/proc/{os.getpid()}/fd/{fd}"
-    return ClockFile(fd, path)
+    return ClockFile(*create_process_file("rustray-clock-"))
 
 
 class _NoLog:

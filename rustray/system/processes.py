@@ -40,6 +40,20 @@ def has_proc() -> bool:
     return True
 
 
+def create_process_file(prefix: str) -> tuple[int, str]:
+    """Create a private temporary file. Return its descriptor, and a path for other processes of this user.
+
+    On Linux, the file ends with this process.
+    """
+    import tempfile
+
+    fd, path = tempfile.mkstemp(prefix=prefix)
+    if has_proc():
+        os.unlink(path)
+        path = f"/proc/{os.getpid()}/fd/{fd}"
+    return fd, path
+
+
 @functools.cache
 def this_place() -> Place:
     """Return the place of this process."""

@@ -56,7 +56,8 @@ class Clocks:
 
     def of(self, task: Running, timeout: float = 0.0) -> Clock:
         """Return the clock of a task that runs in this thread. A `timeout` of 0 means no limit."""
-        task.clock = task.clock or Clock(self, task, timeout or math.inf)
+        if not isinstance(task.clock, Clock):
+            task.clock = Clock(self, task, timeout or math.inf)
         return task.clock
 
     def tick(self) -> None:
