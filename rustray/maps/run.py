@@ -137,8 +137,9 @@ class Follower:
         state = self.state
         if state.report.status is Status.RUNNING:
             state.report = dataclasses.replace(state.report, status=Status.STOPPED, batches=0)
-        state.end()
-        self._card.update()
+        with state.changed:  # the last line appears before a waiting thread continues
+            state.end()
+            self._card.update()
 
 
 class MapRun(Follower):
