@@ -134,6 +134,8 @@ class BatchRunner:
             is_unused = is_new and index == indices[0]
             own = SharedCopy(self.shared, self.build) if is_fresh and not is_unused else copy
             value = decode(item)
+            if value is not item:  # methods that arrive with an input have their own copies of the variables
+                own.restore_classes()
             for _generator, prepare in own.streams:
                 prepare(index)
             if seed_globals is not None:

@@ -49,6 +49,8 @@ def place_of(frames: Sequence[tuple[str, object, str]]) -> str:
     """Return the innermost line of the user's code, such as "solver.py:88 in step()". The outermost frame is first."""
     frames = [frame for frame in frames if not is_rustray_file(frame[0])]
     own = [frame for frame in frames if "-packages" not in frame[0] and not is_standard_file(frame[0])]
+    # Cython's frames have no full path. Generated code, such as the methods of a dataclass, has no file.
+    own = [frame for frame in own if not frame[0].endswith((".pyx", ".pxi", ".pxd", "<string>"))] or own
     if not own:
         return ""
     file, line, function = own[-1]

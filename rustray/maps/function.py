@@ -13,6 +13,7 @@ from rustray.client.session import auto_init
 from rustray.errors import OptionError
 from rustray.integrations.ipykernel import kernel_shell
 from rustray.maps.batch import FunctionCaller
+from rustray.maps.identities import variant_of
 from rustray.maps.inputs import arguments_of
 from rustray.maps.records import Layout
 from rustray.maps.results import MapResults
@@ -93,6 +94,7 @@ def map(
         lambda: pickled(session, {FUNCTION: function}, f"function {name}", shared=True),
         functools.partial(FunctionCaller, spreads),
         code_hash(function),
+        variant="" if task_options.name else variant_of(function),
     )
     layout = Layout(name, inputs.total, names, keeps_errors=errors == "keep")
     run = MapRun(

@@ -12,8 +12,9 @@ from rustray.client.records import INLINE_LIMIT
 from rustray.client.session import Session
 from rustray.errors import OptionError
 from rustray.maps.failures import label
-from rustray.maps.records import Item, Point, are_plain, encode
-from rustray.maps.reuse import identity_of
+from rustray.maps.identities import identity_of
+from rustray.maps.records import Item, Point, are_plain, decode, encode
+from rustray.maps.streams import Repeats
 from rustray.model.option_checks import type_text
 from rustray.serialization import Packed
 
@@ -54,7 +55,7 @@ class Read(NamedTuple):
     ----------
     values: the inputs. shown: what the results have for them, which may be their keys or descriptions.
     items, labels: `values` and `shown`, encoded. `labels` are only for a new kernel.
-    identities: see `reuse.identity_of`. size: the bytes of the items.
+    identities: see `identity_of`. size: the bytes of the items.
     """
 
     values: Sequence[object]
@@ -73,6 +74,7 @@ class Inputs:
     ----------
     total: their number, or None for an iterator. shown: what the results have for all of them, if `total` is known.
     count: how many were read. is_exhausted: whether these are all.
+    repeats: finds a random generator that is in several inputs.
     """
 
     def __init__(self, iterable: Iterable[Any], has_keys: bool = False) -> None:
@@ -88,6 +90,7 @@ class Inputs:
             self._iterator = iter(iterable)
         self.total = len(self._values) if self._iterator is None else None
         self.count = 0
+        self.repeats = Repeats()
         self.is_exhausted = self.total == 0
 
     def read(self, session: Session, count: int, name: str) -> Read:
@@ -116,23 +119,34 @@ class Inputs:
         size, is_plain, deadline = 0, True, time.monotonic() + READ_S
         for index, (shown, value) in enumerate(pairs, self.count):
             what = f"element {index} of {name}"
-            item = identity = value if type(value) is ObjectRef else encode(value, what)
+            item = value if type(value) is ObjectRef else self.repeats.check(encode, value, what)
+            identity = identity_of(value, item)
             is_plain &= item is value and type(value) is not ObjectRef
             if type(item) is Item:
-                identity, size = identity_of(item), size + item.size
-                if self._iterator is not None and item.size > KEPT_BYTES and not self.has_keys:
-                    shown = label(value)
+                size += item.size
+                if self._iterator is not None and not self.has_keys:
+                    shown = label(value) if item.size > KEPT_BYTES else _kept(value, item)
                 if item.size >= INLINE_LIMIT:
                     item = session.writer.put_pickled(Packed(item.pickle, item.buffers, item.refs))
             if self.has_keys:
-                identity = identity_of(encode(shown, what)), identity
-            rows.append((value, shown, item, item if shown is value else encode(shown, what), identity))
+                identity = identity_of(shown, encode(shown, what)), identity
+            is_described = self.has_keys or type(shown) is str and shown is not value
+            rows.append((value, shown, item, encode(shown, what) if is_described else item, identity))
             if size > CHUNK_BYTES or time.monotonic() > deadline:
                 break
         values, shown_values, items, labels, identities = [list(one) for one in zip(*rows, strict=True)] or [
             []
         ] * 5
         return Read(values, shown_values, items, labels, identities, is_plain, size)
+
+
+def _kept(value: object, item: Item) -> object:
+    """Return an input for the results. An iterator may change a dict or an array, and yield it again."""
+    try:
+        hash(value)
+    except TypeError:
+        return decode(item)
+    return value
 
 
 class Arguments(NamedTuple):
@@ -174,7 +188,9 @@ def arguments_of(iterables: Sequence[Any], parameters: Sequence[str]) -> Argumen
 
 def _split_keys(row: tuple[Any, ...], places: list[int]) -> tuple[object, tuple[object, ...]]:
     key = row[places[0]][0]
-    if any(row[at][0] != key for at in places[1:]):
+    if any(
+        row[at][0] != key and repr(row[at][0]) != repr(key) for at in places[1:]
+    ):  # NaN is not equal to NaN
         raise OptionError(
             "map() got dicts or groups with different keys. Give them the same keys in the same order."
         )

@@ -63,16 +63,6 @@ MAX_RUNS = 20
 _runs: dict[str, Earlier] = {}
 
 
-def identity_of(item: object) -> object:
-    """Return a small value that identifies an encoded input."""
-    if type(item) is not Item:
-        return item
-    digest = hashlib.sha1(item.pickle, usedforsecurity=False)
-    for buffer in item.buffers:
-        digest.update(buffer)
-    return digest.digest()
-
-
 class InputKeys:
     """Gives each input a key, in their order. Equal inputs get different keys, and so do 1 and 1.0."""
 

@@ -31,7 +31,7 @@ from rustray.maps.batch import BatchRunner
 from rustray.maps.card import MapBar, MapCard
 from rustray.maps.inputs import MAX_CHUNK, Inputs, Read
 from rustray.maps.job import MapJob
-from rustray.maps.records import Chunk, Item, Layout, MapRequest, Origin, Report, Status, encode
+from rustray.maps.records import Chunk, Item, Layout, MapRequest, Origin, Report, Status, decode, encode
 from rustray.maps.results import MapResults
 from rustray.maps.sent_variables import Sent
 from rustray.maps.shared import Build
@@ -45,6 +45,15 @@ AHEAD_BYTES = 256 << 20
 """How far an iterator is read ahead, unless workers would have nothing to do."""
 CACHED_CHUNK = 2000
 """Looking for this many inputs in the cache takes about 50 ms."""
+NO_RUN = "There is no failed or stopped run to resume."
+NO_RUN_OF_VARIANT = (
+    f"{NO_RUN} Another lambda, or a function with other bound values, counts as another map, unless both runs have the "
+    "same option `name`."
+)
+SAME_NUMBERS = (
+    "Several inputs, or the methods of their class, use the same random generator. So elements may draw the same "
+    "numbers. Use the generator in the mapped function, or give each input its own one, such as rng.spawn(n)."
+)
 
 
 class Owner(Protocol):
@@ -74,6 +83,7 @@ class Work:
     code, values: the arguments of `Fingerprint`.
     pickle: pickles the shared variables, for `build`.
     content: the key of its run times. settings: the settings of libraries for a cell.
+    variant: separates functions with the same identity for `resume`.
     """
 
     identity: str
@@ -83,6 +93,7 @@ class Work:
     build: Build
     content: bytes | None
     settings: Mapping[str, Settings] = field(default_factory=dict)
+    variant: str = ""
 
 
 class Follower:
@@ -163,7 +174,7 @@ class MapRun(Follower):
     ) -> None:
         self._session, self._identity, self._block = (
             session,
-            " ".join((work.identity, *layout.outputs[1:])),
+            " ".join((work.identity, *layout.outputs[1:], work.variant)).rstrip(),
             block,
         )
         self._inputs: Inputs | None = inputs
@@ -177,10 +188,10 @@ class MapRun(Follower):
         self._keys: dict[int, Key | None] = {}
         self._earlier, self._input_keys = reuse.recall(self._identity) if resume else {}, reuse.InputKeys()
         if resume and not self._earlier:
-            state.notes["There is no failed or stopped run to resume."] = None
+            state.notes[NO_RUN_OF_VARIANT if work.variant else NO_RUN] = None
         changes = session.code.module_changes()  # before the variables are pickled
         self._fingerprint = self._open_cache(work, options, seed) if options.cache else None
-        self._splitter = Splitter()
+        self._splitter = Splitter(is_open=inputs.total is None and not block)
         with self._splitter.active():
             shared = work.pickle()
         self._splitter.advance(inputs.total or 0)
@@ -253,12 +264,18 @@ class MapRun(Follower):
             if count <= 0:
                 return False
         first, read = inputs.count, inputs.read(self._session, count, state.layout.name)
+        if inputs.repeats.found:
+            state.notes[SAME_NUMBERS] = None
         if inputs.total is None:
             state.add_inputs(read.shown)
             self._input_bytes = read.size / max(1, len(read.values))
             if not inputs.has_keys:
                 pairs = enumerate(zip(read.values, read.shown, strict=True), first)
-                self._large |= {index: value for index, (value, shown) in pairs if shown is not value}
+                self._large |= {
+                    index: value
+                    for index, (value, shown) in pairs
+                    if type(shown) is str and shown is not value
+                }
         self._identities.append(read.identities)
         self._owner.add(self._chunk(range(first, inputs.count), read))
         return True
@@ -291,7 +308,12 @@ class MapRun(Follower):
         if self._fingerprint is None:
             return [None] * len(indices), {}
         keys: dict[int, Key] = {}
-        for index, key in zip(indices, self._fingerprint.keys(read.values), strict=True):
+        values = read.values
+        if self.state.layout.total is None:  # the iterator may have changed an object since it has yielded it
+            values = [
+                one if one is item else decode(item) for one, item in zip(values, read.items, strict=True)
+            ]
+        for index, key in zip(indices, self._fingerprint.keys(values), strict=True):
             if isinstance(key, Uncacheable):
                 self.state.notes[f"Not saved in the cache: {key}."] = None
             else:

@@ -39,6 +39,7 @@ class SharedCopy:
         self.call = build(self._variables)
         self.load_s, self.check_s = time.thread_time() - began, 0.0
         self._digests: dict[str, bytes] = {}
+        self._methods: dict[type, list[object]] = {}
 
     def restore_classes(self) -> None:
         """Other tasks may have brought other versions of the program's classes to this worker."""
@@ -57,7 +58,7 @@ class SharedCopy:
 
     def _digest(self) -> dict[str, bytes]:
         began, digests = time.thread_time(), {}
-        pickler = _Pickler({id(generator) for generator, _prepare in self.streams})
+        pickler = _Pickler({id(generator) for generator, _prepare in self.streams}, self._methods)
         # Code comes last, because it refers to the data. A change should be reported under the name of the data.
         for name, value in sorted(self._named(), key=lambda item: isinstance(item[1], FunctionType | type)):
             digests[name] = pickler.digest(value)
@@ -90,11 +91,14 @@ def _captured(function: object) -> Iterator[tuple[str, object]]:
 
 
 class _Pickler(DigestPickler):
-    """Hashes values one after another. It visits each object once, and ignores the states of the `generators`."""
+    """Hashes values one after another. It visits each object once, and ignores the states of the `generators`.
 
-    def __init__(self, generators: set[int]) -> None:
+    `methods` keeps the first methods of each class, because an instance among the inputs can replace them with copies.
+    """
+
+    def __init__(self, generators: set[int], methods: dict[type, list[object]]) -> None:
         super().__init__(self)
-        self._generators = generators
+        self._generators, self._methods = generators, methods
 
     def update(self, data: bytes | memoryview, /) -> None:
         self._hash.update(data)
@@ -114,5 +118,6 @@ class _Pickler(DigestPickler):
         if issubclass(type(value), type) and classes.travels_by_value(value):
             # Its methods lead to the global variables that they use.
             kinds = FunctionType, classmethod, staticmethod, property
-            return list, (), None, iter([part for part in vars(value).values() if isinstance(part, kinds)])
+            methods: list[object] = [part for part in vars(value).values() if isinstance(part, kinds)]
+            return list, (), None, iter(self._methods.setdefault(value, methods))
         return super().reducer_override(value)

@@ -21,9 +21,13 @@ _arrived: ContextVar[list[Stream]] = ContextVar("streams")
 
 
 class Splitter:
-    """Finds the generators in the variables of one map. They move on, so the next map gets other numbers."""
+    """Finds the generators in the variables of one map. They move on, so the next map gets other numbers.
 
-    def __init__(self) -> None:
+    With `is_open`, the next map may start before the length of this map is known. Then one child is split instead.
+    """
+
+    def __init__(self, is_open: bool) -> None:
+        self._is_open = is_open
         self._found: dict[int, tuple[object, object]] = {}
         self._sequences: list[Any] = []
 
@@ -58,11 +62,34 @@ class Splitter:
                 sequence = bits.seed_seq
                 if type(sequence).__name__ != "SeedSequence":  # it has a seed in the old style
                     sequence = sys.modules["numpy.random"].SeedSequence(int.from_bytes(generator.bytes(16)))
+                sequence = sequence.spawn(1)[0] if self._is_open else sequence
                 self._sequences.append(sequence)
                 return _numpy, (type(bits), sequence.state)
             case "torch", "Generator":
                 seed = sys.modules["torch"].randint(2**62, (), generator=generator, device=generator.device)
                 return _torch, (int(seed), str(generator.device))
+        return NotImplemented
+
+
+class Repeats:
+    """Finds a generator that is in the pickles of two consecutive inputs. Their elements get equal copies of it."""
+
+    def __init__(self) -> None:
+        self.found = False
+        self._present: dict[int, object] = {}
+
+    def check(self, encode: Callable[[object, str], object], value: object, name: str) -> object:
+        """Return `encode(value, name)`."""
+        previous, self._present = self._present, {}
+        token = reduce_own.set(self._see)
+        try:
+            return encode(value, name)
+        finally:
+            reduce_own.reset(token)
+            self.found = self.found or not previous.keys().isdisjoint(self._present)
+
+    def _see(self, generator: object) -> object:
+        self._present[id(generator)] = generator
         return NotImplemented
 
 

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rustray.client.session import Session
+from rustray.errors import OptionError
 from rustray.maps.inputs import Inputs
 from rustray.maps.records import Layout
 from rustray.maps.results import MapResults
@@ -19,7 +20,7 @@ from rustray.maps.sent_variables import PickledValue, Sent, begin_cell
 from rustray.model import option_checks as check
 from rustray.model.options import TaskOptions
 from rustray.notebook.cell_run import named_cells
-from rustray.notebook.cell_source import CellCode
+from rustray.notebook.cell_source import CellCode, read_cell
 from rustray.notebook.cell_task import content_hash
 from rustray.notebook.map_owner import start_in_server
 from rustray.notebook.worker_cell import MappedCell, cell_tree
@@ -116,6 +117,16 @@ class _Unshown(MapResults[Any]):
         pass
 
 
+def _check_independent(loops: list[MapClause]) -> None:
+    """A later loop would read the notebook's variable, and not the variable of an earlier loop."""
+    for outer, inner in itertools.combinations(loops, 2):
+        if used := [name for name in read_cell(inner.iterable, "--map").reads if name in outer.names]:
+            raise OptionError(
+                f"%%remote: a second --map cannot use `{used[0]}` of an earlier --map. Make a list of all pairs, and "
+                f"write --map '{outer.target}, {inner.target} in pairs'."
+            )
+
+
 def run_map(
     shell: InteractiveShell, session: Session, cell: MappedSource, given: Mapping[str, Any]
 ) -> object:
@@ -127,6 +138,7 @@ def run_map(
     if seed is not None:
         check.count(least=0)("--seed", seed)
     task_options = TaskOptions.build(options)
+    _check_independent(loops)
     iterables: list[Iterable[object]] = [shell.ev(loop.iterable) for loop in loops]
     inputs = Inputs(iterables[0] if len(loops) == 1 else list(itertools.product(*iterables)))
     target = ", ".join(loop.target for loop in loops)
