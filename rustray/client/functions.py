@@ -87,7 +87,7 @@ class TimedCalls:
     A new `version` changes the pickle. So workers load a new copy, which has not kept the old content of a file.
     """
 
-    def __init__(self, function: Callable[..., object], version: bytes) -> None:
+    def __init__(self, function: Callable[..., object], version: bytes | None) -> None:
         functools.update_wrapper(self, function, updated=())
         self._function, self._version = function, version
 

@@ -95,6 +95,7 @@ def map(
         functools.partial(FunctionCaller, spreads),
         code_hash(function),
         variant="" if task_options.name else variant_of(function),
+        arguments=len(iterables),
     )
     layout = Layout(name, inputs.total, names, keeps_errors=errors == "keep")
     run = MapRun(

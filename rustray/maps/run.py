@@ -84,6 +84,7 @@ class Work:
     pickle: pickles the shared variables, for `build`.
     content: the key of its run times. settings: the settings of libraries for a cell.
     variant: separates functions with the same identity for `resume`.
+    arguments: the number of iterables. For `resume`, the pair (1, 2) is another input than the arguments 1 and 2.
     """
 
     identity: str
@@ -94,6 +95,7 @@ class Work:
     content: bytes | None
     settings: Mapping[str, Settings] = field(default_factory=dict)
     variant: str = ""
+    arguments: int = 1
 
 
 class Follower:
@@ -174,7 +176,8 @@ class MapRun(Follower):
     ) -> None:
         self._session, self._identity, self._block = (
             session,
-            " ".join((work.identity, *layout.outputs[1:], work.variant)).rstrip(),
+            " ".join((work.identity, *layout.outputs[1:], work.variant)).rstrip()
+            + (f" with {work.arguments} arguments" if work.arguments > 1 else ""),
             block,
         )
         self._inputs: Inputs | None = inputs

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import re
 import time
+import warnings
 from collections.abc import Callable, Iterator
 from functools import partial
 from types import FunctionType
@@ -20,6 +22,12 @@ FUNCTION = "the function"
 """The name of the only variable if the map has a function and not a cell."""
 Build = Callable[[dict[str, Any]], Callable[[Any], object]]
 """Creates the function that runs an element, from the shared variables."""
+CLASS_CHANGED = (
+    "An element of the map has changed the class attribute `{}`. Later elements in the same worker see this change, so "
+    "their values may depend on the number of workers. Keep this state in a variable or in an instance instead."
+)
+_IS_INTERNAL = re.compile(r"_\w+_|_abc_impl").fullmatch
+"""Python and its enums keep their own caches in such attributes of a class."""
 
 
 class SharedCopy:
@@ -49,12 +57,17 @@ class SharedCopy:
     def watch(self) -> bool:
         """Record the state of the variables. Return whether changes can be found."""
         self._digests = self._digest()
-        return all(self._digests.values())
+        return all(digest for name, digest in self._digests.items() if "." not in name)
 
     def changes(self) -> tuple[str, ...]:
         """Return the first variable that has changed since `watch`, if any. Later digests depend on earlier ones."""
         now = self._digest()
-        return tuple(name for name in now if now[name] != self._digests.get(name))[:1]
+        changed = tuple(name for name in now if now[name] != self._digests.get(name))[:1]
+        if changed and "." in changed[0]:  # a worker has each class only once, so a fresh copy would not help
+            self._digests = now
+            warnings.warn(CLASS_CHANGED.format(changed[0]), RuntimeWarning, stacklevel=1)
+            return ()
+        return changed
 
     def _digest(self) -> dict[str, bytes]:
         began, digests = time.thread_time(), {}
@@ -62,6 +75,10 @@ class SharedCopy:
         # Code comes last, because it refers to the data. A change should be reported under the name of the data.
         for name, value in sorted(self._named(), key=lambda item: isinstance(item[1], FunctionType | type)):
             digests[name] = pickler.digest(value)
+        for cls in list(self._methods):
+            for name, value in list(vars(cls).items()):
+                if not _IS_INTERNAL(name) and not hasattr(type(value), "__get__"):
+                    digests[f"{cls.__qualname__}.{name}"] = pickler.digest(value)
         self.check_s = time.thread_time() - began
         return digests
 

@@ -238,6 +238,20 @@ def test_no_element_sees_the_changes_of_another(source: str, capsys: pytest.Capt
     assert "An element has changed `out`" in capsys.readouterr().err or "numpy" in source
 
 
+@pytest.mark.parametrize("change", ["A.seen += 1", "A.log.append(x)", "A.new = x", "x"])
+def test_a_change_of_a_class_is_named(change: str, capsys: pytest.CaptureFixture[str]) -> None:
+    source = f"class A:\n    seen, log = 0, []\ndef f(x):\n    {change}\n    return A() and x"
+    assert rustray.map(run(source)["f"], range(3)) == [0, 1, 2]
+    named = re.findall(r"class attribute `(.*?)`", capsys.readouterr().err)
+    assert set(named) == set(re.findall(r"A\.\w+", change))
+
+
+def test_a_pair_is_not_resumed_as_two_arguments() -> None:
+    with pytest.raises(rustray.MapError):
+        rustray.map(lambda *values: 1 / values[0][0], [(1, 2), (0, 0)], name="pairs")
+    assert rustray.map(lambda *values: len(values), [1], [2], name="pairs", resume=True) == [2]
+
+
 def test_the_cache_has_unchanged_elements(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     source = "import os\ndef load(path): return open(path).read()\n"
     source += "def cached_fit(path): return load(path), os.urandom(8)"
