@@ -19,6 +19,7 @@ nav:
       - Start and stop clusters: docs/cluster.md
       - Use Slurm, SSH, Kubernetes, Ray or Dask: docs/engines.md
       - docs/how-to/testing.md
+      - docs/diagnose.md
       - docs/troubleshooting.md
   - Explanation:
       - docs/functions.md
