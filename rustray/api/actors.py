@@ -23,10 +23,10 @@ from typing import (
 
 from rustray import serialization
 from rustray.api.functions import changed_surroundings, class_environment, placement_fields
+from rustray.client.arguments import PackedArguments
 from rustray.client.functions import OF_EVERY_ACTOR, Method
 from rustray.client.records import Entry, failed_argument, returns_of, with_dependencies
 from rustray.client.session import Session, auto_init, current
-from rustray.client.tasks import PackedArguments
 from rustray.errors import OptionError, PendingCallsLimitExceeded
 from rustray.model import ids
 from rustray.model.generic import T_co

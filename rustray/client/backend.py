@@ -13,10 +13,10 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from rustray.client.actors import ActorTarget
+from rustray.client.blocks import Store
 from rustray.client.functions import Code
 from rustray.client.reactor import Awaited
 from rustray.client.records import Entry, Target, Task
-from rustray.client.values import Store
 from rustray.model.options import TaskOptions
 from rustray.wire.messages.directions import ClientToNode
 from rustray.wire.messages.specs import ClassSpec, HandleSpec

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 
 from rustray.client.actors import ActorChannel
+from rustray.client.blocks import Blocks
 from rustray.client.describe import MetricsReporter
 from rustray.client.functions import Code
 from rustray.client.leases import LeaseManager
@@ -16,7 +17,6 @@ from rustray.client.reactor import Awaited
 from rustray.client.records import BLOCK, Entry, Task
 from rustray.client.session import Session
 from rustray.client.task_queue import SchedulingClass
-from rustray.client.values import Blocks
 from rustray.errors import RustRayError, SessionError, VersionMismatchError, error_packing
 from rustray.model.options import TaskOptions
 from rustray.wire import builds

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from time import monotonic
-from typing import Any, NamedTuple
+from typing import Any
 from weakref import WeakValueDictionary
 
-from rustray import serialization
+from rustray.client.arguments import Arguments
 from rustray.client.borrowing import Sharing
 from rustray.client.lineage import CannotRepeat, Lineage, Recipe
 from rustray.client.losses import cancelled
@@ -24,7 +24,6 @@ from rustray.client.records import (
     ERROR,
     FAILED,
     FINISHED,
-    INLINE_LIMIT,
     PENDING,
     QUEUED,
     VALUE,
@@ -32,22 +31,17 @@ from rustray.client.records import (
     WITHDRAWN,
     ConcurrencyLimit,
     Entry,
-    Place,
     RetryOn,
     Running,
     Sink,
     Target,
     Task,
-    failed_argument,
-    inline,
-    packed_size,
     plain_size,
-    small_value,
 )
 from rustray.client.streams import ObjectRefGenerator, Stream
 from rustray.client.threads import present
 from rustray.client.values import Writer
-from rustray.errors import SessionError, error_packing
+from rustray.errors import error_packing
 from rustray.model import ids
 from rustray.model.ids import ClientNumber
 from rustray.wire.messages.client_node import Publish, Retract, TaskCounts
@@ -61,13 +55,11 @@ from rustray.wire.messages.tasks import (
     Result,
     Returns,
     Several,
-    Stored,
     Streamed,
     StreamEnd,
     StreamItem,
     TaskAnswer,
     Unstarted,
-    Value,
 )
 
 _SETTLE_DROPS_EVERY = 256
@@ -477,165 +469,3 @@ def unpack_result(result: Result) -> tuple[int, object, Sequence[bytes]]:
     if isinstance(result, InStore):
         return BLOCK, result.location, ()
     return (ERROR, result.error, ()) if isinstance(result, Failure) else (VALUE, result, ())
-
-
-class PackedArguments(NamedTuple):
-    """The fields of a `Task` that describe its arguments."""
-
-    args: Value | None = None
-    deps: tuple[tuple[Place, Entry], ...] = ()
-    pins: tuple[Entry, ...] = ()
-    weight: int = 0
-
-
-class Arguments:
-    """Packs the arguments of one session's tasks, and holds back tasks until their arguments are ready.
-
-    `waiting` has the tasks that wait for arguments, by number. Calls of actors wait in the queue of their actor.
-    """
-
-    def __init__(
-        self,
-        objects: ObjectTable,
-        sharing: Sharing,
-        writer: Writer,
-        fail: Callable[[Task, bytes], None],
-        is_awaited_by_backend: Callable[[Task], bool],
-    ) -> None:
-        self._is_awaited_by_backend = is_awaited_by_backend
-        self._objects = objects
-        self._sharing = sharing
-        self._writer = writer
-        self._fail = fail
-        self._ready: deque[Task] = deque()
-        self.waiting: dict[int, Task] = {}
-
-    def pack(
-        self, args: tuple[object, ...], kwargs: dict[str, object], signature: Callable[..., object], name: str
-    ) -> PackedArguments:
-        """Pack the arguments of a call of `name`, and pin the objects that they refer to.
-
-        `signature` is a function with the same parameters. Errors name the parameter that cannot be pickled.
-        """
-        deps: list[tuple[Place, Entry]] = [
-            (position, value._entry) for position, value in enumerate(args) if type(value) is ObjectRef
-        ]
-        if deps:
-            self._check(args)
-            args = tuple(None if type(value) is ObjectRef else value for value in args)
-        if kwargs:
-            in_kwargs = [(key, value._entry) for key, value in kwargs.items() if type(value) is ObjectRef]
-            if in_kwargs:
-                self._check(kwargs.values())
-                deps += in_kwargs
-                kwargs = {key: None if type(value) is ObjectRef else value for key, value in kwargs.items()}
-        packed = serialization.serialize_call(args, kwargs, signature, name)
-        size = packed_size(packed)
-        pins: tuple[Entry, ...] = ()
-        if packed.refs:
-            pins = self._sharing.share(packed.refs)
-        if size >= INLINE_LIMIT:
-            big = self._writer.put_packed(packed, pins)
-            together: Value = Stored(big.id)
-            pins = (*pins, big)
-        else:
-            together = small_value(inline(packed))
-        if deps:
-            pins = (*pins, *(entry for _position, entry in deps))
-        if pins:
-            self._objects.pin(pins)
-        return PackedArguments(together, tuple(deps), pins, size + len(deps) * 1024)
-
-    def _check(self, values: Iterable[object]) -> None:
-        if any(type(value) is ObjectRef and value._table is not self._objects for value in values):
-            raise SessionError.shut_down("remote()")
-
-    def enqueue_when_ready(self, task: Task) -> None:
-        """Pass a WAITING task to its target when all its arguments are ready. It fails if one of them is an error."""
-        objects = self._objects
-        is_awaited = task.limit is None and self._is_awaited_by_backend(task)
-        entries = [] if is_awaited else [entry for _position, entry in task.deps]
-        if task.limit is not None:
-            # The task may `get` a reference inside an argument. So it must not take the place that this result needs.
-            entries += [entry for entry in task.pins if _waits_for_limit(entry.task, task.limit)]
-        objects.want(entry for entry in entries if entry.state == PENDING)
-
-        def on_ready() -> None:
-            # Called under the lock.
-            task.missing -= 1
-            if task.missing == 0:
-                self._on_ready(task)
-
-        with objects.lock:
-            if task.ended:
-                return  # its parent was cancelled meanwhile
-            for entry in entries:
-                if entry.state == PENDING:
-                    task.missing += 1
-                    entry.add_waiter(on_ready)
-            if task.missing == 0:
-                if self._end_wait(task):
-                    _enqueue(task)
-            elif _waits_in_queue(task):
-                task.target.enqueue(task)  # the call enters the queue now, so that later calls wait behind it
-            else:
-                self.waiting[task.number] = task
-
-    def release(self, task: Task) -> None:
-        """Let the next task of the same `ConcurrencyLimit` run. The caller has the lock."""
-        if (limit := task.limit) is not None:
-            limit.admitted.discard(task)
-            limit.waiting.pop(task, None)
-            if limit.waiting and len(limit.admitted) < limit.count:
-                following, _ = limit.waiting.popitem(last=False)
-                limit.admitted.add(following)
-                self._on_ready(following)
-
-    def _on_ready(self, task: Task) -> None:
-        # A task that fails may make the next one ready, and so on. A loop handles long chains without recursion.
-        self._ready.append(task)
-        if len(self._ready) > 1:
-            return
-        while self._ready:
-            try:
-                self._start(self._ready[0])
-            finally:
-                self._ready.popleft()
-
-    def _start(self, task: Task) -> None:
-        self.waiting.pop(task.number, None)
-        if task.ended:
-            return
-        can_run = self._end_wait(task)
-        if _waits_in_queue(task):
-            task.target.resume(task)
-        elif can_run:
-            _enqueue(task)
-
-    def _end_wait(self, task: Task) -> bool:
-        """Let the task fail if one of its arguments is an error. Return whether it is QUEUED now."""
-        if (error := failed_argument(task.deps)) is not None:
-            self._fail(task, error)
-            return False
-        if (limit := task.limit) is not None and task not in limit.admitted:
-            if len(limit.admitted) >= limit.count:
-                limit.waiting[task], self.waiting[task.number] = None, task
-                return False
-            limit.admitted.add(task)
-        task.move(QUEUED)
-        return True
-
-
-def _waits_for_limit(task: Task | None, limit: ConcurrencyLimit) -> bool:
-    return task is not None and task.limit is limit and task.state is WAITING
-
-
-def _waits_in_queue(task: Task) -> bool:
-    return task.target.is_actor and not task.is_repeat
-
-
-def _enqueue(task: Task) -> None:
-    if task.is_repeat:
-        task.target.retry(task)
-    else:
-        task.target.enqueue(task)

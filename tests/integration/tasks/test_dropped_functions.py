@@ -11,7 +11,7 @@ import pytest
 
 import rustray
 from rustray import serialization
-from rustray.client import leases
+from rustray.client import class_cache
 from rustray.client.session import current
 from rustray.wire.messages.queries import LoseObject
 from rustray.worker import function_cache
@@ -22,9 +22,9 @@ from tests.support import eventually, tick, ticks
 @pytest.fixture
 def drop_functions_at_once(monkeypatch):
     """Drop each function at once when no task uses it."""
-    monkeypatch.setattr(leases, "CLASSES_KEPT", 0)
-    monkeypatch.setattr(leases, "UNUSED_S", 0.0)
-    monkeypatch.setattr(leases, "CHECK_EVERY_S", 0.0)
+    monkeypatch.setattr(class_cache, "CLASSES_KEPT", 0)
+    monkeypatch.setattr(class_cache, "UNUSED_S", 0.0)
+    monkeypatch.setattr(class_cache, "CHECK_EVERY_S", 0.0)
 
 
 def wait_until_dropped(function):

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from rustray.client import leases
+from rustray.client import class_cache
+from rustray.client.class_cache import UNUSED_S
 from rustray.client.describe import MetricsReporter
 from rustray.client.functions import Code
-from rustray.client.leases import UNUSED_S
 from rustray.metrics.functions import Owned
 from rustray.serialization import serialize_code
 from rustray.wire.messages.client_node import AddClass, ClassesUnused, NeedLeases, ReturnLease, TasksOwned
@@ -71,7 +71,7 @@ def look(bench: Bench, seconds: float = UNUSED_S + 1.0) -> None:
 @pytest.fixture
 def few(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep only one unused class."""
-    monkeypatch.setattr(leases, "CLASSES_KEPT", 1)
+    monkeypatch.setattr(class_cache, "CLASSES_KEPT", 1)
 
 
 class TestUnusedClasses:
@@ -81,7 +81,7 @@ class TestUnusedClasses:
         made = classes(bench, 4)
         bench.to_node.receive()
         look(bench)
-        monkeypatch.setattr(leases, "CLASSES_KEPT", 1)
+        monkeypatch.setattr(class_cache, "CLASSES_KEPT", 1)
         bench.leases.cache._due = 0.0
         look(bench, 0.0)
         assert class_messages(bench) == []
@@ -153,7 +153,7 @@ class TestUnusedClasses:
 
 
 def test_a_class_with_large_code_is_forgotten_when_its_function_is_gone(bench: Bench) -> None:
-    code = Code(b"large", bytes(leases.LARGE_CODE_BYTES), "f")
+    code = Code(b"large", bytes(class_cache.LARGE_CODE_BYTES), "f")
     target = bench.leases.scheduling_class(b"large", code, {})
     bench.to_node.receive()
     look(bench, 10.0)

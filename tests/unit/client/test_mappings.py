@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from rustray.client import values
+from rustray.client.blocks import BLOCKS_AHEAD, Blocks
 from rustray.serialization import Packed
 from rustray.store.shared_memory import block_parts, create_segment, size_of
 from rustray.wire.messages.client_node import Abandon, Allocate, Allocated, MapSegment, Seal, SegmentOpened
@@ -18,7 +18,7 @@ from rustray.wire.messages.specs import Location
 
 def test_a_client_closes_its_oldest_mappings(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each large object on disk has its own segment, so a client that reads many of them would run out of files."""
-    monkeypatch.setattr(values, "MAX_OPEN_SEGMENTS", 2)
+    monkeypatch.setattr("rustray.client.blocks.MAX_OPEN_SEGMENTS", 2)
     opened: list[int] = []
 
     def ask(request: MapSegment) -> Any:
@@ -28,7 +28,7 @@ def test_a_client_closes_its_oldest_mappings(monkeypatch: pytest.MonkeyPatch) ->
         opened.append(fd)
         return SimpleNamespace(fd=fd, response=SegmentOpened(0, 4096))
 
-    blocks = values.Blocks(lambda *_: None, SimpleNamespace(ask=ask), lambda *_: True)  # type: ignore[arg-type]
+    blocks = Blocks(lambda *_: None, SimpleNamespace(ask=ask), lambda *_: True)  # type: ignore[arg-type]
     views = [blocks.read((segment, 0, 100), lambda _: None)[0] for segment in range(4)]
     assert [bytes(view) for view in views] == [b"value 0", b"value 1", b"value 2", b"value 3"]
     assert len(blocks._mappings) == 2
@@ -50,7 +50,7 @@ def test_memory_written_in_an_array_is_freed_with_the_array() -> None:
         with open("/proc/self/status") as status:
             return next(int(line.split()[1]) * 1024 for line in status if line.startswith("RssAnon"))
 
-    blocks = values.Blocks(lambda *_: None, SimpleNamespace(ask=ask), lambda *_: True)  # type: ignore[arg-type]
+    blocks = Blocks(lambda *_: None, SimpleNamespace(ask=ask), lambda *_: True)  # type: ignore[arg-type]
     array = np.frombuffer(blocks.read((0, 0, size), lambda _: None)[1][0], "u1")
     before = private_bytes()
     array[:] = 1
@@ -61,7 +61,7 @@ def test_memory_written_in_an_array_is_freed_with_the_array() -> None:
 
 
 def test_the_blocks_of_several_values_are_requested_in_one_message(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(values, "KEEP_AHEAD_S", 0)
+    monkeypatch.setattr("rustray.client.blocks.KEEP_AHEAD_S", 0)
     sent: list[tuple[Any, ...]] = []
     replies = [
         SimpleNamespace(ready=True, response=Allocated(0, 1, 4096 * number, 4096, 1)) for number in range(3)
@@ -72,7 +72,7 @@ def test_the_blocks_of_several_values_are_requested_in_one_message(monkeypatch: 
         begin=lambda: next(numbered),
         ask=lambda *_: SimpleNamespace(fd=fd, response=SegmentOpened(0, 3 * 4096)),
     )
-    blocks = values.Blocks(lambda *messages: sent.append(messages), requests, lambda *_: True)
+    blocks = Blocks(lambda *messages: sent.append(messages), requests, lambda *_: True)
     packed = [Packed(b"value %d" % number, [], []) for number in range(3)]
     locations = blocks.write_results(packed[:2])
     size = size_of(packed[0].pickle, [])
@@ -101,7 +101,7 @@ def test_results_are_reported_in_one_message_with_the_request_for_the_next_block
         return SimpleNamespace(response=Allocated(0, 1, offsets[-1], 4096, 1))
 
     offsets: list[int] = []
-    blocks = values.Blocks(
+    blocks = Blocks(
         lambda *messages: sent.append(messages),
         SimpleNamespace(begin=begin, ask=ask),  # type: ignore[arg-type]
         lambda *_: True,
@@ -112,7 +112,7 @@ def test_results_are_reported_in_one_message_with_the_request_for_the_next_block
     assert sent == []
     blocks.flush()
     seals = [Seal(bytes([number]), Location(1, 4096 * number, size), [], 7, "f()") for number in range(2)]
-    assert sent == [(*seals, Allocate(1, size, values.BLOCKS_AHEAD))]
+    assert sent == [(*seals, Allocate(1, size, BLOCKS_AHEAD))]
     places = [blocks.write(Packed(b"value", [], [])) for _ in range(3)]
     assert [place[1] // 4096 for place in places] == [10, 11, 2], (
         "the node has granted only two blocks in advance"
