@@ -179,6 +179,6 @@ def get_runtime_context() -> RuntimeContext:
     return RuntimeContext()
 
 
-def get_gpu_ids() -> list[int] | list[str]:
+def get_gpu_ids() -> list[int | str]:
     """Return the GPUs of the running task or actor. They are numbers, or names from the node's CUDA_VISIBLE_DEVICES."""
     return list(auto_init().info.get("gpus", ()))

@@ -6,7 +6,6 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from datetime import UTC, datetime
-from typing import Any
 
 from jupyter_server.extension.application import ExtensionApp
 from tornado.ioloop import PeriodicCallback
@@ -15,6 +14,7 @@ from traitlets import Float
 from rustray.dashboard.columns import PanelTable
 from rustray.dashboard.feed import Feed
 from rustray.errors import RustRayError
+from rustray.model.rows import Sample
 from rustray.wire.messages.queries import ClusterSamples
 from rustray_jupyter.clusters import QUERIES, ClusterManager, Contacts, connect
 from rustray_jupyter.handlers import (
@@ -125,7 +125,7 @@ class RustRayExtension(ExtensionApp):
         return fetch
 
 
-def last_work(samples: Iterable[dict[str, Any]]) -> float | None:
+def last_work(samples: Iterable[Sample]) -> float | None:
     """Return the time of the latest of these samples with tasks, in seconds since the epoch, or None."""
     times = [sample["time"] for sample in samples if sample["busy"] or sample["tasks_per_s"]]
     return max(times, default=None)

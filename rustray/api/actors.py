@@ -18,6 +18,7 @@ from typing import (
     TypeAlias,
     TypeVar,
     Unpack,
+    cast,
     overload,
 )
 
@@ -34,7 +35,7 @@ from rustray.model.options import ActorOptions, MethodOptions, NumReturns
 from rustray.serialization.annotations import lazy_signature
 from rustray.wire.messages.client_node import ActorArguments, ActorFailed, ActorUnreferenced, CreateActor
 from rustray.wire.messages.queries import FoundActor
-from rustray.wire.messages.specs import ActorSpec, HandleSpec
+from rustray.wire.messages.specs import ActorSpec, HandleSpec, MethodSpec
 from rustray.wire.messages.tasks import Call
 
 if TYPE_CHECKING:
@@ -316,7 +317,7 @@ def describe_handle(cls: ClassFacts, options: ActorOptions) -> HandleSpec:
     concurrent = concurrent or bool(options.concurrency_groups)
     return {
         "name": cls.name,
-        "methods": {name: tuple(method) for name, method in cls.methods.items()},
+        "methods": {name: cast(MethodSpec, method._asdict()) for name, method in cls.methods.items()},
         "retries": options.max_task_retries,
         "concurrent": concurrent,
         "out_of_order": concurrent or bool(options.allow_out_of_order_execution),

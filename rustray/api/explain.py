@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from html import escape
-from typing import Any
 
 from rustray.api.actors import ActorHandle
 from rustray.client.objects import ObjectRef
@@ -13,6 +12,7 @@ from rustray.client.records import PENDING
 from rustray.client.session import Session, current
 from rustray.client.streams import ObjectRefGenerator
 from rustray.errors import OptionError, SessionError
+from rustray.model.descriptions import Description, Holder
 from rustray.model.ids import node_of
 from rustray.model.option_checks import type_text
 from rustray.text import amounts, byte_size, duration, holder_text, state_of, text_of
@@ -59,10 +59,10 @@ class Explanation:
     facts: all details, as plain values.
     """
 
-    def __init__(self, facts: Mapping[str, Any]) -> None:
+    def __init__(self, facts: Description) -> None:
         """`facts` come from `head.queries`."""
-        lease: Mapping[str, Any] = facts.get("lease", {})
-        self.facts = dict(facts)
+        lease = facts.get("lease", {})
+        self.facts = facts.copy()
         self.state = state_of(facts)
         self.text = text_of(facts)
         if facts.get("without_head"):
@@ -77,7 +77,7 @@ class Explanation:
         self.queued: int = facts.get("queued", 0)
         self.waits_for: tuple[str, ...] = tuple(facts.get("missing", ()) or facts.get("blocked_by", ()))
         self.missing: dict[str, float] = dict(lease.get("missing", {}))
-        self.holders: tuple[Mapping[str, Any], ...] = tuple(lease.get("holders", ()))
+        self.holders: tuple[Holder, ...] = tuple(lease.get("holders", ()))
         self.level: int | None = lease.get("level")
         self.ahead: int = lease.get("ahead", 0)
         self.predicted_start_s: float | None = facts.get("predicted_start", lease.get("predicted_start"))
@@ -105,7 +105,7 @@ class Explanation:
             rows.append(("memory", f"about {byte_size(estimate['memory'])}"))
         return [(name, value) for name, value in rows if value]
 
-    def plain(self) -> dict[str, Any]:
+    def plain(self) -> dict[str, object]:
         values = {name: value for name, value in vars(self).items() if name != "facts"}
         return values | {"details": dict(self.details())}
 
@@ -146,17 +146,11 @@ def explain(
     if isinstance(task, str):
         return Explanation(session.requests.query(ExplainTask(str(task))))
     if isinstance(task, ActorHandle):
-        details: dict[str, Any] = {"state": "actor", "actor": task._channel.key}
+        details: Description = {"state": "actor", "actor": task._channel.key}
     elif isinstance(task, PlacementGroup):
         rows = session.requests.query(ListGroups(task.id.binary()))
-        row = rows[0] if rows else {"state": "unknown", "reason": ""}
-        facts = {
-            "state": "group",
-            "group": task.id.hex(),
-            "group_state": row["state"],
-            "reason": row["reason"],
-        }
-        return Explanation(facts)
+        state, reason = (rows[0]["state"], rows[0]["reason"]) if rows else ("unknown", "")
+        return Explanation({"state": "group", "group": task.id.hex(), "group_state": state, "reason": reason})
     elif isinstance(task, ObjectRefGenerator):
         with session.objects.lock:
             details = session.describer.of_task(task.task)
@@ -176,11 +170,11 @@ def explain(
     return Explanation(session.requests.query(CompleteDescription(details)))
 
 
-def _without_head(session: Session, details: Mapping[str, Any]) -> dict[str, Any]:
+def _without_head(session: Session, details: Description) -> Description:
     """Return the facts that replace the head's answer while there is no head. An ended task needs no such facts."""
     if details["state"] in ("done", "failed", "cancelled", "ended"):
         return {}
-    facts: dict[str, Any] = {"without_head": session.head.text(time.monotonic())}
+    facts: Description = {"without_head": session.head.text(time.monotonic())}
     if "worker" in details:
         facts["node"] = f"number {node_of(details['worker'])}"
     if "actor" in details:

@@ -13,7 +13,7 @@ from typing import Any
 from rustray.client.session import current
 from rustray.metrics.task_events import RUNNING, Event, chrome_trace
 from rustray.model.resources import is_shown
-from rustray.model.rows import EstimateRow, NodeRow
+from rustray.model.rows import EstimateRow, NodeRow, Sample, numbers
 from rustray.text import byte_size, duration
 from rustray.text.table import html_table
 from rustray.wire.messages import queries
@@ -148,7 +148,7 @@ def cluster_status(
     nodes: Iterable[NodeRow],
     workers: Sequence[object],
     store: dict[str, int],
-    samples: Sequence[dict[str, Any]],
+    samples: Sequence[Sample],
     functions: Iterable[EstimateRow] = (),
 ) -> ClusterStatus:
     """Return the status from the answers to "nodes", "workers", "store", "metrics" and "functions".
@@ -156,18 +156,18 @@ def cluster_status(
     "workers" and "store" describe only the queried node, which may be a gateway. They are used only if there are no
     metrics yet.
     """
-    numbers: dict[str, Any] = {
-        "workers": len(workers),
-        "store": store["used"],
-        "store_capacity": store["capacity"],
-    }
-    if samples:
-        measured = ("busy", "cpu", "memory", "memory_total", "tasks_per_s")
-        numbers |= {name: samples[-1][name] for name in (*measured, *numbers)}
+    sample = numbers(samples[-1]) if samples else {}
     return ClusterStatus(
         tuple(_node(row) for row in nodes),
+        workers=round(sample.get("workers", len(workers))),
+        busy=round(sample["busy"]) if sample else None,
+        cpu=sample.get("cpu", 0.0),
+        memory=round(sample.get("memory", 0)),
+        memory_total=round(sample.get("memory_total", 0)),
+        store=round(sample.get("store", store["used"])),
+        store_capacity=round(sample.get("store_capacity", store["capacity"])),
+        tasks_per_s=sample.get("tasks_per_s", 0.0),
         functions=tuple(FunctionStatus(**row) for row in functions),
-        **numbers,
     )
 
 

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from rustray.cache import LIVE_VALUES, Uncacheable
 from rustray.cache.paths import Paths
 from rustray.durable import store_folder
-from rustray.durable.results import Entry, ResultTable, size_limit
+from rustray.durable.results import CacheEntry, ResultTable, size_limit
 from rustray.serialization import Packed
 from rustray.text import byte_size, clock, counted, short_duration
 from rustray.text.command_line import Parser
@@ -83,13 +83,15 @@ class FunctionCache:
                 pickled = bytes(value.pickle)
                 for identity, substitute in key.identities.items():
                     pickled = pickled.replace(identity, substitute)
-                entries.append(Entry(key.digest, marshal.dumps((pickled, *value.buffers)), float(seconds)))
+                entries.append(
+                    CacheEntry(key.digest, marshal.dumps((pickled, *value.buffers)), float(seconds))
+                )
         if entries:
             ResultTable(self.folder).save(self.name, self.digest, self.parts, entries, limit.total)
         return reasons
 
 
-def _unpack(entry: Entry, key: Key) -> Result:
+def _unpack(entry: CacheEntry, key: Key) -> Result:
     pickled, *buffers = marshal.loads(entry.data)
     for identity, substitute in key.identities.items():
         pickled = pickled.replace(substitute, identity)

@@ -12,7 +12,7 @@ import os
 import sys
 import time
 from collections.abc import Collection, Sequence
-from typing import Any
+from typing import Any, cast
 
 import rustray.clusters
 from rustray.api.explain import Explanation
@@ -26,10 +26,11 @@ from rustray.errors import OptionError, RustRayError
 from rustray.head.commands import NODE_LEFT
 from rustray.metrics.task_events import chrome_trace
 from rustray.model import ids
+from rustray.model.descriptions import DemandFacts
 from rustray.model.ids import is_internal_code
 from rustray.model.option_checks import suggestion
 from rustray.model.resources import NODE_ID, is_shown
-from rustray.model.rows import GoneNodeRow, TaskCountRow
+from rustray.model.rows import GoneNodeRow, TaskCountRow, numbers
 from rustray.text import byte_size, counted, demand_text, infeasible_text, short_duration
 from rustray.text.command_line import Parser
 from rustray.text.table import Column, Table
@@ -52,6 +53,14 @@ NODE_FIELDS = (
 )
 
 Row = dict[str, Any]
+
+
+class WaitingClass(DemandFacts, total=False):
+    """The waiting tasks of one function in one job."""
+
+    key: bytes
+    job: int
+    tasks: int
 
 
 def add_commands(parser: Parser) -> None:
@@ -123,7 +132,8 @@ def _status(query: queries.Querier, node: Process) -> Row:
     """Return the content for --json."""
     title = registry.cluster_of(node.folder)
     leader = query(queries.ListHeads())[0]
-    sample = (query(queries.ClusterSamples()) or [{}])[-1]  # the list is empty before the first measurement
+    samples = query(queries.ClusterSamples())  # empty before the first measurement
+    sample = numbers(samples[-1]) if samples else {}
     token_file = registry.token_file(registry.clusters().get(title, ()))
     return {
         "name": title if registry.is_name(title) else "",
@@ -266,11 +276,14 @@ def run_explain(options: argparse.Namespace) -> int:
             row["function"]: row["count"] for row in query(queries.CountTasks()) if row["state"] == "waiting"
         }
         rows = [
-            {
-                "tasks": counts.get(row["class"], 0),
-                **row,
-                **query(queries.ExplainClass(row["key"], row["client"])),
-            }
+            cast(
+                WaitingClass,
+                {
+                    "tasks": counts.get(row["class"], 0),
+                    **row,
+                    **query(queries.ExplainClass(row["key"], row["client"])),
+                },
+            )
             for row in query(queries.ListWaiting())
             if row["class"] == options.task
         ]
@@ -290,7 +303,7 @@ def not_waiting(name: str, names: Collection[str]) -> str:
     return f"No running job has a function or an actor named {name!r}.{suggestion(name, names)}"
 
 
-def describe(row: dict[str, Any]) -> str:
+def describe(row: WaitingClass) -> str:
     """Describe the waiting tasks of one function in one job."""
     text = f"{row['class']} (job {row['job']}) has "
     if row.get("tasks"):

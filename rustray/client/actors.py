@@ -28,6 +28,7 @@ from rustray.client.records import (
 from rustray.client.task_queue import BATCH, MAX_FRAME_BYTES
 from rustray.client.tasks import Tasks, is_retried_on
 from rustray.errors import ActorDiedError, ActorUnavailableError, error_packing
+from rustray.model.descriptions import Description
 from rustray.model.ids import NO_CLIENT, ClientNumber, is_internal_code
 from rustray.wire.frames import Connection
 from rustray.wire.messages import FieldError, Invalid
@@ -38,7 +39,7 @@ from rustray.wire.messages.client_node import (
     ConnectActor,
     KillActor,
 )
-from rustray.wire.messages.specs import Description, HandleSpec, Position
+from rustray.wire.messages.specs import HandleSpec, Position
 from rustray.wire.messages.tasks import (
     Call,
     CancelTask,
@@ -131,7 +132,7 @@ class ActorChannel:
         self.concurrent: bool = handle["concurrent"]
         self._out_of_order: bool = handle["out_of_order"]
         self._limits: dict[str, int] = handle["limits"]
-        self.methods = {name: Method(*fields) for name, fields in handle["methods"].items()}
+        self.methods = {name: Method(**fields) for name, fields in handle["methods"].items()}
         self.queue: deque[Task] = deque()
         self.incomplete: dict[int, Task] = {}
         self.in_flight: dict[int, Task] = {}

@@ -39,11 +39,11 @@ from rustray.errors import RustRayError
 from rustray.errors.error_packing import read_summary
 from rustray.metrics.functions import Owned
 from rustray.model import ids
+from rustray.model.descriptions import Description
 from rustray.model.ids import NodeNumber
 from rustray.text import text_of
 from rustray.wire.messages.client_node import TaskDescribed, TasksOwned
 from rustray.wire.messages.queries import CompleteDescription
-from rustray.wire.messages.specs import Description
 
 ERROR_CHARACTERS = 1000
 HEAD_ANSWERS_S = 0.25
@@ -138,8 +138,12 @@ def _settled(entry: Entry) -> Description:
     error = read_summary(entry.payload)
     if error.cancelled:
         return {"state": "cancelled"}
-    details = {"state": "failed", "error_type": error.type_name, "error": error.message[:ERROR_CHARACTERS]}
-    return details | ({"function": error.function_name} if error.function_name else {})
+    details: Description = {
+        "state": "failed",
+        "error_type": error.type_name,
+        "error": error.message[:ERROR_CHARACTERS],
+    }
+    return details | {"function": error.function_name} if error.function_name else details
 
 
 # Workers measure how long tasks run (`worker.metrics`). Only the owner knows how long they waited, and how they ended.

@@ -399,8 +399,8 @@ class Method(NamedTuple):
     retry_exceptions: bool | str = False  # or the pickled exception types in hexadecimal
     least: float = 0  # a valid call without keywords has `least` to `most` arguments
     most: float = math.inf
-    # Name, kind (see `inspect.Parameter`) and whether there is a default, or None if the parameters are unknown.
-    parameters: tuple[tuple[str, int, bool], ...] | None = None
+    parameters: dict[str, int] | None = None  # the kind of each one (`inspect.Parameter`); None if unknown
+    optional: tuple[str, ...] = ()  # the parameters with a default
     ahead: int = -1  # the option `_generator_backpressure_num_objects`
     timeout: float | None = None
 
@@ -415,8 +415,9 @@ class Method(NamedTuple):
                 return cls(num_returns_of(None, function)).changed(options)
             del parameters[0]  # self or cls
             least, most = max(0, least - 1), most - 1
-        described = tuple((each.name, int(each.kind), each.default is not each.empty) for each in parameters)
-        method = cls(num_returns_of(None, function), None, "", False, least, most, described)
+        kinds = {each.name: int(each.kind) for each in parameters}
+        optional = tuple(each.name for each in parameters if each.default is not each.empty)
+        method = cls(num_returns_of(None, function), None, "", False, least, most, kinds, optional)
         return method.changed(options)
 
     def changed(self, options: MethodOptions) -> Method:
@@ -440,7 +441,7 @@ class Method(NamedTuple):
     def check(self, args: tuple[object, ...], kwargs: dict[str, object]) -> None:
         """Raise TypeError if the method does not accept these arguments."""
         if self.parameters is not None:
-            _signature(tuple(map(tuple, self.parameters))).bind(*args, **kwargs)
+            _signature(tuple(self.parameters.items()), self.optional).bind(*args, **kwargs)
 
     def retried_exceptions(self) -> RetryOn:
         chosen = self.retry_exceptions
@@ -457,11 +458,13 @@ _KINDS = (
 
 
 @functools.cache
-def _signature(parameters: tuple[tuple[str, int, bool], ...]) -> inspect.Signature:
+def _signature(kinds: tuple[tuple[str, int], ...], optional: tuple[str, ...]) -> inspect.Signature:
     return inspect.Signature(
         [
-            inspect.Parameter(name, _KINDS[kind], default=None if optional else inspect.Parameter.empty)
-            for name, kind, optional in parameters
+            inspect.Parameter(
+                name, _KINDS[kind], default=None if name in optional else inspect.Parameter.empty
+            )
+            for name, kind in kinds
         ]
     )
 

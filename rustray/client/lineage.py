@@ -43,7 +43,7 @@ class CannotRepeat(Exception):
     """The message is the reason. It follows "It cannot be computed again, because"."""
 
 
-class Result(NamedTuple):
+class Recoverable(NamedTuple):
     """A large value that a task of this process has made. `recipe` is None if the task must not run again."""
 
     entry: Entry
@@ -58,11 +58,11 @@ class Recipe:
     name: str
     of_actor: bool
     task: Task | None  # a copy without results, and without the arguments in `inputs`; None after its removal
-    inputs: tuple[tuple[Place, Result], ...]  # the arguments that it does not keep
+    inputs: tuple[tuple[Place, Recoverable], ...]  # the arguments that it does not keep
     size: int  # bytes of the description
     repeats: int  # how often lost results may still be computed again; -1 for no limit
     users: int = 0  # existing results, running repeats, and inputs of other recipes
-    results: dict[bytes, Result] = field(default_factory=dict)  # the existing results
+    results: dict[bytes, Recoverable] = field(default_factory=dict)  # the existing results
     remade: dict[int, Entry] = field(default_factory=dict)  # the newest entries of results that were freed
     asked: frozenset[bytes] = frozenset()  # the node has not yet answered whether these results are lost
 
@@ -111,7 +111,7 @@ class Lineage:
                     recipe = self._followed[task] = self._describe(task)
             if recipe is not None:
                 recipe.users += 1
-                recipe.results[entry.id] = Result(entry, recipe, position)
+                recipe.results[entry.id] = Recoverable(entry, recipe, position)
                 self._recipe_of[entry.id] = recipe
             if entry in self._pinned:
                 self._stop_keeping(entry)
@@ -124,11 +124,11 @@ class Lineage:
                 recipe.task.pins = tuple(other for other in recipe.task.pins if other is not entry)
                 self._unpin(entry, recipe)
 
-    def _input(self, entry: Entry) -> Result | None:
+    def _input(self, entry: Entry) -> Recoverable | None:
         """Count one more recipe that refers to this argument. Return None if the recipe must keep its value."""
         source = self._recipe_of.get(entry.id)
         if source is None:
-            return Result(entry, None, 0) if entry.id in self._objects.results else None
+            return Recoverable(entry, None, 0) if entry.id in self._objects.results else None
         if source.of_actor:
             return None
         source.users += 1
@@ -243,7 +243,7 @@ class Lineage:
 
     # -- computing results again -----------------------------------------------------------------------
 
-    def repeat(self, recipe: Recipe, lost: list[Result]) -> list[Task]:
+    def repeat(self, recipe: Recipe, lost: list[Recoverable]) -> list[Task]:
         """Return the tasks that compute these results again, and the freed values that they need.
 
         Raises CannotRepeat before it changes anything.
@@ -257,7 +257,7 @@ class Lineage:
             assert step.task is not None
             for position in freed:
                 step.remade[position] = Entry(self._link.new_object_id(), owned=True)
-            results = lost if step is recipe else [Result(step.remade[at], step, at) for at in freed]
+            results = lost if step is recipe else [Recoverable(step.remade[at], step, at) for at in freed]
             results = sorted(results, key=lambda result: result.position)
             task = _copy(step.task, self._link.next_number())
             step.users += 1
@@ -272,7 +272,7 @@ class Lineage:
             self._bind_arguments(step, task)
         return tasks
 
-    def _plan(self, recipe: Recipe, lost: list[Result]) -> dict[Recipe, set[int]]:
+    def _plan(self, recipe: Recipe, lost: list[Recoverable]) -> dict[Recipe, set[int]]:
         """Return the recipes that must run, with the positions of their freed results that are needed."""
         plan: dict[Recipe, set[int]] = {recipe: set()}
         entries = {result.entry for result in lost}
@@ -330,7 +330,7 @@ def _copy(task: Task, number: int) -> Task:
     return copy
 
 
-def _existing(result: Result) -> Entry | None:
+def _existing(result: Recoverable) -> Entry | None:
     """Return an entry with this value that this process still holds. It may be pending."""
     if result.entry.count:
         return result.entry

@@ -7,7 +7,7 @@ import os
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, TypeVar, cast
 
@@ -19,11 +19,20 @@ from rustray.model.waiters import Waiters
 from rustray.wire.codec import from_plain
 from rustray.wire.messages import client_node
 from rustray.wire.messages.queries import DriverQuery, HeadQuery, Query, StoreStats
+from rustray.wire.messages.specs import SessionInfo
 
 T = TypeVar("T")
 
 LEND_AFTER_S = 0.002
 """Seconds after which a waiting worker lends its slot."""
+
+
+class ClientInfo(SessionInfo, total=False):
+    """A client adds its `socket`, and its `notebook`. On an engine, it adds the runtime_env and the time of `init`."""
+
+    socket: str
+    notebook: str | None
+    engine_env: tuple[Mapping[str, Any], float]
 
 
 class NodeLink:
@@ -33,8 +42,7 @@ class NodeLink:
         self.send = send
         self.client = NO_CLIENT  # the number of this client in the cluster
         self.id_prefix = b""  # the start of the id of each object that this client creates
-        # Details of the node and the job, such as "job", "node", "namespace" and "folder".
-        self.info: dict[str, Any] = {}
+        self.info = cast(ClientInfo, {})  # empty until the welcome
         self.ended: RustRayError | None = None  # why the session has ended
         self.pid = os.getpid()
         self.next_number: Callable[[], int] = itertools.count(1).__next__
@@ -43,7 +51,7 @@ class NodeLink:
     def welcome(self, message: client_node.Welcome) -> None:
         self.client = message.client
         self.id_prefix = message.client.to_bytes(6, "big")
-        self.info = dict(message.info)
+        self.info = cast(ClientInfo, message.info.copy())
 
     def new_object_id(self) -> bytes:
         return self.id_prefix + (self.next_number() << 16).to_bytes(10, "big")

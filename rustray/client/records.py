@@ -16,11 +16,12 @@ from rustray import serialization
 from rustray.errors import TaskTimeoutError
 from rustray.metrics.functions import Owned
 from rustray.metrics.histogram import Histogram
+from rustray.model.descriptions import Description
 from rustray.model.ids import NO_NODE, ClientNumber, NodeNumber
 from rustray.model.options import NumReturns
 from rustray.model.structs import Struct
 from rustray.wire.messages import Dispatcher
-from rustray.wire.messages.specs import ERROR_STATUS, ActorSpec, Description, InGroup
+from rustray.wire.messages.specs import ERROR_STATUS, ActorSpec, InGroup
 from rustray.wire.messages.tasks import (
     Call,
     Dependency,

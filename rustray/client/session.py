@@ -20,7 +20,7 @@ from rustray.client.backend import Backend
 from rustray.client.borrowing import Sharing
 from rustray.client.describe import TaskDescriber
 from rustray.client.functions import CodePacker
-from rustray.client.node_link import HeadContact, NodeLink, Requests, UserWaits
+from rustray.client.node_link import ClientInfo, HeadContact, NodeLink, Requests, UserWaits
 from rustray.client.objects import ObjectRef, ObjectTable
 from rustray.client.reactor import Reactor
 from rustray.client.records import OutputReceiver, Target, WorkerHooks
@@ -105,7 +105,7 @@ class Session:
         return self.link.client
 
     @property
-    def info(self) -> dict[str, Any]:
+    def info(self) -> ClientInfo:
         return self.link.info
 
     @property

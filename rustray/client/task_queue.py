@@ -25,9 +25,10 @@ from rustray.client.records import (
     Task,
     TaskMetrics,
 )
+from rustray.model.descriptions import Description
 from rustray.model.ids import NO_NODE, NodeNumber, owner_node_of
 from rustray.wire.messages.client_node import NeedLeases, PrefetchOn
-from rustray.wire.messages.specs import ClassSpec, Description
+from rustray.wire.messages.specs import ClassSpec
 from rustray.wire.messages.tasks import Stored
 
 if TYPE_CHECKING:

@@ -35,7 +35,7 @@ from rustray.consensus.membership import BLANK, Membership
 from rustray.errors import ClusterStartError, ClusterStateError
 from rustray.system.files import sync_file, sync_folder
 
-MAGIC = b"RRAYSNP1"
+MAGIC = b"RRAYSNP2"
 SNAPSHOT = "snapshot"
 CHUNK_BYTES = 64 << 10
 BACKLOG_BYTES = 4 << 20  # The maximum number of unsent bytes for one head. More chunks are read later.
@@ -56,7 +56,7 @@ class LogSnapshot(NamedTuple):
 
 
 def pack_snapshot(snapshot: LogSnapshot) -> bytes:
-    data = marshal.dumps(tuple(snapshot), 4)
+    data = marshal.dumps(snapshot._asdict(), 4)
     return MAGIC + blake2b(data, digest_size=_DIGEST).digest() + data
 
 
@@ -67,7 +67,7 @@ def read_snapshot(path: Path) -> LogSnapshot:
     digest = blake2b(memoryview(data)[start:], digest_size=_DIGEST).digest()
     if data[:start] != MAGIC + digest:
         raise ClusterStateError.damaged(str(path), "its checksum does not match")
-    return LogSnapshot(*marshal.loads(memoryview(data)[start:]))
+    return LogSnapshot(**marshal.loads(memoryview(data)[start:]))
 
 
 def _open_private(path: str, flags: int) -> int:

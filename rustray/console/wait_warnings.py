@@ -12,13 +12,13 @@ The warnings add no work to submitting tasks or waiting for them. The session's 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Hashable, Mapping
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Hashable
+from typing import TYPE_CHECKING
 
 from rustray.console import cells
+from rustray.model.descriptions import Description
 from rustray.text import text_of
 from rustray.wire.messages.queries import CompleteDescription
-from rustray.wire.messages.specs import Description
 
 if TYPE_CHECKING:
     from rustray.client.records import Task
@@ -123,7 +123,7 @@ class WaitWarnings:
             self._write(f"rustray: {text}.\n")
 
 
-def needs_warning(details: Mapping[str, Any], job: int) -> bool:
+def needs_warning(details: Description, job: int) -> bool:
     """Return whether a task of `job` may wait forever. `details` is the head's description of the task.
 
     The wait may never end if every holder of the missing resources is one of these:
@@ -133,7 +133,7 @@ def needs_warning(details: Mapping[str, Any], job: int) -> bool:
     - a task that another process of this job has submitted, if more than CPUs are missing. That task may be waiting
       for this task, and a waiting task lends only its CPUs.
     """
-    lease: Mapping[str, Any] = details.get("lease", {})
+    lease = details.get("lease", {})
     only_cpus = not lease.get("missing", {}).keys() - {"CPU"}
     return lease.get("state") == "waiting" and all(
         row["pinned"] or row["client"] != details.get("client") and not (only_cpus and row["job"] == job)

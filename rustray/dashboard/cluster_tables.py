@@ -29,9 +29,9 @@ from rustray.dashboard.columns import (
     stacked_bar,
     values,
 )
-from rustray.dashboard.readers import Answers, Sample
+from rustray.dashboard.readers import Answers
 from rustray.head.commands import NODE_LEFT
-from rustray.model.rows import HeadRow, LinkRow, NodeRow, ObjectRow, StoreRow
+from rustray.model.rows import HeadRow, LinkRow, NodeRow, NodeSample, ObjectRow, Sample, StoreRow
 from rustray.text import byte_size, duration
 from rustray.text.colours import BLUE, DASHED, FAILED, GREEN, GREY, ORANGE, PURPLE, SKY, TRACK
 
@@ -197,7 +197,7 @@ def nodes_table(answers: Answers, now: float) -> PanelTable:
     }
 
 
-def _tile(row: NodeRow, samples: Sequence[Sample]) -> Tile:
+def _tile(row: NodeRow, samples: Sequence[NodeSample]) -> Tile:
     if not samples:
         return Tile(row["name"], HEALTHY, "starting")
     latest = samples[-1]
@@ -274,9 +274,9 @@ def summary_table(answers: Answers, now: float) -> PanelTable:
     }
 
 
-def _node_legend(names: list[str], colors: list[str], nodes: int) -> list[tuple[str, str]]:
+def _node_legend(names: list[object], colors: list[object], nodes: int) -> list[tuple[str, str]]:
     if GREY not in colors:
-        return [*zip(names, colors, strict=True)]
+        return [*zip(map(str, names), map(str, colors), strict=True)]
     return [("nodes" if nodes == len(names) else f"the {len(names)} busiest nodes", GREY)]
 
 

@@ -12,8 +12,8 @@ panel uses all sources except these:
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Any
 
+from rustray.model.rows import Sample, numbers
 from rustray.text import byte_size
 from rustray.text.colours import FUNCTIONS, GREY, Colours
 
@@ -152,9 +152,7 @@ NODE_POINTS = 60
 NODE_COLUMNS = ("cpu", "memory", "store")
 
 
-def cluster_columns(
-    samples: Sequence[Mapping[str, Any]], now: float, names: Collection[str]
-) -> dict[str, list[float]]:
+def cluster_columns(samples: Sequence[Sample], now: float, names: Collection[str]) -> dict[str, list[float]]:
     """Return one row per sample.
 
     The columns are "time" (milliseconds since the epoch), "ago" (seconds, 0 is now), and `names`.
@@ -162,19 +160,19 @@ def cluster_columns(
     return {
         "time": [round(sample["time"] * 1000) for sample in samples],
         "ago": [round(sample["time"] - now, 2) for sample in samples],
-        **{name: [round(sample[name], 2) for sample in samples] for name in names},
+        **{name: [round(numbers(sample)[name], 2) for sample in samples] for name in names},
     }
 
 
 def node_columns(
-    nodes: Mapping[str, Sequence[Mapping[str, Any]]], now: float, colours: Colours
-) -> dict[str, list[Any]]:
+    nodes: Mapping[str, Sequence[Sample]], now: float, colours: Colours
+) -> dict[str, list[object]]:
     """Return one row per node: "name", "color", and lists of points in "ago", "cpu", "memory" and "store".
 
     A single node has no row, because its line would equal the cluster's. If there are more nodes than colours, all are
     grey.
     """
-    lines: dict[str, list[Any]] = {name: [] for name in ("name", "color", "ago", *NODE_COLUMNS)}
+    lines: dict[str, list[object]] = {name: [] for name in ("name", "color", "ago", *NODE_COLUMNS)}
     if len(nodes) < 2:
         return lines
     busiest = sorted(nodes, key=lambda name: -nodes[name][-1]["cpu"] if nodes[name] else 0.0)[:NODE_LINES]
@@ -184,9 +182,9 @@ def node_columns(
         lines["color"].append(colours[name] if len(busiest) <= len(FUNCTIONS) else GREY)
         lines["ago"].append([round(sample["time"] - now, 1) for sample in samples])
         for column in NODE_COLUMNS:
-            lines[column].append([round(sample[column], 1) for sample in samples])
+            lines[column].append([round(numbers(sample)[column], 1) for sample in samples])
     return lines
 
 
-def latest_sample(samples: Sequence[Mapping[str, Any]]) -> Mapping[str, Any] | None:
+def latest_sample(samples: Sequence[Sample]) -> Sample | None:
     return samples[-1] if samples else None

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from threading import Lock
-from typing import Any
 
 from rustray.dashboard.cluster_tables import (
     cluster_table,
@@ -96,7 +95,7 @@ class Feed:
             now = self._clock()
             return {name: panel.table(answers, now) for name, panel in selected.items()}
 
-    def _current(self, query: Querier, name: str) -> Any:
+    def _current(self, query: Querier, name: str) -> object:
         reader = self._readers.setdefault(name, Latest())
         now = self._clock()
         # The time since the last query is negative if the clock was set back.

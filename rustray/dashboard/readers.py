@@ -9,6 +9,7 @@ from typing import Any
 
 from rustray.metrics.task_events import RUNNING, EventPage
 from rustray.model.ids import is_internal_code
+from rustray.model.rows import FunctionRow, Sample, numbers
 from rustray.text.colours import Colours
 
 
@@ -46,7 +47,6 @@ class Latest(AnswerReader):
         return self._answer
 
 
-Sample = Mapping[str, Any]
 LATE_S = 5.0
 """Seconds by which a node's samples may be late. Older samples are not requested again, so that a silent node does not
 make every answer longer."""
@@ -252,17 +252,17 @@ class ProgressRow:
 @dataclass
 class _FunctionProgress:
     last_active: float
-    counters: Mapping[str, Any] = field(default_factory=dict)
+    counters: Mapping[str, float] = field(default_factory=dict)
     """The latest answer."""
-    start_counters: dict[str, int] = field(default_factory=lambda: dict.fromkeys(ENDS, 0))
+    start_counters: dict[str, float] = field(default_factory=lambda: dict.fromkeys(ENDS, 0))
     """The counters when the present count started."""
-    start_ahead: int = 0
+    start_ahead: float = 0
     """The value of "ahead" when the present count started. It may not be 0, because dead owners report nothing."""
     points: deque[tuple[float, int]] = field(default_factory=deque)
     """(time, finished and failed tasks of this count)"""
 
     def ended(self, name: str) -> int:
-        return int(self.counters[name]) - self.start_counters[name]
+        return int(self.counters[name] - self.start_counters[name])
 
     def remaining(self, now: float) -> tuple[int, int]:
         """Return (running, waiting).
@@ -275,7 +275,7 @@ class _FunctionProgress:
             (ended for time, ended in reversed(self.points) if time < now - REPORT_S), self.points[0][1]
         )
         recent = max(0, self.points[-1][1] - earlier)
-        ahead = max(-recent, min(recent, int(self.counters["ahead"]) - self.start_ahead))
+        ahead = max(-recent, min(recent, int(self.counters["ahead"] - self.start_ahead)))
         if ahead < 0:  # the missing tasks count as waiting, because there may be too few slots to run them
             return running, waiting - ahead
         return max(0, running - max(0, ahead - waiting)), max(0, waiting - ahead)
@@ -289,13 +289,13 @@ class Progress(AnswerReader):
         """Ask for answers without histograms."""
         return (False,)
 
-    def add(self, answer: Iterable[Mapping[str, Any]], now: float) -> None:
+    def add(self, answer: Iterable[FunctionRow], now: float) -> None:
         known, self._functions = self._functions, {}
         for row in answer:
             if not is_internal_code(row["name"]):
                 function = known.get(row["name"]) or _FunctionProgress(min(now, row["last"]))
                 self._functions[row["name"]] = function
-                _count(function, row, now)
+                _count(function, numbers(row), now)
 
     def current(self, now: float) -> list[ProgressRow]:
         """Return active functions first, then recently active ones."""
@@ -304,7 +304,7 @@ class Progress(AnswerReader):
         return sorted(shown, key=lambda row: (not row.active, -row.last_active, row.name))
 
 
-def _count(function: _FunctionProgress, row: Mapping[str, Any], now: float) -> None:
+def _count(function: _FunctionProgress, row: Mapping[str, float], now: float) -> None:
     previous = function.counters or row
     has_changed = any(row[name] != previous[name] for name in ENDS)
     if row["running"] or row["waiting"] or has_changed:

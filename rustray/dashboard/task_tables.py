@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from heapq import nlargest
-from typing import Any
 
 from rustray.dashboard.columns import (
     UNKNOWN,
@@ -27,6 +25,7 @@ from rustray.dashboard.columns import (
     values,
 )
 from rustray.dashboard.readers import SHOWN_S, STREAM_S, Answers, ProgressRow, TaskBar, TaskTimeline, Worker
+from rustray.model.rows import LevelRow, numbers
 from rustray.text import duration, short_duration
 from rustray.text.colours import CANCELLED, DONE, FAILED, GREY, LEVELS, RUNNING, SUSPENDED, WAITING
 
@@ -241,24 +240,22 @@ def queues_table(answers: Answers, now: float) -> PanelTable:
     }
 
 
-def _level_bar(row: Mapping[str, Any], largest: int) -> list[tuple[object, ...]]:
+def _level_bar(row: LevelRow, largest: int) -> list[tuple[object, ...]]:
     return stacked_bar(
         row["level"],
         largest,
         (
-            (row[state], color, label, row[state], _task_length(row))
+            (numbers(row)[state], color, label, numbers(row)[state], _task_length(row))
             for state, (label, color) in SLOT_STATES.items()
         ),
     )
 
 
-def _task_length(row: Mapping[str, Any]) -> str:
+def _task_length(row: LevelRow) -> str:
     quantum = row["quantum_s"]
     return f"tasks up to {duration(quantum)}" if quantum else "longer tasks"
 
 
-def _level_details(row: Mapping[str, Any]) -> str:
-    details = [
-        f"{number(row[state])} {label}" for state, (label, _color) in SLOT_STATES.items() if row[state]
-    ]
-    return " · ".join(details) or "empty"
+def _level_details(row: LevelRow) -> str:
+    counts = {label: numbers(row)[state] for state, (label, _color) in SLOT_STATES.items()}
+    return " · ".join(f"{number(count)} {label}" for label, count in counts.items() if count) or "empty"

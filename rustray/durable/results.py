@@ -48,7 +48,7 @@ _lock = threading.Lock()
 T = TypeVar("T")
 
 
-class Entry(NamedTuple):
+class CacheEntry(NamedTuple):
     key: bytes
     data: bytes
     seconds: float
@@ -85,15 +85,15 @@ class ResultTable:
         self._folder = folder
         self._path = os.path.join(folder, FILE_NAME)
 
-    def load(self, function: bytes, keys: Sequence[bytes]) -> dict[bytes, Entry]:
+    def load(self, function: bytes, keys: Sequence[bytes]) -> dict[bytes, CacheEntry]:
         """Return the entries that exist, and record their use."""
 
-        def load(database: sqlite3.Connection) -> dict[bytes, Entry]:
+        def load(database: sqlite3.Connection) -> dict[bytes, CacheEntry]:
             query = "SELECT id, data, seconds, checksum FROM entries JOIN contents USING (id) WHERE key = ?"
             entries, ids, now = {}, [], time.time()
             for key in sorted(keys):  # in the order of the index
                 for number, data, seconds, checksum in database.execute(query, (key,)):
-                    if type(data) is bytes and checksum == _checksum(entry := Entry(key, data, seconds)):
+                    if type(data) is bytes and checksum == _checksum(entry := CacheEntry(key, data, seconds)):
                         entries[key] = entry
                         ids.append((now, number))
             if entries:
@@ -106,7 +106,12 @@ class ResultTable:
         return self._run(load)
 
     def save(
-        self, name: str, function: bytes, parts: Mapping[str, bytes], entries: Sequence[Entry], limit: int
+        self,
+        name: str,
+        function: bytes,
+        parts: Mapping[str, bytes],
+        entries: Sequence[CacheEntry],
+        limit: int,
     ) -> None:
         """Add or replace entries. Above `limit` bytes, remove the entries that were not used for the longest time."""
 
@@ -197,5 +202,5 @@ def _evict(database: sqlite3.Connection, limit: int) -> None:
         database.execute("DELETE FROM functions WHERE digest NOT IN (SELECT function FROM entries)")
 
 
-def _checksum(entry: Entry) -> int:
+def _checksum(entry: CacheEntry) -> int:
     return zlib.crc32(entry.data, zlib.crc32(b"%s %a" % (entry.key, entry.seconds)))

@@ -12,9 +12,9 @@ import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from importlib import metadata, util
-from typing import Any, Protocol
+from typing import Protocol
 
-from rustray.engines.records import Events, Job, Native, Request
+from rustray.engines.records import EngineJob, EngineNode, Events, Native, Request
 from rustray.errors import RustRayError, UnsupportedError, VersionMismatchError
 from rustray.text.table import Column, Table
 from rustray.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
@@ -54,7 +54,7 @@ class Engine(Protocol):
         needs: Sequence[Native],
         returns: int,
         retries: int,
-    ) -> Job:
+    ) -> EngineJob:
         """Run `engines.worker.run_task` with the payload and the values of `needs`, when all of them are ready."""
 
     def create(self, actor: bytes, spec: ActorSpec, payload: Request) -> tuple[Native, Native]:
@@ -63,13 +63,13 @@ class Engine(Protocol):
         The value of the reference is the packed error of the constructor, or None if it succeeded.
         """
 
-    def call(self, actor: Native, payload: Request, returns: int) -> Job: ...
+    def call(self, actor: Native, payload: Request, returns: int) -> EngineJob: ...
     def kill(self, actor: Native, no_restart: bool) -> None: ...
 
     def find(self, name: str, namespace: str) -> tuple[Native, bytes, HandleSpec] | None:
         """Return the handle, the id and the description of a named actor, or None. Blocks."""
 
-    def cancel(self, job: Job, force: bool, recursive: bool) -> None: ...
+    def cancel(self, job: EngineJob, force: bool, recursive: bool) -> None: ...
 
     def this_node(self) -> str:
         """Return the name of this worker's machine for `run_on`, or "" if the engine cannot kill workers."""
@@ -100,11 +100,8 @@ class Engine(Protocol):
     def listen(self, take: Callable[[Events], object]) -> None:
         """Call `take(events)` for all events that are sent to this process, in any thread."""
 
-    def nodes(self) -> list[dict[str, Any]]:
-        """Return the nodes in the form of RustRay's heads. Blocks.
-
-        The entry "usage" has the fields of `engines.activity.ZEROS` that the engine measures.
-        """
+    def nodes(self) -> list[EngineNode]:
+        """Return the nodes. Blocks."""
 
     def versions(self) -> dict[str, str]:
         """Return the result of `installed` in a worker. Blocks."""

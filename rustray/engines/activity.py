@@ -9,10 +9,11 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Protocol
 
 from rustray.metrics.functions import FunctionMetrics
 from rustray.metrics.task_events import FAILED, OK, Event, RunningTask, TaskEvents
+from rustray.model.rows import FunctionRow, Sample
 from rustray.wire.messages import queries
 
 TASKS_S = 5.0
@@ -64,7 +65,7 @@ class Activity:
             case queries.ClusterSamples():
                 return [self._cluster()]
             case queries.NodeSamples():
-                return {name: [sample] for name, sample in self._nodes().items()}
+                return {name: [{**sample, "gpus": []}] for name, sample in self._nodes().items()}
             case queries.ListTaskEvents():
                 return self._task_events(query.cursor)
             case queries.ListFunctionMetrics():
@@ -75,17 +76,17 @@ class Activity:
                 return {"used": 0, "capacity": 0}
         return None
 
-    def _nodes(self) -> dict[str, dict[str, Any]]:
+    def _nodes(self) -> dict[str, dict[str, float]]:
         zeros = dict.fromkeys(ZEROS, 0.0)
         now = self.clock()
-        return {name: {**zeros, "gpus": [], "time": now, **sample} for name, sample in self.usage().items()}
+        return {name: {**zeros, "time": now, **sample} for name, sample in self.usage().items()}
 
-    def _cluster(self) -> dict[str, Any]:
+    def _cluster(self) -> dict[str, float]:
         nodes = self._nodes().values()
         now = self.clock()
         for second in [second for second in self._ended if second < now - 2 * TASKS_S]:
             del self._ended[second]
-        total: dict[str, Any] = {name: sum(node[name] for node in nodes) for name in ZEROS}
+        total = {name: sum(node[name] for node in nodes) for name in ZEROS}
         total["cpu"] = sum(node["cpu"] * node["cpus"] for node in nodes) / max(1, total["cpus"])
         ended = sum(count for second, count in self._ended.items() if second >= now - TASKS_S)
         return {**total, "time": now, "tasks_per_s": ended / TASKS_S}
@@ -98,9 +99,9 @@ class Activity:
         ]
         return {**self._events.since(cursor), "running": running}
 
-    def _function_metrics(self, histograms: bool) -> list[dict[str, object]]:
+    def _function_metrics(self, histograms: bool) -> list[FunctionRow]:
         functions = {function.name: function for function in self.functions()}
-        rows = []
+        rows: list[FunctionRow] = []
         for name in {**self._runs, **functions}:
             runs = self._runs.get(name)
             if runs is None:
@@ -112,19 +113,5 @@ class Activity:
         return rows
 
 
-ZEROS = (
-    *(
-        "cpu",
-        "cpus",
-        "memory",
-        "memory_total",
-        "store",
-        "store_capacity",
-        "spilled",
-        "objects",
-        "workers",
-        "busy",
-    ),
-    *("tasks_per_s", "failed_per_s", "net_in_per_s", "net_out_per_s", "disk_read_per_s", "disk_write_per_s"),
-)
+ZEROS = (*Sample.__annotations__, "objects")
 """The fields of a sample. A field that an engine does not report is 0."""

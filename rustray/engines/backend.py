@@ -9,7 +9,7 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable
 from functools import partial
-from typing import Any, cast
+from typing import cast
 from weakref import WeakValueDictionary
 
 from rustray.client.functions import Code
@@ -20,7 +20,7 @@ from rustray.engines import Engine, check_scheduling, unsupported
 from rustray.engines.activity import Activity
 from rustray.engines.calls import Calls, EngineActor, EngineFunction
 from rustray.engines.objects import EngineStore
-from rustray.engines.records import Hosted, Job, Native, Promised
+from rustray.engines.records import EngineJob, Hosted, Native, Promised
 from rustray.errors import (
     ActorAlreadyExistsError,
     ActorNotFoundError,
@@ -40,7 +40,7 @@ class EngineBackend:
 
     is_native = False
 
-    def __init__(self, engine: Engine, info: dict[str, Any]) -> None:
+    def __init__(self, engine: Engine, info: dict[str, object]) -> None:
         self.engine = engine
         self._info = info
         self._listens = False
@@ -180,7 +180,7 @@ class EngineBackend:
     def without_worker(self) -> list[Task]:
         return []
 
-    def _job_of(self, task: Task) -> Job | None:
+    def _job_of(self, task: Task) -> EngineJob | None:
         if task.state is QUEUED and isinstance(task.target, EngineFunction):
             task.target.submit(task)  # it was held back, to be sent together with others
         submission = self.calls.open.get(task.number)

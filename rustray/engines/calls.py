@@ -29,10 +29,10 @@ from rustray.engines.activity import Activity
 from rustray.engines.channel import EngineChannel
 from rustray.engines.objects import EngineStore
 from rustray.engines.records import (
+    EngineJob,
     Event,
     Events,
     Hosted,
-    Job,
     Known,
     Native,
     Origin,
@@ -44,10 +44,11 @@ from rustray.engines.records import (
     Yielded,
 )
 from rustray.errors import ActorDiedError, RustRayError, UnsupportedError, WorkerCrashedError, error_packing
+from rustray.model.descriptions import Description
 from rustray.model.ids import NO_CLIENT, is_internal_code
 from rustray.system.programs import family_of, send_signal
 from rustray.wire.clock_file import GRACE_S, read_deadline, request_stack
-from rustray.wire.messages.specs import ClassSpec, Description, HandleSpec, Position
+from rustray.wire.messages.specs import ClassSpec, HandleSpec, Position
 from rustray.wire.messages.tasks import Call, Failure, InStore, Printed, TaskAnswer
 
 EVENTS_S = 2.0
@@ -69,7 +70,7 @@ class Submission:
 
     task: Task
     target: EngineTarget
-    job: Job
+    job: EngineJob
     sources: Sources
     received: int = 0  # the number of messages with events that have arrived
     status: Status | None = None  # if it has arrived before the events
@@ -121,7 +122,7 @@ class Calls:
             session.client, session.info["namespace"], origin, name, call, self.store.sources_of(entries)
         )
 
-    def track(self, target: EngineTarget, task: Task, job: Job, request: Request) -> Submission:
+    def track(self, target: EngineTarget, task: Task, job: EngineJob, request: Request) -> Submission:
         """Record that a task was sent. The caller passes the outcome of its job to `on_outcome`."""
         task.move(SENT, target)
         target.sent[task.number] = task
@@ -428,7 +429,10 @@ class EngineFunction(EngineTarget):
             ).status
             calls.follow_batch(
                 self,
-                [calls.track(self, task, Job(status, (), at), requests[at]) for at, task in enumerate(batch)],
+                [
+                    calls.track(self, task, EngineJob(status, (), at), requests[at])
+                    for at, task in enumerate(batch)
+                ],
             )
 
     def withdraw(self, tasks: Container[Task]) -> list[Task]:
@@ -450,7 +454,7 @@ class EngineActor(EngineTarget):
     def __init__(self, calls: Calls, entry: Entry, handle: HandleSpec) -> None:
         super().__init__(calls, entry.id, handle["name"])
         self.is_internal = is_internal_code(self.name)
-        self.methods = {name: Method(*fields) for name, fields in handle["methods"].items()}
+        self.methods = {name: Method(**fields) for name, fields in handle["methods"].items()}
         self.keep_alive = KeepAlive(self._session.objects, entry)
         self.dead: bytes | None = None
         self._is_concurrent: bool = handle["concurrent"]

@@ -42,7 +42,7 @@ def open_session(address: str, options: Mapping[str, Any], output: OutputReceive
         raise VersionMismatchError(changed)
     started = time.time()
     engine = open_engine(address, options)
-    info = {
+    info: dict[str, object] = {
         "namespace": options.get("namespace") or uuid.uuid4().hex,
         "job": random.getrandbits(31),
         "node": engine.name,

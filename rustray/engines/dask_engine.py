@@ -39,7 +39,7 @@ from rustray.engines import (
     unsupported,
 )
 from rustray.engines.channel import EngineChannel
-from rustray.engines.records import Events, Job, Native, Request
+from rustray.engines.records import EngineJob, EngineNode, Events, Native, Request
 from rustray.engines.worker import HostedActor, run_task, with_stored_values, worker_of_process
 from rustray.wire.builds import BUILD, FOLDER
 from rustray.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
@@ -229,16 +229,16 @@ class DaskEngine:
         needs: Sequence[Native],
         returns: int,
         retries: int,
-    ) -> Job:
+    ) -> EngineJob:
         name, code, options = function
         packed = pickle.dumps((code, payload))
         key = f"{name}-{uuid.uuid4().hex}"
         futures = [need.future for need in needs if isinstance(need, _Ref)]
         # Dask runs the task of a lost worker again by itself. Its option `retries` is for errors of the user's code.
         whole = self._client.submit(_RUN, packed, *futures, key=key, pure=False, **options)
-        return Job(_Ref(whole), ())
+        return EngineJob(_Ref(whole), ())
 
-    def cancel(self, job: Job, force: bool, recursive: bool) -> None:
+    def cancel(self, job: EngineJob, force: bool, recursive: bool) -> None:
         if isinstance(job.status, _Ref):
             self._client.cancel([job.status.future], force=True)
 
@@ -267,10 +267,12 @@ class DaskEngine:
         native = _Ref(future)
         return native, self._call_method(native, "failure")
 
-    def call(self, actor: Native, payload: Request, returns: int) -> Job:
+    def call(self, actor: Native, payload: Request, returns: int) -> EngineJob:
         turn = self._turns[actor.future.key]()
         reply = self._call_method(actor, "call", self._id, turn, pickle.dumps(payload), returns).reply
-        return Job(_CallResult(reply), tuple(_CallResultItem(reply, 1 + index) for index in range(returns)))
+        return EngineJob(
+            _CallResult(reply), tuple(_CallResultItem(reply, 1 + index) for index in range(returns))
+        )
 
     def _call_method(self, actor: Native, method: str, *args: object) -> _CallResult:
         """Call a method of `_DaskActor` without blocking."""
@@ -385,9 +387,9 @@ class DaskEngine:
 
     # -- the cluster -----------------------------------------------------------------------------------
 
-    def nodes(self) -> list[dict[str, Any]]:
+    def nodes(self) -> list[EngineNode]:
         """Return the workers. Each of them counts as a node."""
-        rows = []
+        rows: list[EngineNode] = []
         for address, worker in self._client.scheduler_info(n_workers=-1)["workers"].items():
             measured = worker["metrics"]
             threads, memory = float(worker["nthreads"]), float(worker["memory_limit"])

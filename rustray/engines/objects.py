@@ -12,7 +12,7 @@ from rustray.client.objects import ObjectTable
 from rustray.client.records import BLOCK, ERROR, VALUE, Entry, Task, small_value
 from rustray.client.tasks import results_of, unpack_result
 from rustray.engines import Engine
-from rustray.engines.records import Job, Known, Native, Promised, Source, Sources, Status
+from rustray.engines.records import EngineJob, Known, Native, Promised, Source, Sources, Status
 from rustray.errors import SessionError, error_packing
 from rustray.store.copy_on_write import OnRelease
 from rustray.wire.messages.tasks import Failure, InStore, Result
@@ -53,7 +53,7 @@ class EngineStore:
         engine: Engine,
         objects: ObjectTable,
         when_done: Callable[[Native, Callable[[object], object]], None],
-        job_of: Callable[[Task], Job | None],
+        job_of: Callable[[Task], EngineJob | None],
     ) -> None:
         self._engine = engine
         self._objects = objects
@@ -111,7 +111,7 @@ class EngineStore:
                 f"for arguments. On {self._engine.name}, wait for the object with rustray.wait() before you send it."
             )
         index = task.entries.index(entry)
-        return Promised(Job(job.status, job.values[index : index + 1], job.position), index)
+        return Promised(EngineJob(job.status, job.values[index : index + 1], job.position), index)
 
     def add_sources(self, sources: Sources) -> None:
         """Store the sources of references that this process has received."""

@@ -25,7 +25,7 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rustray import errors
 from rustray.engines import installed, package_files, unsupported
-from rustray.engines.records import Events, Job, Native, Request
+from rustray.engines.records import EngineJob, EngineNode, Events, Native, Request
 from rustray.engines.worker import HostedActor, run_task, with_separate_values
 from rustray.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
 from rustray.worker.executor import Exit
@@ -144,7 +144,7 @@ class EventQueue:
         self._messages: list[Events] = []
         self._news = asyncio.Event()
 
-    async def nodes(self) -> list[dict[str, Any]]:
+    async def nodes(self) -> list[EngineNode]:
         return await asyncio.to_thread(_nodes)
 
     async def versions(self) -> dict[str, str]:
@@ -200,12 +200,12 @@ class RayEngine:
         needs: Sequence[Native],
         returns: int,
         retries: int,
-    ) -> Job:
+    ) -> EngineJob:
         task, options = function
         submitted = task.options(num_returns=1 + returns, max_retries=retries, **options)
         return _call(submitted.remote(payload, returns, *needs), returns)
 
-    def cancel(self, job: Job, force: bool, recursive: bool) -> None:
+    def cancel(self, job: EngineJob, force: bool, recursive: bool) -> None:
         ray.cancel(job.status, force=force, recursive=recursive)
 
     def this_node(self) -> str:
@@ -232,7 +232,7 @@ class RayEngine:
         native = actor_class.remote(actor, spec, payload)
         return native, native.failure.remote()
 
-    def call(self, actor: Native, payload: Request, returns: int) -> Job:
+    def call(self, actor: Native, payload: Request, returns: int) -> EngineJob:
         return _call(actor.call.options(num_returns=1 + returns).remote(payload, returns), returns)
 
     def kill(self, actor: Native, no_restart: bool) -> None:
@@ -322,10 +322,10 @@ class RayEngine:
 
     # -- the cluster -----------------------------------------------------------------------------------
 
-    def nodes(self) -> list[dict[str, Any]]:
+    def nodes(self) -> list[EngineNode]:
         # A Ray Client cannot read the free resources of each node, but an actor can.
         in_client = ray.util.client.ray.is_connected()
-        found: list[dict[str, Any]] = ray.get(self.event_queue.nodes.remote()) if in_client else _nodes()
+        found: list[EngineNode] = ray.get(self.event_queue.nodes.remote()) if in_client else _nodes()
         return found
 
     def versions(self) -> dict[str, str]:
@@ -354,9 +354,9 @@ def _free_resources() -> dict[str, dict[str, float]]:
     return dict(available_resources_per_node())
 
 
-def _nodes() -> list[dict[str, Any]]:
+def _nodes() -> list[EngineNode]:
     free = _free_resources()
-    rows = []
+    rows: list[EngineNode] = []
     for node in ray.nodes():
         total, available = node["Resources"], free.get(node["NodeID"], {})
         used = {name: amount - available.get(name, 0.0) for name, amount in total.items()}
@@ -391,8 +391,8 @@ def _returned(values: list[object]) -> object:
     return tuple(values) if len(values) > 1 else values[0]
 
 
-def _call(refs: Native, returns: int) -> Job:
-    return Job(refs[0], tuple(refs[1:])) if returns else Job(refs, ())
+def _call(refs: Native, returns: int) -> EngineJob:
+    return EngineJob(refs[0], tuple(refs[1:])) if returns else EngineJob(refs, ())
 
 
 def _options(spec: ClassSpec) -> dict[str, object]:

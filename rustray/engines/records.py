@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypedDict
 
 from rustray.model.ids import ClientNumber
 from rustray.wire.messages.specs import Position
@@ -19,7 +19,7 @@ Native = Any
 
 
 @dataclass(frozen=True)
-class Job:
+class EngineJob:
     """A task or a call that was submitted to the engine.
 
     `status` refers to its `Status`, which contains the small results. `values` has one reference for each result. The
@@ -45,7 +45,7 @@ class Known:
 class Promised:
     """The source of the result `index` of an unfinished task. The job has only the reference to this result."""
 
-    job: Job
+    job: EngineJob
     index: int
 
 
@@ -124,3 +124,16 @@ class Status:
     seconds: float
     host: str
     pid: int
+
+
+class EngineNode(TypedDict):
+    """A part of a `NodeRow`. `usage` has the fields of a `Sample` that the engine measures."""
+
+    name: str
+    alive: bool
+    hostname: str
+    address: str
+    resources: dict[str, float]
+    available: dict[str, float]
+    labels: dict[str, str]
+    usage: dict[str, float]

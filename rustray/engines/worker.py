@@ -49,7 +49,13 @@ class EngineWorker:
         log = None if engine.runs_one_task else _NoLog()
         self.output = TaskOutput(lambda: self.interruption.current, self._channels, log)
         hooks = WorkerHooks(running=running.get, lend=engine.lend, publish=self.output.publish)
-        info = {"namespace": namespace, "job": 0, "node": engine.name, "folder": "", "runtime_env": None}
+        info: dict[str, object] = {
+            "namespace": namespace,
+            "job": 0,
+            "node": engine.name,
+            "folder": "",
+            "runtime_env": None,
+        }
         self._backend = EngineBackend(engine, info)
         session = self.session = Session(self._backend, Output(self.output.forward), hooks)
         self.interruption: Interruption = Interruption(threading.RLock(), session.objects.lock)
@@ -206,7 +212,7 @@ def with_stored_values(engine: Engine, status: Status) -> Status:
 
 
 def with_separate_values(status: Status, returns: int) -> list[object]:
-    """Return a status without its large results, followed by each result that is large, or None: see `Job`."""
+    """Return a status without its large results, followed by each result that is large, or None: see `EngineJob`."""
     values: list[Native] = [None] * returns
     for index, result in enumerate(results_of(status.answer.outcome)):
         if isinstance(result, InStore):

@@ -17,7 +17,7 @@ import socket
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from rustray import runtime_env as runtime_envs
 from rustray import serialization
@@ -32,6 +32,7 @@ from rustray.errors import ObjectLostError, OptionError
 from rustray.errors.error_packing import ErrorSummary, read_summary
 from rustray.model.options import ActorOptions, TaskOptions
 from rustray.wire.builds import VERSIONS
+from rustray.wire.codec import from_plain
 from rustray.wire.messages.client_node import Hello
 from rustray.wire.messages.queries import FindActor, Query
 from rustray.wire.messages.specs import JobSpec
@@ -206,10 +207,9 @@ class DriverSession:
         self._check_limit()
         return self._run_helper(plain_call.class_facts, code, env)
 
-    def add_class(self, digest: bytes, description: list[Any]) -> ClassFacts:
-        name, methods, asynchronous = description
-        described = {method: _method(fields) for method, fields in methods.items()}
-        facts = ClassFacts(name, described, asynchronous)
+    def add_class(self, digest: bytes, description: object) -> ClassFacts:
+        facts = from_plain(description, ClassFacts)
+        facts = facts._replace(methods={name: _served(method) for name, method in facts.methods.items()})
         if len(self.classes) < MAX_FUNCTIONS:
             self.classes[digest] = facts
         return facts
@@ -246,7 +246,7 @@ class DriverSession:
         if method not in methods:
             names = ", ".join(public_methods(handle)) or "none"
             raise OptionError(f"The actor has no method {method!r}. Its methods: {names}.")
-        details = _method(methods[method])
+        details = _served(Method(**methods[method]))
         if returns is not None:
             details = details._replace(num_returns=returns)
         elif isinstance(details.num_returns, str):
@@ -312,9 +312,9 @@ def public_methods(handle: ActorHandle) -> list[str]:
     return sorted(name for name in handle._handle["methods"] if not name.startswith("_"))
 
 
-def _method(fields: Sequence[Any]) -> Method:
+def _served(method: Method) -> Method:
     # Retries for certain exceptions are not possible: the server would have to unpickle the types and the exceptions.
-    return Method(*fields)._replace(retry_exceptions=False)
+    return method._replace(retry_exceptions=False)
 
 
 def _as_list(submitted: ObjectRef | list[ObjectRef] | None) -> list[ObjectRef]:

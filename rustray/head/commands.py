@@ -9,7 +9,7 @@ body when the command is committed (`ClusterState.apply`):
 In the docstrings, `->` introduces the result. If the command is refused, the result has an error instead.
 
 All heads must get the same state from the same log. So a body depends on the state and the fields only, not on a clock.
-It raises `Refused` before it changes anything.
+It raises `CommandRefused` before it changes anything.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Concatenate, NamedTuple, ParamSpec, TypeVar
 
 from rustray.head import records
-from rustray.head.records import ActorRecord, GroupRecord, JobRecord, NodeRecord, Refused, Result
+from rustray.head.records import ActorRecord, CommandRefused, GroupRecord, JobRecord, NodeRecord, Result
 from rustray.model.ids import NO_CLIENT, NO_NODE, ClientNumber, JobNumber, NodeNumber
 from rustray.wire.messages.specs import JobOptions
 
@@ -120,11 +120,13 @@ def add_node(
     record = state.nodes.get(node)
     if number:
         if record is None or record.number != number or record.removed is not None:
-            raise Refused("node_removed", f"node {node!r} (number {number}) was removed from the cluster")
+            raise CommandRefused(
+                "node_removed", f"node {node!r} (number {number}) was removed from the cluster"
+            )
         record.address, record.total, record.labels = address, dict(total), dict(labels)
         return {"number": number}
     if record is not None and record.removed is None:
-        raise Refused("node_exists", f"the cluster already has a node {node!r}")
+        raise CommandRefused("node_exists", f"the cluster already has a node {node!r}")
     state.removed_nodes.pop(node, None)
     state.last_node += 1
     state.nodes[node] = NodeRecord(node, NodeNumber(state.last_node), address, dict(total), dict(labels))
@@ -159,9 +161,9 @@ def _member_node(state: ClusterState, name: str) -> NodeRecord:
     """Return the record of a node that belongs to the cluster."""
     node = state.nodes.get(name)
     if node is None:
-        raise Refused("unknown_node", f"the cluster has no node {name!r}")
+        raise CommandRefused("unknown_node", f"the cluster has no node {name!r}")
     if node.removed is not None:
-        raise Refused("node_removed", f"node {name!r} was removed from the cluster: {node.cause}")
+        raise CommandRefused("node_removed", f"node {name!r} was removed from the cluster: {node.cause}")
     return node
 
 
@@ -201,9 +203,9 @@ def end_job(state: ClusterState, job: JobNumber, time: float, cause: str = "") -
     """
     record = state.jobs.get(job)
     if record is None:
-        raise Refused("unknown_job", f"there is no job {job}")
+        raise CommandRefused("unknown_job", f"there is no job {job}")
     if record.end is not None:
-        raise Refused("job_ended", f"job {job} has already ended")
+        raise CommandRefused("job_ended", f"job {job} has already ended")
     record.end, record.cause = time, cause
     reason = f"its job {job} has ended"
     killed = [
@@ -227,9 +229,9 @@ def _active_job(state: ClusterState, number: JobNumber) -> JobRecord:
     """Return the record of a job that has a driver or a detached actor."""
     job = state.jobs.get(number)
     if job is None:
-        raise Refused("unknown_job", f"there is no job {number}")
+        raise CommandRefused("unknown_job", f"there is no job {number}")
     if job.end is not None and not job.detached:
-        raise Refused("job_ended", f"job {number} has ended")
+        raise CommandRefused("job_ended", f"job {number} has ended")
     return job
 
 
@@ -269,11 +271,11 @@ def register_actor(
     -> {"incarnation": 0}. The error "name_taken" also returns the existing "actor".
     """
     if actor in state.actors:
-        raise Refused("actor_exists", f"actor {actor.hex()} already exists")
+        raise CommandRefused("actor_exists", f"actor {actor.hex()} already exists")
     owner = _active_job(state, job)
     if name and (namespace, name) in state.names:
         text = f"namespace {namespace!r} already has an actor named {name!r}"
-        raise Refused("name_taken", text, actor=state.names[namespace, name])
+        raise CommandRefused("name_taken", text, actor=state.names[namespace, name])
     state.actors[actor] = ActorRecord(
         id=actor,
         job=job,
@@ -297,9 +299,9 @@ def actor_arguments(state: ClusterState, actor: bytes, arguments: bytes) -> Resu
     """Store the packed arguments of the constructor, unless they are already known."""
     record = state.actors.get(actor)
     if record is None:
-        raise Refused("unknown_actor", f"there is no actor {actor.hex()}")
+        raise CommandRefused("unknown_actor", f"there is no actor {actor.hex()}")
     if record.state == records.DEAD:
-        raise Refused("illegal_transition", f"actor {actor.hex()} is dead: {record.cause}")
+        raise CommandRefused("illegal_transition", f"actor {actor.hex()} is dead: {record.cause}")
     if not record.complete:
         record.complete, record.arguments = True, arguments
     return {}
@@ -342,13 +344,13 @@ def _find_actor(state: ClusterState, actor: bytes, new_state: str, incarnation: 
     """Return the record of an actor that may change to the new state. The incarnation must be the current one."""
     record = state.actors.get(actor)
     if record is None:
-        raise Refused("unknown_actor", f"there is no actor {actor.hex()}")
+        raise CommandRefused("unknown_actor", f"there is no actor {actor.hex()}")
     if incarnation is not None and incarnation != record.incarnation:
         text = f"actor {actor.hex()} has incarnation {record.incarnation}, not {incarnation}"
-        raise Refused("stale_incarnation", text)
+        raise CommandRefused("stale_incarnation", text)
     if new_state not in records.TRANSITIONS[record.state]:
         text = f"actor {actor.hex()} is {record.state} and cannot become {new_state}: {record.cause}"
-        raise Refused("illegal_transition", text)
+        raise CommandRefused("illegal_transition", text)
     return record
 
 
@@ -409,15 +411,15 @@ def create_group(
     """
     selectors = selectors or [{} for _ in bundles]
     if not bundles or len(selectors) != len(bundles):
-        raise Refused(
+        raise CommandRefused(
             "bad_payload", "a placement group needs bundles, and one label selector for each bundle"
         )
     if group in state.groups:
-        raise Refused("group_exists", f"placement group {group.hex()} already exists")
+        raise CommandRefused("group_exists", f"placement group {group.hex()} already exists")
     _active_job(state, job)
     if name and (namespace, name) in state.group_names:
         text = f"namespace {namespace!r} already has a placement group named {name!r}"
-        raise Refused("name_taken", text, group=state.group_names[namespace, name])
+        raise CommandRefused("name_taken", text, group=state.group_names[namespace, name])
     state.groups[group] = GroupRecord(
         id=group,
         job=job,
@@ -440,7 +442,9 @@ def group_placed(state: ClusterState, group: bytes, nodes: Sequence[str]) -> Res
     """The scheduler has found a node for each bundle. The group is CREATED."""
     record = _find_group(state, group)
     if record.state == records.REMOVED:
-        raise Refused("illegal_transition", f"placement group {group.hex()} was removed: {record.cause}")
+        raise CommandRefused(
+            "illegal_transition", f"placement group {group.hex()} was removed: {record.cause}"
+        )
     for node in nodes:
         _member_node(state, node)
     record.state, record.cause, record.nodes = records.CREATED, "", list(nodes)
@@ -460,7 +464,7 @@ def remove_group(state: ClusterState, group: bytes, cause: str) -> Result:
 def _find_group(state: ClusterState, group: bytes) -> GroupRecord:
     record = state.groups.get(group)
     if record is None:
-        raise Refused("unknown_group", f"there is no placement group {group.hex()}")
+        raise CommandRefused("unknown_group", f"there is no placement group {group.hex()}")
     return record
 
 

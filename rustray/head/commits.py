@@ -27,7 +27,7 @@ from rustray.model import ids
 from rustray.model.ids import ClientNumber, JobNumber, NodeNumber
 from rustray.model.rows import HeadRow
 from rustray.scheduler.events import Event
-from rustray.scheduler.status import Status
+from rustray.scheduler.status import SchedulerStatus
 from rustray.wire.messages import Message
 from rustray.wire.messages.client_node import ActorArguments, Answer, Ask, CreateActor
 from rustray.wire.messages.directions import Acknowledged, HeadToNode, NodeToClient, Reported
@@ -413,7 +413,7 @@ class Shared(NamedTuple):
     wall: Callable[[], float]
     commits: Commits
     nodes: NodeLinks
-    status: Status
+    status: SchedulerStatus
     step: Callable[[Event], None]
     wake_at: Callable[[float], None]
 

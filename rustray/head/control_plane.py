@@ -17,7 +17,7 @@ from rustray.head.actor_starts import ActorStarts
 from rustray.head.actors import ActorCallers, ActorRegistry
 from rustray.head.commits import Commits, Done, Log, NodeLinks, Responder, Shared
 from rustray.head.durable_stores import DurableStores
-from rustray.head.jobs import Jobs, RunTimes, TaskClasses
+from rustray.head.jobs import FunctionEstimates, Jobs, TaskClasses
 from rustray.head.leases import Leases
 from rustray.head.metrics import History, NodeMetrics
 from rustray.head.nodes import NodeMembership
@@ -75,7 +75,7 @@ class Head:
         shared = Shared(log.state, now, wall, commits, nodes, status, step, wake_at)
         classes = TaskClasses()
         metrics = self.metrics = NodeMetrics(shared, history or History(), epoch)
-        run_times = self.run_times = RunTimes(shared, classes)
+        run_times = self.run_times = FunctionEstimates(shared, classes)
         groups = self._groups = PlacementGroups(shared)
         jobs = Jobs(shared, classes, lambda actor: self.actors.on_dead(actor))
         starts = self.starts = ActorStarts(shared, jobs, lambda actor: self._leases.check_actor(actor))

@@ -209,7 +209,7 @@ class Estimate:
         self.has_stopped_growing |= not growing
 
 
-class RunTimes(Part):
+class FunctionEstimates(Part):
     """The measurements of all functions. A function is identified by a hash of its code (`api.functions`)."""
 
     def __init__(self, shared: Shared, classes: TaskClasses) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from rustray.head.actor_starts import HEAD_CLIENT, ActorStarts
 from rustray.head.actors import ActorRegistry
 from rustray.head.commits import ConnectedNode, Part, Shared
-from rustray.head.jobs import Jobs, RunTimes, TaskClass, TaskClasses
+from rustray.head.jobs import FunctionEstimates, Jobs, TaskClass, TaskClasses
 from rustray.model.ids import ClientNumber, JobNumber
 from rustray.model.resources import Resources
 from rustray.scheduler import events
@@ -32,7 +32,7 @@ class Leases(Part):
         self,
         shared: Shared,
         classes: TaskClasses,
-        run_times: RunTimes,
+        run_times: FunctionEstimates,
         jobs: Jobs,
         starts: ActorStarts,
         actors: ActorRegistry,

@@ -9,16 +9,17 @@ import itertools
 from array import array
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from rustray.head.commits import Part, Shared
 from rustray.metrics.functions import Functions, PackedMetrics
 from rustray.metrics.series import CustomMetrics, Series
 from rustray.metrics.task_events import Event, RunningTask, TaskEvents
+from rustray.model.rows import ClusterSample, GpuRow, NodeSample
+from rustray.scheduler.status import LeaseTotals
 from rustray.wire.codec import decoder_of, encode
 from rustray.wire.messages import Message
-from rustray.wire.messages.node_head import GpuRow, LinkUsage, TaskReport, UsageSample
-from rustray.wire.messages.specs import Row
+from rustray.wire.messages.node_head import LinkUsage, TaskReport, UsageSample
 
 _OF_MACHINES = (
     "cpus",
@@ -44,18 +45,25 @@ _OF_NODES = (
 )
 NODE_COLUMNS = ("time", "cpu", *_OF_MACHINES, *_OF_NODES, "suspended", "objects")
 
-SchedulerValues = Callable[[], Row]
-"""Returns the scheduler's part of a sample of the cluster (`Status.totals`)."""
+SchedulerValues = Callable[[], LeaseTotals]
+"""Returns the scheduler's part of a sample of the cluster (`SchedulerStatus.totals`)."""
 
 MAX_SAMPLES = 600
 """Number of stored samples: five minutes with two samples per second."""
 
-NodeSample = tuple["array[float]", list[GpuRow]]
-"""(the values of NODE_COLUMNS, the GPUs). An array needs a fifth of the memory of a dict."""
+
+class StoredSample(NamedTuple):
+    """`values` has the NODE_COLUMNS. An array needs a fifth of the memory of a dict."""
+
+    values: array[float]
+    gpus: list[GpuRow]
+
+    def row(self) -> NodeSample:
+        return cast(NodeSample, dict(zip(NODE_COLUMNS, self.values, strict=True), gpus=self.gpus))
 
 
 class LatestSample(NamedTuple):
-    """The latest `NodeSample` of a node, for the other heads."""
+    """The latest `StoredSample` of a node, for the other heads."""
 
     node: str
     values: list[float]
@@ -71,66 +79,63 @@ class Samples:
     """
 
     def __init__(self) -> None:
-        self._cluster: deque[Row] = deque(maxlen=MAX_SAMPLES)
-        self._latest: dict[str, Row] = {}
-        self._gateways: dict[str, Row] = {}
-        self._nodes: dict[str, deque[NodeSample]] = {}
+        self._cluster: deque[ClusterSample] = deque(maxlen=MAX_SAMPLES)
+        self._latest: dict[str, UsageSample] = {}
+        self._gateways: dict[str, UsageSample] = {}
+        self._nodes: dict[str, deque[StoredSample]] = {}
 
     def become_leader(self) -> None:
         """This head becomes the leader. No node has sent it a sample yet."""
         self._latest.clear()
         self._gateways.clear()
 
-    def add(self, node: str, sample: Row, scheduler: SchedulerValues, gateway: bool = False) -> None:
+    def add(self, node: str, sample: UsageSample, scheduler: SchedulerValues, gateway: bool = False) -> None:
         """Add a sample of a node or gateway."""
+        values = sample.values
         if gateway:
             self._gateways[node] = sample
         else:
             self._latest[node] = sample
             # The rates of a node count the tasks that ran there. The cluster's rates count the tasks of all drivers.
-            values = {
-                **sample,
-                "tasks_per_s": sample["ran_per_s"],
-                "failed_per_s": sample["ran_failed_per_s"],
-            }
-            row = array("d", [values[name] for name in NODE_COLUMNS]), sample["gpus"]
-            self._nodes.setdefault(node, deque(maxlen=MAX_SAMPLES)).append(row)
+            values = values | {"tasks_per_s": values["ran_per_s"], "failed_per_s": values["ran_failed_per_s"]}
+            stored = StoredSample(array("d", [values[name] for name in NODE_COLUMNS]), sample.gpus)
+            self._nodes.setdefault(node, deque(maxlen=MAX_SAMPLES)).append(stored)
         if node == next(iter(self._latest or self._gateways)):
-            self._cluster.append(self._cluster_sample(sample["time"], scheduler))
+            self._cluster.append(self._cluster_sample(values["time"], scheduler()))
 
-    def _cluster_sample(self, time: float, scheduler: SchedulerValues) -> Row:
-        nodes = self._latest.values()
-        machines = {node["machine"]: node for node in sorted(nodes, key=lambda node: node["time"])}.values()
-        total: Row = {name: sum(node[name] for node in nodes) for name in _OF_NODES}
+    def _cluster_sample(self, time: float, leases: LeaseTotals) -> ClusterSample:
+        nodes = sorted(self._latest.values(), key=lambda node: node.values["time"])
+        machines = {node.machine: node.values for node in nodes}.values()
+        total = {name: sum(node.values[name] for node in nodes) for name in _OF_NODES}
         total |= {name: sum(machine[name] for machine in machines) for name in _OF_MACHINES}
         for name in _OF_DRIVERS:
-            total[name] += sum(gateway[name] for gateway in self._gateways.values())
+            total[name] += sum(gateway.values[name] for gateway in self._gateways.values())
         total["time"] = time
         total["cpu"] = sum(machine["cpu"] * machine["cpus"] for machine in machines) / max(1, total["cpus"])
-        total |= scheduler()
-        total["busy"] = max(0, total["busy"] - total.pop("idle"))
-        return total
+        total["busy"] = max(0, total["busy"] - leases["idle"])
+        sample = {**total, **leases}
+        del sample["idle"]
+        return cast(ClusterSample, sample)
 
     def forget(self, node: str) -> None:
         self._latest.pop(node, None)
         self._gateways.pop(node, None)
         self._nodes.pop(node, None)
 
-    def since(self, time: float) -> list[Row]:
+    def since(self, time: float) -> list[ClusterSample]:
         """Return the samples of the cluster that are newer than `time`, oldest first."""
         newer = itertools.takewhile(lambda sample: sample["time"] > time, reversed(self._cluster))
         return list(newer)[::-1]
 
-    def of_nodes(self, time: float) -> dict[str, list[Row]]:
-        """Return the samples of each node that are newer than `time`, by its name. They include "gpus"."""
+    def of_nodes(self, time: float) -> dict[str, list[NodeSample]]:
+        """Return the samples of each node that are newer than `time`, by its name."""
         answer = {}
         for node, samples in self._nodes.items():
-            newer = itertools.takewhile(lambda sample: sample[0][0] > time, reversed(samples))
-            rows = [{**dict(zip(NODE_COLUMNS, values, strict=True)), "gpus": gpus} for values, gpus in newer]
-            answer[node] = rows[::-1]
+            rows = (sample.row() for sample in reversed(samples))
+            answer[node] = list(itertools.takewhile(lambda row: row["time"] > time, rows))[::-1]
         return answer
 
-    def changes(self, since: float) -> tuple[list[Row], list[LatestSample]]:
+    def changes(self, since: float) -> tuple[list[ClusterSample], list[LatestSample]]:
         """Return the samples of the cluster after `since`, and the latest sample of up to NODES_SENT nodes."""
         latest = ((name, *samples[-1]) for name, samples in self._nodes.items())
         nodes = [
@@ -139,15 +144,15 @@ class Samples:
         ]
         return self.since(since), nodes
 
-    def apply(self, cluster: Sequence[Row], nodes: Iterable[LatestSample]) -> None:
+    def apply(self, cluster: Sequence[ClusterSample], nodes: Iterable[LatestSample]) -> None:
         while cluster and self._cluster and self._cluster[-1]["time"] >= cluster[0]["time"]:
             self._cluster.pop()
         self._cluster.extend(cluster)
         previous, self._nodes = self._nodes, {}
         for name, values, gpus in nodes:
             samples = self._nodes[name] = previous.get(name) or deque(maxlen=MAX_SAMPLES)
-            if not samples or samples[-1][0][0] != values[0]:
-                samples.append((array("d", values), gpus))
+            if not samples or samples[-1].values[0] != values[0]:  # the times
+                samples.append(StoredSample(array("d", values), gpus))
 
 
 class NodeMetrics(Part):
@@ -174,10 +179,9 @@ class NodeMetrics(Part):
         self.head_rtt: dict[str, float] = {}
 
     def on_sample(self, message: UsageSample, node: str) -> None:
-        sample: Row = {**message.values, "machine": message.machine, "gpus": message.gpus}
         gateway = self._nodes.is_gateway(node)
         self._received[node] = self._wall()
-        self.samples.add(node, sample, self._status.totals, gateway=gateway)
+        self.samples.add(node, message, self._status.totals, gateway=gateway)
         self.network[node] = message.links
 
     def silence(self, node: str) -> float:
@@ -214,7 +218,7 @@ class HistoryChanges(Message):
     """From the leader to the other heads: new metrics. `custom` is None if these series have not changed."""
 
     epoch: int
-    cluster: list[Row]
+    cluster: list[ClusterSample]
     nodes: list[LatestSample]
     functions: dict[str, PackedMetrics]
     events: list[Event]

@@ -13,19 +13,29 @@ from rustray.head import commands, records
 from rustray.head.actor_starts import HEAD_CLIENT
 from rustray.head.actors import ActorRegistry
 from rustray.head.commits import ConnectedNode, Log, Part, Responder, Shared, refusal
-from rustray.head.jobs import RunTimes, TaskClasses
+from rustray.head.jobs import FunctionEstimates, TaskClasses
 from rustray.head.metrics import NodeMetrics
 from rustray.head.records import Result
 from rustray.metrics.task_events import EventPage
 from rustray.model import ids
+from rustray.model.descriptions import DemandFacts, Description
 from rustray.model.ids import ClientNumber, is_internal_name
-from rustray.model.rows import GoneNodeRow, HeadRow, LinkRow, NodeRow, StoreRow, TaskCountRow
-from rustray.scheduler.fairness import ALLOTMENTS
+from rustray.model.rows import (
+    ActorRow,
+    GoneNodeRow,
+    HeadRow,
+    JobRow,
+    LinkRow,
+    NodeRow,
+    StoreRow,
+    TaskCountRow,
+)
 from rustray.scheduler.records import visible
+from rustray.scheduler.status import NodeUse
+from rustray.wire.codec import from_plain
 from rustray.wire.messages import Dispatcher, queries
 from rustray.wire.messages.client_node import Ask, DescribeTask, TaskDescribed
 from rustray.wire.messages.node_head import Gather, Gathered
-from rustray.wire.messages.specs import Description, Row
 
 EMBEDDED_HEAD = "head"
 """The name of an embedded head in the answer to `ListLinks`. It has no address."""
@@ -49,7 +59,7 @@ class Queries(Part):
         classes: TaskClasses,
         actors: ActorRegistry,
         metrics: NodeMetrics,
-        run_times: RunTimes,
+        run_times: FunctionEstimates,
     ) -> None:
         super().__init__(shared)
         self._log = log
@@ -77,7 +87,7 @@ class Queries(Part):
         on(queries.ExpectedRunTimes, lambda query, answer: answer(run_times.expected(query.classes)))
         on(queries.ListWaiting, lambda _, answer: answer(status.waiting()))
         on(queries.ExplainClass, lambda query, answer: answer(status.explain(query.key, query.client)))
-        on(queries.ListLevels, lambda _, answer: answer(self.levels()))
+        on(queries.ListLevels, lambda _, answer: answer(status.queues()))
         on(queries.CountTasks, lambda _, answer: answer(self.tasks()))
         on(queries.ClusterSamples, lambda query, answer: answer(metrics.samples.since(query.since)))
         on(queries.NodeSamples, lambda query, answer: answer(metrics.samples.of_nodes(query.since)))
@@ -114,12 +124,9 @@ class Queries(Part):
         for node in self._state.nodes.values():
             info = self._nodes.info.get(node.name)
             if node.removed is None and (gateways or not (info["gateway"] if info else not node.total)):
-                usage = joined.get(node.name) or {
-                    "total": visible(node.total),
-                    "available": {},
-                    "leases": 0,
-                    "draining": False,
-                }
+                usage = joined.get(node.name) or NodeUse(
+                    total=visible(node.total), available={}, leases=0, draining=False
+                )
                 row: NodeRow = {
                     "name": node.name,
                     "hostname": info["hostname"] if info else "",
@@ -156,20 +163,14 @@ class Queries(Part):
             for node in sorted(removed, key=lambda node: node.removed or 0.0)
         ]
 
-    def actors(self) -> list[Row]:
+    def actors(self) -> list[ActorRow]:
         """Return a row for each actor, including actors that died recently."""
-        rows = [asdict(actor) for actor in self._state.actors.values()]
-        for row in rows:
-            del row["spec"], row["arguments"]
-            row["id"] = row["id"].hex()
-        return rows
+        rows = [asdict(actor) | {"id": actor.id.hex()} for actor in self._state.actors.values()]
+        return from_plain(rows, list[ActorRow])
 
-    def jobs(self) -> list[Row]:
+    def jobs(self) -> list[JobRow]:
         """Return a row for each job. The driver's environment is left out, because it may contain secrets."""
-        rows = [asdict(job) for job in self._state.jobs.values()]
-        for row in rows:
-            del row["driver_info"]
-        return rows
+        return from_plain([asdict(job) for job in self._state.jobs.values()], list[JobRow])
 
     def names(self) -> list[str]:
         """Return the names of the functions and actor classes of active jobs."""
@@ -205,12 +206,6 @@ class Queries(Part):
     def tasks(self) -> list[TaskCountRow]:
         names = {node.number: node.name for node in self._state.nodes.values()}
         return self._metrics.functions.tasks(names)
-
-    def levels(self) -> list[Row]:
-        rows = self._status.queues()
-        return [
-            {**row, "quantum_s": ALLOTMENTS[row["level"]] if row is not rows[-1] else None} for row in rows
-        ]
 
     def heads(self) -> list[HeadRow]:
         return [{**row, "epoch": self._state.epoch} for row in self._log.heads()]
@@ -274,7 +269,7 @@ class RemoteQueries(Part):
     """
 
     def __init__(
-        self, shared: Shared, classes: TaskClasses, actors: ActorRegistry, run_times: RunTimes
+        self, shared: Shared, classes: TaskClasses, actors: ActorRegistry, run_times: FunctionEstimates
     ) -> None:
         super().__init__(shared)
         self._classes = classes
@@ -379,16 +374,9 @@ class RemoteQueries(Part):
 
     # -- details from the head -------------------------------------------------------------------------
 
-    def complete(self, description: Description) -> Row:
-        """Add details from the head to a description.
-
-        - "node", "hostname": where the worker is; "delayed": the reason if this node cannot start the worker now
-        - "estimate", "resources": of the function
-        - "lease": why the task waits for a worker (`Status.explain`), with "holders" of the missing resources
-        - "actor_state" and other details of the actor
-        - "predicted_start": seconds until the task will probably start, if that can be estimated
-        """
-        details = dict(description)
+    def complete(self, description: Description) -> Description:
+        """Add details from the head to a description."""
+        details = description.copy()
         if "actor" in details:
             details |= self._of_actor(details["actor"])
         elif "class" in details:
@@ -413,7 +401,7 @@ class RemoteQueries(Part):
                 details.pop("predicted_start", None)
         return details
 
-    def _of_actor(self, actor: bytes) -> Row:
+    def _of_actor(self, actor: bytes) -> Description:
         record = self._state.actors.get(actor)
         if record is None:
             return {"actor_state": "unknown"}
@@ -432,7 +420,7 @@ class RemoteQueries(Part):
             details |= self._of_delay(actor)
         return details
 
-    def _of_delay(self, key: bytes) -> Row:
+    def _of_delay(self, key: bytes) -> Description:
         """Return the node that has a lease for this class or actor, but cannot start a worker for it now."""
         for name in self._status.nodes_of(key):
             link = self._nodes.by_name.get(name)
@@ -440,14 +428,14 @@ class RemoteQueries(Part):
                 return {**_of_node(link), "delayed": link.delayed}
         return {}
 
-    def _of_lease(self, key: bytes, client: ClientNumber) -> Row:
+    def _of_lease(self, key: bytes, client: ClientNumber) -> DemandFacts:
         lease = self._status.explain(key, client)
         if lease.get("missing"):
             lease["holders"] = self._status.holders(key, lease["missing"])[:HOLDERS_SHOWN]
         return lease
 
 
-def _of_node(link: ConnectedNode) -> Row:
+def _of_node(link: ConnectedNode) -> Description:
     return {"node": link.name, "hostname": link.info.get("hostname", "")}
 
 
@@ -457,7 +445,7 @@ def _start_s(details: Description) -> float | None:
     if run_s is not None:
         run_s = max(run_s, details.get("ran_s", 0.0))  # the running tasks take longer than usual
     if details["state"] == "sent":
-        return None if run_s is None else int(details["behind"]) * run_s
+        return None if run_s is None else details["behind"] * run_s
     if details["state"] not in ("queued", "waiting for a lease"):
         return None
     before: int = details["position"] - 1

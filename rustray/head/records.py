@@ -137,7 +137,7 @@ Result = dict[str, Any]
 """The result of a command."""
 
 
-class Refused(Exception):
+class CommandRefused(Exception):
     """The command cannot be applied. `ClusterState.apply` returns `result`."""
 
     def __init__(self, code: str, message: str, **details: object) -> None:

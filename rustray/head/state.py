@@ -20,10 +20,10 @@ from rustray.head.records import (
     DEAD,
     REMOVED,
     ActorRecord,
+    CommandRefused,
     GroupRecord,
     JobRecord,
     NodeRecord,
-    Refused,
     Result,
 )
 from rustray.head.version_commands import DurableState, forget_removed_nodes
@@ -93,7 +93,7 @@ class ClusterState:
             return deepcopy(self._results[operation])
         try:
             result = commands.COMMANDS[op](self, **fields)
-        except Refused as refused:
+        except CommandRefused as refused:
             result = refused.result
         except Exception as error:
             # All heads have the same defect, or do not know this command of another version. The log must continue.

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from rustray.head.commands import command
-from rustray.head.records import Refused, Result
+from rustray.head.records import CommandRefused, Result
 from rustray.head.versions import Change, Name, Version, VersionIndex
 from rustray.model.durable import FAILED, STALE, UNKNOWN, WRITTEN, DurableRecord, DurableVersion, Write
 from rustray.model.ids import NO_NODE, ClientNumber, NodeNumber
@@ -122,7 +122,7 @@ def _end_write(state: ClusterState, write: Write, outcome: str, store: str, reas
         _finish(state, ticket, result)
     elif outcome != STALE:
         code = "not_written" if outcome == FAILED else "outcome_unknown"
-        _finish(state, ticket, Refused(code, reason).result)
+        _finish(state, ticket, CommandRefused(code, reason).result)
     durable.write, durable.writer = None, NO_NODE
     deferred, durable.deferred = durable.deferred, []
     for report in deferred:
@@ -186,7 +186,7 @@ def _advance(state: ClusterState) -> None:
             else:
                 index.close_snapshots([change["snapshot"]])
                 _finish(state, ticket, index.apply(change, state.member_numbers()))
-        except Refused as refused:
+        except CommandRefused as refused:
             _finish(state, ticket, refused.result)
 
 
@@ -207,9 +207,11 @@ def _choose_writer(state: ClusterState, change: Change) -> NodeNumber:
     homes = {durable.homes.get((change["namespace"], name), "") for name in _names(change)} - {""}
     nodes = [node.number for node in state.nodes.values() if node.removed is None and node.total]
     if not nodes:
-        raise Refused("not_written", "The cluster has no node for durable values. Add one: rustray scale 1.")
+        raise CommandRefused(
+            "not_written", "The cluster has no node for durable values. Add one: rustray scale 1."
+        )
     if durable.problems:  # the unreadable store may have these names
-        raise Refused("not_written", next(iter(durable.problems.values())))
+        raise CommandRefused("not_written", next(iter(durable.problems.values())))
     stores = [durable.stores[node] for node in sorted(nodes) if durable.stores.get(node)]
     store = next((each for each in stores if each in homes), stores[0] if stores else "")
     nodes = [node for node in nodes if durable.stores.get(node, "") == store]
@@ -318,7 +320,7 @@ def place_object(state: ClusterState, object: bytes, nodes: Sequence[NodeNumber]
     """These nodes keep an object now. -> {}. Errors: unknown_object."""
     version = state.versions.objects().get(object)
     if version is None:
-        raise Refused("unknown_object", f"no version needs the object {object.hex()}")
+        raise CommandRefused("unknown_object", f"no version needs the object {object.hex()}")
     version.nodes = list(nodes)
     return {}
 

@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass, field, replace
 from itertools import takewhile
 from typing import Any, TypedDict
 
-from rustray.head.records import Refused, Result
+from rustray.head.records import CommandRefused, Result
 from rustray.model.durable import DurableRecord, VersionInfo
 from rustray.model.ids import ClientNumber, NodeNumber, node_of
 from rustray.wire.messages.queries import Alias, CommitVersions, NamedVersion, NewVersion, Put, Read, Selector
@@ -229,10 +229,10 @@ class VersionIndex:
     # -- changes ---------------------------------------------------------------------------------------
 
     def check(self, change: Change) -> None:
-        """Raise Refused if a change is not valid now, for example because a name that it has read has changed."""
+        """Raise CommandRefused if a change is not valid now, such as when a name that it has read has changed."""
         namespace, snapshot = change["namespace"], change["snapshot"]
         if snapshot and snapshot not in self.snapshots:
-            raise Refused("snapshot_closed", "the snapshot of the transaction is closed")
+            raise CommandRefused("snapshot_closed", "the snapshot of the transaction is closed")
         began = self.snapshots[snapshot][0] if snapshot else self.commit
         for read in change["reads"]:
             name, number = read["name"], read["number"]
@@ -245,11 +245,13 @@ class VersionIndex:
                     text = f"version {number} of {name!r} was removed"
                 else:
                     text = f"{name!r} is at version {current}, not {number}"
-                raise Refused("conflict", text, name=name, version=current)
+                raise CommandRefused("conflict", text, name=name, version=current)
         for prefix in change["prefixes"]:
             for (space, name), record in self.names.items():
                 if space == namespace and record.listed > began and name.startswith(prefix):
-                    raise Refused("conflict", f"the name {name!r} was added or deleted", name=name, version=0)
+                    raise CommandRefused(
+                        "conflict", f"the name {name!r} was added or deleted", name=name, version=0
+                    )
         for row in (*change["deletes"], *change["aliases"]):
             name, number = row["name"], row["number"]
             if self.find(namespace, name, number or None) is None:
@@ -257,7 +259,7 @@ class VersionIndex:
                     text = f"No value is named {name!r}. rustray.names() lists all names."
                 else:
                     text = f"{name!r} has no version {number}. rustray.versions({name!r}) lists its versions."
-                raise Refused("unknown_version", text, name=name)
+                raise CommandRefused("unknown_version", text, name=name)
 
     def apply(self, change: Change, members: set[NodeNumber]) -> Result:
         """Apply a valid change as the next commit. `members` are the nodes of the cluster."""

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from rustray.metrics.histogram import BYTES, SECONDS, Histogram, Sparse
 from rustray.model.ids import NodeNumber
-from rustray.model.rows import TaskCountRow
+from rustray.model.rows import FunctionRow, TaskCountRow
 from rustray.model.structs import Amount, Count
 
 FUNCTIONS = 300
@@ -170,11 +170,10 @@ class Functions:
         """This head becomes the leader. The nodes send it new reports."""
         self._present.clear()
 
-    def rows(self, histograms: bool = True) -> list[dict[str, object]]:
+    def rows(self, histograms: bool = True) -> list[FunctionRow]:
         """Return one row per function (docs/metrics.md). The most recently reported functions come first, OTHER last.
 
-        "ahead" is the number of runs that workers have reported and owners have not. Without `histograms`, the rows
-        have a tenth of the size.
+        Without `histograms`, the rows have a tenth of the size.
         """
         running: Counter[str] = Counter()
         waiting: Counter[str] = Counter()
@@ -249,14 +248,14 @@ class FunctionMetrics:
             setattr(self, name, max(getattr(self, name), packed.numbers[name]))
         return self
 
-    def row(self, name: str, running: int, waiting: int, histograms: bool) -> dict[str, object]:
+    def row(self, name: str, running: int, waiting: int, histograms: bool) -> FunctionRow:
         run, wait = self.run, self.wait
         longest = self.longest or None
 
         def limited(seconds: float | None) -> float | None:
             return seconds if seconds is None or longest is None else min(seconds, longest)
 
-        row: dict[str, object] = {
+        row: FunctionRow = {
             "name": name,
             "finished": run.count - self.errors,
             "failed": self.failed,
@@ -275,7 +274,7 @@ class FunctionMetrics:
             "cpu_s": self.cpu,
             "peak_memory": self.peak,
         }
-        for key in _HISTOGRAMS if histograms else ():
-            each = getattr(self, key)
-            row[f"{key}_histogram"] = {"bounds": [*each.bounds], "counts": [*each.counts], "sum": each.sum}
+        if histograms:
+            row["run_histogram"], row["wait_histogram"] = run.row(), wait.row()
+            row["memory_histogram"] = self.memory.row()
         return row

@@ -6,6 +6,7 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Annotated
 
+from rustray.model.rows import HistogramRow
 from rustray.model.structs import Count, Meta
 
 SECONDS = tuple(float(f"{10 ** (k / 4 - 5):.3g}") for k in range(33))
@@ -49,6 +50,9 @@ class Histogram:
 
     def sparse(self) -> Sparse:
         return {bucket: times for bucket, times in enumerate(self.counts) if times}
+
+    def row(self) -> HistogramRow:
+        return {"bounds": [*self.bounds], "counts": [*self.counts], "sum": self.sum}
 
     def take(self) -> tuple[Sparse, float]:
         """Return (counts, sum) and reset the histogram."""

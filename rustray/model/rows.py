@@ -3,9 +3,11 @@
 A client drops the keys that are not declared here. Sizes are in bytes.
 """
 
-from typing import NotRequired, TypedDict
+from collections.abc import Mapping, Sequence
+from typing import NotRequired, TypedDict, cast
 
 from rustray.model.ids import ClientNumber
+from rustray.model.structs import Count, Number
 
 
 class _NodeName(TypedDict):
@@ -115,3 +117,136 @@ class WaitingRow(DemandOwner):
     since: float
     infeasible: bool
     request: dict[str, float]
+
+
+class WorkerRow(TypedDict):
+    worker: ClientNumber
+    pid: int
+    job: int
+    leases: int
+    actor: str | None
+
+
+class ActorRow(TypedDict):
+    """See `head.records.ActorRecord`."""
+
+    id: str
+    job: int
+    name: str
+    namespace: str
+    class_name: str
+    detached: bool
+    max_restarts: int
+    complete: bool
+    created: float
+    restarts: int
+    state: str
+    incarnation: int
+    node: str
+    worker: ClientNumber
+    pid: int
+    cause: str
+
+
+class JobRow(TypedDict):
+    """See `head.records.JobRecord`."""
+
+    id: int
+    client: ClientNumber
+    name: str
+    namespace: str
+    options: dict[str, int | float]
+    start: float
+    detached: int
+    end: float | None
+    cause: str
+
+
+class LevelRow(TypedDict):
+    """The leases of one priority level. `waiting` leases are requested, but not granted."""
+
+    level: int
+    waiting: int
+    running: int
+    suspended: int
+    quantum_s: float | None
+
+
+class HistogramRow(TypedDict):
+    bounds: Sequence[float]
+    counts: Sequence[int]
+    sum: float
+
+
+class FunctionRow(TypedDict):
+    name: str
+    finished: int
+    failed: int
+    cancelled: int
+    retried: int
+    running: int
+    waiting: int
+    ahead: int  # the runs that workers have reported and owners have not
+    last: float
+    mean_s: float | None
+    p50_s: float | None
+    p95_s: float | None
+    max_s: float | None
+    wait_p50_s: float | None
+    wait_p95_s: float | None
+    cpu_s: float
+    peak_memory: int
+    run_histogram: NotRequired[HistogramRow]
+    wait_histogram: NotRequired[HistogramRow]
+    memory_histogram: NotRequired[HistogramRow]
+
+
+class GpuRow(TypedDict):
+    """The utilisation is in percent."""
+
+    index: Count
+    utilisation: Number
+    memory: Count
+    memory_total: Count
+
+
+class Sample(TypedDict):
+    """The usage of a node or of the cluster at one time. Counts are floats in the samples of nodes."""
+
+    time: float
+    cpu: float
+    cpus: int | float
+    memory: int | float
+    memory_total: int | float
+    disk_read_per_s: float
+    disk_write_per_s: float
+    net_in_per_s: float
+    net_out_per_s: float
+    tasks_per_s: float
+    failed_per_s: float
+    workers: int | float
+    busy: int | float
+    suspended: int | float
+    store: int | float
+    store_capacity: int | float
+    spilled: int | float
+    spilled_per_s: float
+    restored_per_s: float
+
+
+class NodeSample(Sample):
+    objects: float
+    gpus: list[GpuRow]
+
+
+class ClusterSample(Sample):
+    """`levels` has the waiting leases of each priority level."""
+
+    waiting: int
+    levels: list[int]
+    leases: int
+
+
+def numbers(row: Sample | LevelRow | FunctionRow) -> Mapping[str, float]:
+    """Return the row for code that chooses its numeric fields at run time."""
+    return cast("Mapping[str, float]", row)

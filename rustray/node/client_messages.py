@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from rustray.errors import RustRayError, SessionError
 from rustray.errors.error_packing import pack_system_error
 from rustray.model.ids import NO_CLIENT, NO_JOB, ClientNumber, is_node, node_of
-from rustray.model.rows import StoreRow
+from rustray.model.rows import StoreRow, WorkerRow
 from rustray.node.clients import Client, Clients, Peer, WorkerProcess
 from rustray.node.named_objects import NamedObjects
 from rustray.node.object_store import StoreService
@@ -27,7 +27,7 @@ from rustray.wire.messages import Dispatcher, FieldError, Invalid, Message, clie
 from rustray.wire.messages.directions import ClientToNode, NodeToHead
 from rustray.wire.messages.node_head import Gather, Gathered, JobInfo, StartJob
 from rustray.wire.messages.queries import FindLost, IsMissing, KeepObject, ListWorkers, LoseObject, StoreStats
-from rustray.wire.messages.specs import Row, SessionInfo
+from rustray.wire.messages.specs import SessionInfo
 
 log = logging.getLogger(__name__)
 
@@ -273,7 +273,7 @@ class NodeQueries:
         worker = client.worker
         return f"worker {worker.pid}" if worker is not None else f"program {client.spec.get('pid', '')}"
 
-    def _workers(self) -> list[Row]:
+    def _workers(self) -> list[WorkerRow]:
         return [
             {
                 "worker": worker.client,

@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING
 
 import psutil
 
+from rustray.model.rows import GpuRow
 from rustray.system.limits import usable_cpus
 from rustray.system.processes import this_place
 from rustray.wire.messages.client_node import NewSeries
-from rustray.wire.messages.node_head import GpuRow, LinkUsage, UsageSample
+from rustray.wire.messages.node_head import LinkUsage, UsageSample
 
 if TYPE_CHECKING:
     from rustray.node.agent import NodeAgent

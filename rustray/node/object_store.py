@@ -28,7 +28,7 @@ from rustray.store.records import (
     DropSegment,
     InvalidRequest,
     Pull,
-    Refused,
+    RoomRefused,
     SendToClient,
     SendToNode,
     Spill,
@@ -320,7 +320,7 @@ class StoreService:
         self._send(action.client, message)
 
     def _do_rare(self, action: Action) -> None:
-        if isinstance(action, Refused):
+        if isinstance(action, RoomRefused):
             error = error_packing.pack_system_error(ObjectStoreFullError(action.text))
             self._send(action.client, client_node.Answer(action.request, error=error))
         elif isinstance(action, Delayed):

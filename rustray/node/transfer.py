@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from rustray.errors import RustRayError
 from rustray.store.shared_memory import SegmentFile
 from rustray.wire.messages import Message
-from rustray.wire.messages.node_node import Chunk, ChunksFailed, GetChunks
+from rustray.wire.messages.node_node import ChunksFailed, GetChunks, ObjectChunk
 
 if TYPE_CHECKING:
     from rustray.wire.channels import Channel
@@ -150,7 +150,7 @@ class Puller:
             match message:
                 case ChunksFailed(number, reason) if number in self._pulls:
                     self._end(number, reason)
-                case Chunk(number, data) if pull := self._pulls.get(number):
+                case ObjectChunk(number, data) if pull := self._pulls.get(number):
                     segment, offset, size = pull.place
                     segment.write_chunk(offset + pull.done, data)
                     pull.done += len(data)

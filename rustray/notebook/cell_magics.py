@@ -15,7 +15,7 @@ from argparse import ArgumentTypeError
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from types import FunctionType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from IPython.core.magic import Magics, cell_magic, magics_class, output_can_be_silenced
 
@@ -34,7 +34,13 @@ from rustray.notebook.cell_source import CellCode, definitions, read_cell
 from rustray.notebook.cell_task import CellRequest
 from rustray.notebook.connect import notebook_session
 from rustray.notebook.line_magic import documented, short_errors
-from rustray.notebook.map_cell import MAP_OPTIONS, MapClause, MappedSource, add_map_options, run_map
+from rustray.notebook.map_cell import (
+    MAP_OPTIONS,
+    CellOptions,
+    MappedSource,
+    add_map_options,
+    run_map,
+)
 from rustray.notebook.worker_cell import GLOBALS_NAME
 from rustray.serialization.global_names import names_in_text
 from rustray.text.command_line import Parser, parse_line
@@ -139,7 +145,7 @@ ACTOR.add_argument(
 add_task_options(ACTOR)
 
 
-def actor_magic(shell: InteractiveShell, options: dict[str, Any], body: str) -> object:
+def actor_magic(shell: InteractiveShell, options: CellOptions, body: str) -> object:
     name = options.pop("variable")
     arguments = options.pop("arguments", "")
     code, number, _file = read_shell_cell(shell, body)
@@ -234,11 +240,11 @@ ONLY_RUNNING = {
 """Options that have no meaning for a cell of definitions."""
 
 
-def remote_cell_magic(shell: InteractiveShell, options: dict[str, Any], body: str) -> object:
+def remote_cell_magic(shell: InteractiveShell, options: CellOptions, body: str) -> object:
     """Run `%%remote` on a cell. Return the value to show."""
     if not body.strip():
         return None
-    loops: list[MapClause] = options.get("loops", [])
+    loops = options.get("loops", [])
     code, number, file = read_shell_cell(shell, body, tuple(name for loop in loops for name in loop.names))
     for option, flag in MAP_OPTIONS.items():
         if option in options and not loops:
@@ -296,7 +302,7 @@ def read_shell_cell(
 # -- a cell of definitions ---------------------------------------------------------------------------------
 
 
-def define(shell: InteractiveShell, code: CellCode, number: int, options: dict[str, Any]) -> None:
+def define(shell: InteractiveShell, code: CellCode, number: int, options: Mapping[str, Any]) -> None:
     """Execute a cell of definitions, and make its functions and classes remote."""
     space = shell.user_ns
     # With IPython's own file name for the cell, `inspect` finds the source. The source is sent with the code.
@@ -337,7 +343,7 @@ def _run(
     code: CellCode,
     file: str,
     wanted: tuple[str, ...],
-    options: dict[str, Any],
+    options: CellOptions,
 ) -> object:
     session = notebook_session()
     background, timeout = options.pop("background", False), options.pop("timeout", None)
@@ -358,7 +364,7 @@ def _run(
             file=file,
             wanted=wanted,
             names=_pickled_variables(session, shell, variables, mentioned, False),
-            options=options,
+            options=dict(options),
             timeout=timeout,
             background=background,
             settings=_library_settings(session),
@@ -458,14 +464,16 @@ class CellMagics(Magics):
     def remote(self, line: str, cell: str) -> object:
         with short_errors():
             options = parse_line(REMOTE, line)
-            return None if options is None else remote_cell_magic(self.shell, options, cell)
+            return (
+                None if options is None else remote_cell_magic(self.shell, cast(CellOptions, options), cell)
+            )
 
     @cell_magic
     @documented(ACTOR)
     def actor(self, line: str, cell: str) -> object:
         with short_errors():
             options = parse_line(ACTOR, line)
-            return None if options is None else actor_magic(self.shell, options, cell)
+            return None if options is None else actor_magic(self.shell, cast(CellOptions, options), cell)
 
 
 # -- variables that exist only on a worker -----------------------------------------------------------------

@@ -8,7 +8,7 @@ import itertools
 from argparse import ArgumentTypeError
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
 from rustray.client.session import Session
 from rustray.errors import OptionError
@@ -69,6 +69,21 @@ def add_map_options(parser: Parser) -> None:
     )
 
 
+class CellOptions(TypedDict, total=False):
+    """The options that the line of a cell magic has given. All other keys are options of tasks or actors."""
+
+    variable: str
+    arguments: str
+    name: str
+    wanted: list[list[str]]
+    background: bool
+    timeout: float
+    loops: list[MapClause]
+    resume: bool
+    keeps_errors: bool
+    seed: int
+
+
 @dataclass(frozen=True)
 class MapClause:
     """The loop of `--map`. `names` are the variables that the target binds."""
@@ -127,12 +142,10 @@ def _check_independent(loops: list[MapClause]) -> None:
             )
 
 
-def run_map(
-    shell: InteractiveShell, session: Session, cell: MappedSource, given: Mapping[str, Any]
-) -> object:
+def run_map(shell: InteractiveShell, session: Session, cell: MappedSource, given: CellOptions) -> object:
     """Run the map, assign the variables of `-o`, and return the value of the cell."""
-    options, source, wanted, name = dict(given), cell.code.source, cell.wanted, cell.name
-    loops: list[MapClause] = options.pop("loops")
+    options, source, wanted, name = given.copy(), cell.code.source, cell.wanted, cell.name
+    loops = options.pop("loops")
     block, resume = not options.pop("background", False), options.pop("resume", False)
     seed, keeps_errors = options.pop("seed", None), options.pop("keeps_errors", False)
     if seed is not None:

@@ -23,7 +23,7 @@ from rustray.scheduler.placement_groups import Groups
 from rustray.scheduler.preemption import Preemption
 from rustray.scheduler.reclaim import Reclaimer
 from rustray.scheduler.records import REVOKED, SUSPENDED, Demand, Lease, Node, visible
-from rustray.scheduler.status import Status
+from rustray.scheduler.status import SchedulerStatus
 
 _PERIODIC = frozenset((events.Tick, events.Recovered))
 _PLACES_GROUPS = _PERIODIC | {
@@ -53,7 +53,7 @@ class Scheduler:
         self._memory = MemoryPlanner(self.ledger)
         self._limits = FunctionLimits(self.ledger)
         self._reclaimer = Reclaimer(self.ledger, self._preemption, self._memory)
-        self.status = Status(self.ledger, self._groups)
+        self.status = SchedulerStatus(self.ledger, self._groups)
 
     def step(self, event: events.Event, now: float) -> list[Action]:
         """Process one event. Return the actions to carry out, in order.

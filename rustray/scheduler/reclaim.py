@@ -23,7 +23,7 @@ from rustray.scheduler.victims import (
     EPSILON,
     NODES_SEARCHED,
     TURN_S,
-    Plan,
+    Eviction,
     PreemptionReason,
     SlotRequest,
     VictimSearch,
@@ -188,7 +188,7 @@ class Reclaimer:
             self._moves_left > 0 and job.share < shares.largest_share() and job.service < shares.most_service
         )
 
-    def _carry_out(self, plan: Plan, request: SlotRequest, reason: PreemptionReason) -> None:
+    def _carry_out(self, plan: Eviction, request: SlotRequest, reason: PreemptionReason) -> None:
         """Revoke the victims and reserve their resources for the request."""
         for cancelled in plan.cancelled:
             self._ledger.cancel(cancelled)
@@ -273,7 +273,7 @@ class Reclaimer:
                 failures += 1
             else:
                 victims = [] if lease.node.covers(request.resources, NOTHING) else [lease]
-                self._carry_out(Plan(lease.node, victims), request, PreemptionReason.IDLE)
+                self._carry_out(Eviction(lease.node, victims), request, PreemptionReason.IDLE)
 
     def _first_for(self, lease: Lease) -> SlotRequest | None:
         queues, node, takes = self._ledger.queues, lease.node, lease.takes

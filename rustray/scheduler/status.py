@@ -6,31 +6,49 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from math import inf
+from typing import TypedDict
 
+from rustray.model.descriptions import DemandFacts, Holder
 from rustray.model.ids import ClientNumber, LeaseNumber
 from rustray.model.resources import UNIT, Resources
-from rustray.model.rows import DemandOwner, WaitingRow
+from rustray.model.rows import DemandOwner, LevelRow, WaitingRow
 from rustray.scheduler.extra_slots import may_run_beside
-from rustray.scheduler.fairness import LOWEST, SLICES
+from rustray.scheduler.fairness import ALLOTMENTS, LOWEST, SLICES
 from rustray.scheduler.ledger import Ledger
 from rustray.scheduler.placement_groups import Groups
 from rustray.scheduler.preemption import GRACE_S, can_suspend
 from rustray.scheduler.records import NOTHING, Demand, Lease, Node, visible
 from rustray.text import byte_size
-from rustray.wire.messages.specs import Row
 
 AHEAD_SHOWN = 10
 
 
-class Status:
+class NodeUse(TypedDict):
+    total: dict[str, float]
+    available: dict[str, float]  # never below 0
+    leases: int
+    draining: bool
+
+
+class LeaseTotals(TypedDict):
+    """The numbers of missing, suspended, granted and unused leases. `levels` has the missing leases by level."""
+
+    waiting: int
+    levels: list[int]
+    suspended: int
+    leases: int
+    idle: int
+
+
+class SchedulerStatus:
     """Read-only views of the scheduler in plain values. Amounts of resources are floats."""
 
     def __init__(self, ledger: Ledger, groups: Groups) -> None:
         self._ledger = ledger
         self.groups = groups
 
-    def nodes(self) -> dict[str, Row]:
-        """Return "total", "available" (never below 0), the number of "leases", and "draining" of each node.
+    def nodes(self) -> dict[str, NodeUse]:
+        """Return the use of each node.
 
         Resources of idle leases count as available, because another client can have them immediately.
         """
@@ -54,8 +72,7 @@ class Status:
             for node in self._ledger.nodes.by_name.values()
         }
 
-    def totals(self) -> Row:
-        """Return the numbers of missing, suspended, granted and unused leases, and of missing leases by level."""
+    def totals(self) -> LeaseTotals:
         levels = [row["waiting"] for row in self.queues()]
         return {
             "waiting": sum(levels),
@@ -65,12 +82,12 @@ class Status:
             "idle": sum(1 for _lease in self._idle()),
         }
 
-    def queues(self) -> list[dict[str, int]]:
-        """Return the number of leases at each level, the most urgent level first.
-
-        Each row has ``level``, ``waiting`` (requested, not granted), ``running`` and ``suspended``.
-        """
-        rows = [{"level": level, "waiting": 0, "running": 0, "suspended": 0} for level in range(LOWEST + 1)]
+    def queues(self) -> list[LevelRow]:
+        """Return the number of leases at each level, the most urgent level first."""
+        rows = [
+            LevelRow(level=level, waiting=0, running=0, suspended=0, quantum_s=quantum)
+            for level, quantum in enumerate((*ALLOTMENTS[:LOWEST], None))
+        ]
         for cls in self._ledger.classes.values():
             row = rows[cls.level]
             row["running"] += cls.running
@@ -98,11 +115,8 @@ class Status:
                 free[name] += amount
         return free
 
-    def holders(self, key: bytes, resources: Iterable[str]) -> list[Row]:
-        """Return the demands that use these resources on nodes that could run the class, the largest first.
-
-        Each row has "class", "job", "client", "pinned" (True for an actor) and the number of "leases".
-        """
+    def holders(self, key: bytes, resources: Iterable[str]) -> list[Holder]:
+        """Return the demands that use these resources on nodes that could run the class, the largest first."""
         cls = self._ledger.classes.get(key)
         if cls is None:
             return []
@@ -197,13 +211,8 @@ class Status:
             for number in demand.revoked
         ]
 
-    def explain(self, key: bytes, client: ClientNumber) -> Row:
-        """Return why a client's demand for leases of a class waits.
-
-        The ``state`` is "unknown" (no such demand), "served", "promised" (leases that are being returned are reserved
-        for it), "waiting" or "infeasible". ``missing`` is what the closest node lacks now, or lacks permanently if the
-        demand is infeasible. ``predicted_start`` is in seconds, or None if that is unknown.
-        """
+    def explain(self, key: bytes, client: ClientNumber) -> DemandFacts:
+        """Return why a client's demand for leases of a class waits."""
         cls = self._ledger.classes.get(key)
         demand = cls.demands.get(client) if cls is not None else None
         if demand is None and cls is not None and cls.limit is not None:
@@ -211,7 +220,7 @@ class Status:
             return {"state": "unknown", "reason": reason}
         if demand is None:
             return {"state": "unknown"}
-        answer: Row = {
+        answer: DemandFacts = {
             "state": self._state(demand),
             "class": demand.cls.name,
             "wanted": demand.wanted,

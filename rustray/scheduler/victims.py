@@ -100,7 +100,7 @@ class SlotRequest:
 
 
 @dataclass(slots=True)
-class Plan:
+class Eviction:
     """Revoke `victims`, so that the request fits on `node`.
 
     `cancelled`: less urgent or patient reservations that are cancelled for the request.
@@ -144,7 +144,7 @@ class VictimSearch:
 
     # -- search
 
-    def find(self) -> Plan | None:
+    def find(self) -> Eviction | None:
         """Return the first plan. Resources that will be returned anyway are used first."""
         lease = self._request.lease
         if lease is not None:
@@ -152,7 +152,7 @@ class VictimSearch:
         nodes = self._ledger.nodes.few_hosts(self._demand.cls.shape)
         return next(self._plans() if nodes is None else self._plans_on(nodes), None)
 
-    def quick_plans(self) -> Iterator[Plan]:
+    def quick_plans(self) -> Iterator[Eviction]:
         """Iterate over plans with at most one victim. Each plan may be carried out before the next one is requested.
 
         If all slots have the same size, this is enough to find a victim.
@@ -174,13 +174,13 @@ class VictimSearch:
                 and self._is_enough([lease])
             ):
                 is_returning = node.covers(resources, NOTHING) and self._is_enough([])
-                yield Plan(node, [] if is_returning else [lease])
+                yield Eviction(node, [] if is_returning else [lease])
             else:
                 failures += 1
                 if failures == FAILURES:
                     return
 
-    def _plans(self) -> Iterator[Plan]:
+    def _plans(self) -> Iterator[Eviction]:
         yield from self.quick_plans()
         nodes: dict[Node, None] = {}
         for lease in self._candidates():
@@ -192,14 +192,14 @@ class VictimSearch:
         nodes.update(dict.fromkeys(self._next_nodes()))
         yield from self._plans_on(nodes)
 
-    def _plans_on(self, nodes: Iterable[Node]) -> Iterator[Plan]:
+    def _plans_on(self, nodes: Iterable[Node]) -> Iterator[Eviction]:
         for node in nodes:
             if self._request.resources.fits(node.total) and self._request.allows(node):
                 plan = self._plan_on(node)
                 if plan is not None:
                     yield plan
 
-    def _plan_on(self, node: Node) -> Plan | None:
+    def _plan_on(self, node: Node) -> Eviction | None:
         missing = node.missing(self._request.resources)
         if self._own_cpus > missing.get(CPU, 0):
             missing = Resources({**missing, CPU: self._own_cpus})
@@ -210,7 +210,9 @@ class VictimSearch:
                 cancelled.append(reservation)
                 missing = missing.missing(reservation.takes)
                 victims = self._choose(missing, node)
-        return Plan(node, victims, cancelled) if victims is not None and self._is_enough(victims) else None
+        return (
+            Eviction(node, victims, cancelled) if victims is not None and self._is_enough(victims) else None
+        )
 
     def _may_overtake(self, patient: Reservation) -> bool:
         """Return whether the request could suspend a task that the reservation waits for."""
@@ -236,7 +238,7 @@ class VictimSearch:
                 leases.append(lease)
         return choose_victims(missing, leases, self)
 
-    def _less_urgent_reservations(self) -> Iterator[Plan]:
+    def _less_urgent_reservations(self) -> Iterator[Eviction]:
         """Iterate over reservations of less urgent demands. The least urgent ones are first."""
         by_tier = self._ledger.revocable.reservations
         reservations = (
@@ -250,7 +252,7 @@ class VictimSearch:
             node = reservation.node
             covers = node.covers(self._request.resources, reservation.takes)
             if reservation in node.reservations and covers and self._request.allows(node):
-                yield Plan(node, [], [reservation])
+                yield Eviction(node, [], [reservation])
 
     def _next_nodes(self) -> Iterator[Node]:
         """Iterate over a few nodes, different ones each time."""

@@ -94,7 +94,7 @@ class ObjectLedger:
         return self._lifecycle.finish()
 
     def reserve(self, client: ClientNumber, request: int, size: int, count: int = 1) -> list[Action]:
-        """Request `size` bytes for writing an object. The answer, `Allocated` or `Refused`, can come later.
+        """Request `size` bytes for writing an object. The answer, `Allocated` or `RoomRefused`, can come later.
 
         The client gets up to `count` blocks if there is free memory for them.
         """

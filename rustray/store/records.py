@@ -196,7 +196,7 @@ class Delayed(Action):
     request: BlockRequest
 
 
-class Refused(Action):
+class RoomRefused(Action):
     """Report to the client that there is no room for its request."""
 
     client: ClientNumber

@@ -29,7 +29,7 @@ from rustray.store.records import (
     Delayed,
     DropSegment,
     InvalidRequest,
-    Refused,
+    RoomRefused,
     Segment,
     SendToClient,
     Spill,
@@ -136,7 +136,7 @@ class Room:
         del self.delayed[request]
         if request.client is not None:
             self._table.out.append(
-                Refused(request.client, request.number, self._refusal_text(request, request.client))
+                RoomRefused(request.client, request.number, self._refusal_text(request, request.client))
             )
         elif not _is_cancelled(request):
             entry = request.entry

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
-from typing import Any
+
+from rustray.model.descriptions import DemandFacts, Description, Holder
 
 
 def duration(seconds: float) -> str:
@@ -81,8 +82,6 @@ def clock(seconds: float) -> str:
 # -- the state of a task, actor or placement group, for `explain`, warnings and errors ---------------------
 # The facts come from the process that submitted the task (`client.describe`) and from the head (`head.queries`).
 
-Facts = Mapping[str, Any]
-
 OBJECTS_SHOWN = 5
 _ACTOR_STATES = {"ALIVE": "alive", "DEAD": "dead", "unknown": "unknown"}
 _GROUP_TEXTS = {
@@ -93,11 +92,11 @@ _GROUP_TEXTS = {
 }
 
 
-def state_of(facts: Facts) -> str:
+def state_of(facts: Description) -> str:
     """Return the state in a few words. `rustray.api.explain.Explanation` lists all states."""
-    state = str(facts["state"])
+    state = facts["state"]
     if state == "group":
-        return str(facts["group_state"]).lower()
+        return facts["group_state"].lower()
     if facts.get("suspended"):
         return "suspended"
     if facts.get("delayed"):
@@ -111,7 +110,7 @@ def state_of(facts: Facts) -> str:
     return state
 
 
-def text_of(facts: Facts) -> str:
+def text_of(facts: Description) -> str:
     """Return the state in one or two sentences, with the reason if the task is waiting."""
     if facts["state"] == "group":
         reason = f": {facts['reason'].rstrip('.')}" if facts["reason"] else ""
@@ -123,7 +122,7 @@ def text_of(facts: Facts) -> str:
     return f"{name} {_task_text(state_of(facts), facts)}."
 
 
-def _task_text(state: str, facts: Facts) -> str:
+def _task_text(state: str, facts: Description) -> str:
     place = f"number {facts.get('position')} of {facts.get('queued')} in the queue"
     worker = (
         f"in worker process {facts['pid']}" if facts.get("pid") else "in a worker process that is starting"
@@ -183,7 +182,7 @@ def _task_text(state: str, facts: Facts) -> str:
     return f"is {state}: its owner has no information about it"
 
 
-def _actor_text(facts: Facts) -> str:
+def _actor_text(facts: Description) -> str:
     state, lease = facts["actor_state"], facts.get("lease", {})
     if facts.get("without_head"):
         return "cannot be reached now"
@@ -205,15 +204,12 @@ def _actor_text(facts: Facts) -> str:
     return f"{starts}: its constructor is running"
 
 
-def _actor_name(facts: Facts) -> str:
+def _actor_name(facts: Description) -> str:
     return f"actor {facts.get('actor_name', '')}".rstrip()
 
 
-def demand_text(lease: Facts) -> str:
-    """Return what a task is waiting for, such as "2 CPU, held by 2 Counter actors (job 1)".
-
-    `lease` is the answer of `scheduler.status.explain`, with the "holders" of the missing resources.
-    """
+def demand_text(lease: DemandFacts) -> str:
+    """Return what a task is waiting for, such as "2 CPU, held by 2 Counter actors (job 1)"."""
     text = amounts(lease["missing"]) if lease.get("missing") else "a free worker"
     holders = lease.get("holders", ())
     if holders:
@@ -227,18 +223,18 @@ def demand_text(lease: Facts) -> str:
     return text
 
 
-def holder_text(row: Facts) -> str:
+def holder_text(row: Holder) -> str:
     """Return the holder of some resources, such as "2 Counter actors (job 1)" or "1 train() task (job 1)"."""
     what = f"{row['class']} actor" if row["pinned"] else f"{row['class']}() task"
     return f"{counted(row['leases'], what)} (job {row['job']})"
 
 
-def delayed_text(facts: Facts) -> str:
+def delayed_text(facts: Description) -> str:
     reason = facts["delayed"].rstrip(".")
     return f"node {facts['node']} cannot start a worker process: {reason}. The node keeps trying"
 
 
-def infeasible_text(lease: Facts) -> str:
+def infeasible_text(lease: DemandFacts) -> str:
     """Return why no node can run a task, such as "it asks for 100 CPU, and the closest node has 2 CPU. ..."."""
     why = lease.get("reason") or ""
     if lease.get("missing"):

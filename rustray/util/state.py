@@ -190,10 +190,8 @@ def list_jobs(
         for row in ([] if detail else _ask(timeout, queries.ListActors()))
         if row["detached"] and row["state"] != "DEAD" and is_internal_code(row["class_name"])
     )
-    rows = [
-        {**row, "detached": row["detached"] - own[row["id"]]} for row in _ask(timeout, queries.ListJobs())
-    ]
-    rows.sort(key=lambda row: -row["start"])
+    jobs = sorted(_ask(timeout, queries.ListJobs()), key=lambda row: -row["start"])
+    rows = [{**row, "detached": row["detached"] - own[row["id"]]} for row in jobs]
     return _table(rows, JOBS, filters, limit, detail, "No jobs.")
 
 
@@ -440,7 +438,7 @@ def unfinished_rows(
 
     `nodes` contains the names of the nodes by number, and `now` is in seconds since the epoch.
     """
-    rows = []
+    rows: list[dict[str, object]] = []
     tasks = (task for task in unfinished_tasks(session) if own or not is_internal_code(task.target.name))
     for task in islice(tasks, limit):
         with session.objects.lock:

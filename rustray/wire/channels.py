@@ -28,7 +28,7 @@ from rustray.wire.builds import BUILD, version_mismatch
 from rustray.wire.frames import ConnectionClosed, FrameReader, encode_parts
 from rustray.wire.messages import Message
 from rustray.wire.messages.directions import NodeToNode
-from rustray.wire.messages.node_node import Chunk
+from rustray.wire.messages.node_node import ObjectChunk
 from rustray.wire.security import TLS_NAME, Security, join_address, split_address
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ log = logging.getLogger(__name__)
 
 
 class _Data(NamedTuple):
-    """The data of the previous message, a `Chunk`. It is sent as a separate batch."""
+    """The data of the previous message, a `ObjectChunk`. It is sent as a separate batch."""
 
     content: bytes
 
@@ -93,8 +93,8 @@ class Channel:
         self._wake.set()
 
     def send_chunk(self, number: int, data: bytes) -> None:
-        """Send a `Chunk`. The data is not copied."""
-        self.send(Chunk(number))
+        """Send a `ObjectChunk`. The data is not copied."""
+        self.send(ObjectChunk(number))
         if not self.closed:
             self._queue.append(_Data(data))
             self.backlog += len(data)
@@ -142,14 +142,14 @@ class Channel:
     async def _read_all(self, read: Read) -> str:
         """Handle batches until the stream ends. Return the reason of the end."""
         frames = FrameReader(self._accepts)
-        incomplete: Chunk | None = None  # the next batch is its data
+        incomplete: ObjectChunk | None = None  # the next batch is its data
         while (batch := await read()) is not grpc.aio.EOF:
             try:
                 if incomplete is not None:
-                    messages, incomplete = list[Message]([Chunk(incomplete.number, batch)]), None
+                    messages, incomplete = list[Message]([ObjectChunk(incomplete.number, batch)]), None
                 else:
                     messages = frames.feed(batch)
-                    if messages and isinstance(last := messages[-1], Chunk):
+                    if messages and isinstance(last := messages[-1], ObjectChunk):
                         incomplete, messages = last, messages[:-1]
             except ConnectionClosed as error:
                 log.warning("closed the channel to %s: it sent invalid data: %s", self.peer, error)

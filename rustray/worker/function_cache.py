@@ -21,7 +21,7 @@ class _Function:
     updates: list[classes.Update] = field(default_factory=list)  # of the classes that have arrived with it
 
 
-class FunctionCache:
+class LoadedFunctions:
     """Keeps a function and the values that it captures until no client uses it, but at most `FUNCTIONS_KEPT` functions.
 
     Each lease begins with the code of its function, so the functions of the present leases are among them. Changes

@@ -25,7 +25,7 @@ from rustray.worker import displays
 from rustray.worker.channel import running
 
 
-class Log(Protocol):
+class WorkerLogFile(Protocol):
     """Takes the text that no task shows: see `WorkerLog`."""
 
     def write(self, text: str) -> None: ...
@@ -79,7 +79,9 @@ class TaskStream(io.TextIOBase):
     mode = "w"
     line_buffering = write_through = True
 
-    def __init__(self, stream: str, fd: int, log: Log, main_task: Callable[[], Running | None]) -> None:
+    def __init__(
+        self, stream: str, fd: int, log: WorkerLogFile, main_task: Callable[[], Running | None]
+    ) -> None:
         self._stream = stream
         self._fd = fd
         self._log = log
@@ -180,7 +182,7 @@ class TaskOutput:
         self,
         main_task: Callable[[], Running | None],
         channels: Mapping[int, OutputChannel],
-        log: Log | None = None,
+        log: WorkerLogFile | None = None,
     ) -> None:
         self._forked = False
         self._main_task = main_task

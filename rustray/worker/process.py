@@ -57,7 +57,7 @@ from rustray.worker import main_module
 from rustray.worker.actor import ActorHost
 from rustray.worker.channel import FLUSH_S, Channel, Inbox, OwnerChannel, SlotLending, running
 from rustray.worker.executor import Executor, Exit, Find, cancellation
-from rustray.worker.function_cache import FUNCTIONS_KEPT, FunctionCache
+from rustray.worker.function_cache import FUNCTIONS_KEPT, LoadedFunctions
 from rustray.worker.interruption import Interruption
 from rustray.worker.metrics import RunMetrics
 from rustray.worker.output import TaskOutput
@@ -78,7 +78,7 @@ class Worker:
     def __init__(self, sock: socket.socket) -> None:
         self._channels: dict[int, Channel] = {}
         self._actor: ActorHost | None = None
-        self._functions = FunctionCache()
+        self._functions = LoadedFunctions()
         self._durations: dict[str | bytes, float] = {}
         """How long each function ran the last time, in seconds."""
         self._lease_has_ended = False
@@ -436,7 +436,7 @@ class Worker:
         self._send_counters()
         self._session.send(client_node.Terminating())
         self._send_rest()
-        self._functions = FunctionCache()  # functions may keep files open
+        self._functions = LoadedFunctions()  # functions may keep files open
         finished = clean_up(self._actor)
         if self._actor is not None:
             self._output.end_of(self._actor.background)

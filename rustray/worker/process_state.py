@@ -14,8 +14,7 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Callable
 
 from rustray.client import surroundings
 from rustray.client.surroundings import Changes, Surroundings, counted, working_directory
@@ -23,6 +22,7 @@ from rustray.errors import RuntimeEnvSetupError
 from rustray.integrations.asyncio import forget_closed_loop
 from rustray.integrations.random_seeds import RandomSeeds
 from rustray.integrations.task_settings import task_settings
+from rustray.wire.messages.specs import SessionInfo
 
 after_task: list[Callable[[], object]] = []
 """Functions that are called once, after the result of the current task is packed."""
@@ -34,7 +34,7 @@ class ProcessState:
     `start` has the working directory and the variables of the job. `info` is the `Session.info` of this worker.
     """
 
-    def __init__(self, start: Surroundings, info: Mapping[str, Any]) -> None:
+    def __init__(self, start: Surroundings, info: SessionInfo) -> None:
         self._start = start
         self._folder, self._variables = start.folder, start.variables
         self._searches_folder = False

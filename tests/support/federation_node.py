@@ -17,7 +17,7 @@ from rustray.store.records import (
     Deliver,
     DropSegment,
     Pull,
-    Refused,
+    RoomRefused,
     SendToClient,
     SendToNode,
     Spill,
@@ -155,7 +155,7 @@ class NodeSim:
     def on_Delayed(self, action: Delayed) -> None:
         self.jobs.append(lambda: self.ledger.refuse(action.request))
 
-    def on_Refused(self, action: Refused) -> None:
+    def on_Refused(self, action: RoomRefused) -> None:
         if action.client in self.processes:
             self.processes[action.client].refused(action.request)
 

@@ -8,6 +8,7 @@ from typing import Literal
 from rustray.metrics.functions import Measured, Owned, Ran
 from rustray.metrics.series import Series
 from rustray.metrics.task_events import Event, RunningTask
+from rustray.model.descriptions import Description
 from rustray.model.ids import NO_CLIENT, NO_JOB, ClientNumber, JobNumber, LeaseNumber, NodeNumber
 from rustray.model.structs import Count, Id, Int, Text
 from rustray.wire.messages.directions import (
@@ -24,7 +25,6 @@ from rustray.wire.messages.specs import (
     ActorSpec,
     Amounts,
     ClassSpec,
-    Description,
     InGroup,
     JobSpec,
     Location,

@@ -1,12 +1,12 @@
 """The messages between a node and the leading head. `client_node` has those that a node only passes on."""
 
-from typing import TYPE_CHECKING, Literal, NamedTuple, TypedDict
+from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from rustray.metrics.functions import Owned, Ran
 from rustray.metrics.task_events import Event, RunningTask
 from rustray.model.durable import DurableRecord, Write
 from rustray.model.ids import ClientNumber, JobNumber, LeaseNumber, NodeNumber
-from rustray.model.rows import StoreRow
+from rustray.model.rows import GpuRow, Sample, StoreRow
 from rustray.model.structs import Amount, Count, Id, Int, Number, Struct, Text
 from rustray.wire.messages import union_of
 from rustray.wire.messages.client_node import NeedLeases
@@ -414,15 +414,6 @@ class DurableLoaded(Acknowledged):
 # -- metrics -----------------------------------------------------------------------------------------------
 
 
-class GpuRow(TypedDict):
-    """The utilisation is in percent, and the memory in bytes."""
-
-    index: Count
-    utilisation: Number
-    memory: Count
-    memory_total: Count
-
-
 class LinkUsage(NamedTuple):
     """A connection to another node: the round trip in seconds, and the sent bytes per second."""
 
@@ -444,11 +435,7 @@ class UsageSample(Reported):
             raise ValueError(f"Expected {', '.join(sorted(missing))} - at `values`")
 
 
-SAMPLED = frozenset(
-    """time cpu cpus memory memory_total disk_read_per_s disk_write_per_s net_in_per_s net_out_per_s tasks_per_s
-    failed_per_s ran_per_s ran_failed_per_s workers busy suspended store store_capacity spilled spilled_per_s
-    restored_per_s objects""".split()
-)
+SAMPLED = frozenset((*Sample.__annotations__, "objects", "ran_per_s", "ran_failed_per_s"))
 
 
 class TaskReport(Reported):

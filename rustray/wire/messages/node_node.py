@@ -94,7 +94,7 @@ class GetChunks(NodeToNode):
     start: Count
 
 
-class Chunk(NodeToNode):
+class ObjectChunk(NodeToNode):
     """The next bytes of the object. They follow as a separate batch, so that they are not copied."""
 
     number: Count

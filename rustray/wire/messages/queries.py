@@ -18,22 +18,30 @@ from typing import (
 
 from rustray.metrics.series import Series
 from rustray.metrics.task_events import EventPage
+from rustray.model.descriptions import DemandFacts, Description
 from rustray.model.durable import VersionInfo
 from rustray.model.ids import ClientNumber, JobNumber, NodeNumber
 from rustray.model.rows import (
+    ActorRow,
+    ClusterSample,
     EstimateRow,
+    FunctionRow,
     GoneNodeRow,
     GroupRow,
     HeadRow,
+    JobRow,
+    LevelRow,
     LinkRow,
     NodeRow,
+    NodeSample,
     StoreRow,
     TaskCountRow,
     WaitingRow,
+    WorkerRow,
 )
 from rustray.model.structs import Count, Id, Int, Number, Text
 from rustray.wire.messages import Message, union_of
-from rustray.wire.messages.specs import Amounts, Description, GroupSpec, HandleSpec, Payload, Row
+from rustray.wire.messages.specs import Amounts, GroupSpec, HandleSpec, Payload
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
@@ -104,7 +112,7 @@ class StoreStats(NodeQuery[dict[str, int]]):
     """The number of objects in the node's store, and the used, available and spilled bytes."""
 
 
-class ListWorkers(NodeQuery[list[Row]]):
+class ListWorkers(NodeQuery[list[WorkerRow]]):
     """The workers of the node."""
 
 
@@ -442,11 +450,11 @@ class ListActorNames(HeadQuery[list[ActorName]]):
     namespace: Text | None
 
 
-class ListActors(HeadQuery[list[Row]]):
+class ListActors(HeadQuery[list[ActorRow]]):
     """All actors, including actors that died recently."""
 
 
-class ListJobs(HeadQuery[list[Row]]):
+class ListJobs(HeadQuery[list[JobRow]]):
     """All jobs. The driver's environment is left out, because it may contain secrets."""
 
 
@@ -508,7 +516,7 @@ class ListWaiting(HeadQuery[list[WaitingRow]]):
     """The scheduling classes that wait for leases."""
 
 
-class ListLevels(HeadQuery[list[Row]]):
+class ListLevels(HeadQuery[list[LevelRow]]):
     """The priority levels of the scheduler."""
 
 
@@ -516,7 +524,7 @@ class CountTasks(HeadQuery[list[TaskCountRow]]):
     """The number of tasks by function, state and node."""
 
 
-class ExplainClass(HeadQuery[Description]):
+class ExplainClass(HeadQuery[DemandFacts]):
     """Why a client waits for leases of a scheduling class."""
 
     key: bytes
@@ -537,19 +545,19 @@ class ExplainTask(HeadQuery[Description]):
     id: Text
 
 
-class ClusterSamples(HeadQuery[list[Row]]):
+class ClusterSamples(HeadQuery[list[ClusterSample]]):
     """The samples of the cluster that are newer than `since`, in seconds since the Unix epoch."""
 
     since: Number = 0.0
 
 
-class NodeSamples(HeadQuery[dict[str, list[Row]]]):
+class NodeSamples(HeadQuery[dict[str, list[NodeSample]]]):
     """The samples of each node that are newer than `since`, in seconds since the Unix epoch."""
 
     since: Number = 0.0
 
 
-class ListFunctionMetrics(HeadQuery[list[Row]]):
+class ListFunctionMetrics(HeadQuery[list[FunctionRow]]):
     """The metrics of each function."""
 
     histograms: bool = True

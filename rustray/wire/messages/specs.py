@@ -4,7 +4,7 @@ Heads store some of them in their journals. A receiver drops the keys that are n
 """
 
 from collections.abc import Sequence
-from typing import Annotated, Any, Literal, NamedTuple, NotRequired, TypedDict
+from typing import Annotated, Literal, NamedTuple, NotRequired, TypedDict
 
 from rustray.errors.error_packing import is_packed_error
 from rustray.errors.task_error import Frame
@@ -20,10 +20,6 @@ Payload = bytes | tuple[bytes, tuple[bytes, ...]] | None
 """A small value: a pickle, or a pickle with its buffers. An error is packed in bytes. An actor has None."""
 ERROR_STATUS = 3
 """The `status` of an object whose payload is an error."""
-Row = dict[str, Any]
-"""A row of a table for people and dashboards. docs/metrics.md has the columns."""
-Description = dict[str, Any]
-"""The state of a task. `client.describe` and `head.queries` list the fields of each state."""
 
 
 def check_error(error: bytes | None) -> None:
@@ -137,11 +133,26 @@ class ClassSpec(PlacingSpec):
     limit: NotRequired[int | None]  # the option `max_concurrency` of a function
 
 
+class MethodSpec(TypedDict):
+    """See `client.functions.Method`. A dict is faster to pickle, and handles are often arguments."""
+
+    num_returns: int | str
+    retries: int | None
+    group: str
+    retry_exceptions: bool | str
+    least: int | float
+    most: int | float
+    parameters: dict[str, int] | None
+    optional: tuple[str, ...]
+    ahead: int
+    timeout: float | None
+
+
 class HandleSpec(TypedDict):
     """What a handle knows about its actor. `limits` has the threads of each concurrency group."""
 
     name: str
-    methods: dict[str, tuple[Any, ...]]  # the fields of `client.functions.Method`
+    methods: dict[str, MethodSpec]
     retries: int
     concurrent: bool
     out_of_order: bool

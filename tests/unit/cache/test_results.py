@@ -127,11 +127,11 @@ def test_the_least_recently_used_results_are_evicted(monkeypatch: pytest.MonkeyP
 
 WRITER = """
 import itertools, sys, time
-from rustray.durable.results import Entry, ResultTable
+from rustray.durable.results import CacheEntry, ResultTable
 table = ResultTable(sys.argv[1])
 for batch in itertools.count():
     keys = [b"%s %d %d" % (sys.argv[2].encode(), batch, number) for number in range(3)]
-    table.save("f", b"f", {}, [Entry(key, key * 9000, 1.0) for key in keys], 1 << 40)
+    table.save("f", b"f", {}, [CacheEntry(key, key * 9000, 1.0) for key in keys], 1 << 40)
     print(batch, flush=True)
     time.sleep(0.01 * (batch % 2))  # otherwise the others rarely get the lock
 """

@@ -166,7 +166,7 @@ def test_a_class_with_large_code_is_forgotten_when_its_function_is_gone(bench: B
 
 def test_a_worker_keeps_the_latest_functions(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(function_cache, "FUNCTIONS_KEPT", 2)
-    functions = function_cache.FunctionCache()
+    functions = function_cache.LoadedFunctions()
     code = serialize_code(abs, "abs").pickle
     for key in (b"1", b"2", b"1", b"3"):
         functions.add(key, code, key.decode(), b"class", 1)
@@ -175,7 +175,7 @@ def test_a_worker_keeps_the_latest_functions(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_a_worker_removes_a_function_after_its_last_class_and_lease() -> None:
-    functions = function_cache.FunctionCache()
+    functions = function_cache.LoadedFunctions()
     for lease, class_key in enumerate((b"one", b"two")):
         functions.add(b"key", serialize_code(abs, "abs").pickle, "abs", class_key, lease)
     functions.end_lease(0)

@@ -16,7 +16,7 @@ from rustray.api.connect import _attach
 from rustray.client.session import Session, current, set_current
 from rustray.engines.backend import EngineBackend
 from rustray.engines.calls import SENT_ALONE
-from rustray.engines.records import Job, Request, Status
+from rustray.engines.records import EngineJob, Request, Status
 from rustray.errors import OptionError, TaskCancelledError, UnsupportedError, WorkerCrashedError
 from rustray.notebook.cell_client import earlier_clients
 from rustray.util import state
@@ -51,11 +51,13 @@ class InProcessEngine:
     def function(self, name: str, code: bytes, spec: Mapping[str, Any]) -> Any:
         return serialization.deserialize(code)
 
-    def submit(self, function: Any, payload: Any, needs: Sequence[Any], returns: int, retries: int) -> Job:
+    def submit(
+        self, function: Any, payload: Any, needs: Sequence[Any], returns: int, retries: int
+    ) -> EngineJob:
         self.sent.append(len(payload) if isinstance(payload, list) else 1)
         ref = Ref()
         self._work.put((function, payload, ref))
-        return Job(ref, ())
+        return EngineJob(ref, ())
 
     def _run(self) -> None:
         while True:
@@ -80,7 +82,7 @@ class InProcessEngine:
     def when_done(self, ref: Ref, call: Callable[[Any], object]) -> None:
         threading.Thread(target=lambda: (ref.done.wait(), call(ref.outcome)), daemon=True).start()
 
-    def cancel(self, job: Job, force: bool, recursive: bool) -> None:
+    def cancel(self, job: EngineJob, force: bool, recursive: bool) -> None:
         job.status.outcome = TaskCancelledError()
         job.status.done.set()
 

@@ -7,20 +7,27 @@ from typing import Any
 import pytest
 
 from rustray.errors.error_packing import unpack_error
-from rustray.head.metrics import NODE_COLUMNS, Samples
+from rustray.head.metrics import Samples
 from rustray.head.queries import NODES_ANSWER_S, QUICK_ANSWER_S
 from rustray.metrics.task_events import Event, RunningTask
 from rustray.wire.messages import queries
 from rustray.wire.messages.client_node import Answer, Ask
-from rustray.wire.messages.node_head import Gather, Gathered, LinkUsage, TaskReport, ToClient, UsageSample
+from rustray.wire.messages.node_head import (
+    SAMPLED,
+    Gather,
+    Gathered,
+    LinkUsage,
+    TaskReport,
+    ToClient,
+    UsageSample,
+)
 from tests.support.head import DRIVER, GIB, Bench, ask_head, node_spec, to_clients
 from tests.unit.metrics.test_functions import owned, ran
 
 
-def sample(time: float, **more: Any) -> dict[str, Any]:
-    zero: dict[str, Any] = dict.fromkeys((*NODE_COLUMNS, "ran_per_s", "ran_failed_per_s"), 0.0)
-    own: dict[str, Any] = {"machine": "m", "gpus": [], "links": []}
-    return {**zero, "memory_total": GIB, "cpus": 2, "time": time, **own, **more}
+def sample(time: float, machine: str = "m", gpus: Any = (), links: Any = (), **more: float) -> UsageSample:
+    values = dict.fromkeys(SAMPLED, 0.0) | {"memory_total": GIB, "cpus": 2, "time": time, **more}
+    return UsageSample(machine, values, list(gpus), list(links))
 
 
 SCHEDULED = {"waiting": 3, "levels": [1, 2, 0, 0], "suspended": 1, "leases": 4, "idle": 1}
@@ -114,7 +121,7 @@ def test_tasks_are_counted_at_the_node_that_ran_them() -> None:
 
 def test_queries_return_the_reports_of_nodes() -> None:
     bench = two_nodes()
-    bench.send(UsageSample("m", sample(5.0), [], [LinkUsage(2, 0.001, 500.0)]))
+    bench.send(sample(5.0, links=[LinkUsage(2, 0.001, 500.0)]))
     bench.head.metrics.head_rtt["n2"] = 0.004
     event = Event(4.0, 0.5, "", 77, "f", "ok", "aa")
     bench.send(

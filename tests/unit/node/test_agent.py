@@ -146,7 +146,7 @@ def test_each_declared_message_has_a_handler(agent: NodeAgent, neighbours: Conne
     # The channels handle the messages about themselves.
     of_links = {"Epoch", "Ping", "Ack"}
     assert unhandled(HeadToNode, agent.head_handlers) == of_links | {"Joined", "JoinRefused"}
-    of_pulls = {"PullHello", "GetChunks", "Chunk", "ChunksFailed"}
+    of_pulls = {"PullHello", "GetChunks", "ObjectChunk", "ChunksFailed"}
     assert unhandled(NodeToNode, neighbours.handlers) == of_links | of_pulls | {
         "Pong",
         "NeighbourHello",

@@ -25,7 +25,7 @@ from rustray.store.records import DropSegment
 from rustray.store.shared_memory import SegmentFile, create_segment
 from rustray.system import mappings
 from rustray.wire.messages import Dispatcher, Message, client_node
-from rustray.wire.messages.node_node import Chunk
+from rustray.wire.messages.node_node import ObjectChunk
 from rustray.wire.messages.specs import Location
 
 X = b"x" * 16
@@ -46,12 +46,12 @@ class End:
         self.alter: Callable[[Message], Message | None] = lambda message: message
 
     def send(self, *messages: Message) -> None:
-        size = sum(len(message.data) for message in messages if isinstance(message, Chunk))
+        size = sum(len(message.data) for message in messages if isinstance(message, ObjectChunk))
         self.backlog += size
         self.loop.call_soon(self._arrive, messages, size)
 
     def send_chunk(self, number: int, data: bytes) -> None:
-        self.send(Chunk(number, data))
+        self.send(ObjectChunk(number, data))
 
     def _arrive(self, messages: tuple[Message, ...], size: int) -> None:
         self.backlog -= size
@@ -215,7 +215,7 @@ def test_objects_take_turns(way: Way, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transfer, "AHEAD_BYTES", 1)
     way.puller.pull(b"y" * 16, (way.here, PAGE, len(way.value)))
     assert way.pull() is None
-    numbers = [message.number for message in way.sent if isinstance(message, Chunk)]
+    numbers = [message.number for message in way.sent if isinstance(message, ObjectChunk)]
     assert numbers[1:5] == [1, 2, 1, 2]
 
 

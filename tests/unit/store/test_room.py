@@ -13,7 +13,7 @@ from rustray.store.records import (
     Delayed,
     Deliver,
     DropSegment,
-    Refused,
+    RoomRefused,
     SendToClient,
     Spill,
 )
@@ -237,7 +237,7 @@ def test_a_request_is_refused_if_the_disk_is_full_and_the_next_one_tries_again()
     delayed = store.run("reserve", A, 1, SIZE)[-1]
     assert isinstance(delayed, Delayed)
     [full] = store.do("refuse", delayed.request)
-    assert isinstance(full, Refused) and (full.client, full.request) == (A, 1)
+    assert isinstance(full, RoomRefused) and (full.client, full.request) == (A, 1)
     assert "no room for 10,485,760 bytes" in full.text and "disk full" in full.text
     assert f"20.0 MiB by this process, 10.0 MiB by client {B:x}." in full.text
     assert store.do("refuse", delayed.request) == []
@@ -338,7 +338,7 @@ def test_a_request_is_refused_if_neither_memory_nor_disk_can_create_a_segment() 
     [delayed] = store.do("segment_failed", 2, "disk full")
     assert isinstance(delayed, Delayed)
     [refused] = store.do("refuse", delayed.request)
-    assert isinstance(refused, Refused)
+    assert isinstance(refused, RoomRefused)
     assert store.do("reserve", A, 2, 20 * MIB) == [CreateSegment(3, 20 * MIB)]
 
 

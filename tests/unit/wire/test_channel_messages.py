@@ -15,7 +15,7 @@ from rustray.wire.channels import LOW_WATER, dial
 from rustray.wire.messages import Message
 from rustray.wire.messages.client_node import HeadFound
 from rustray.wire.messages.node_head import Ack
-from rustray.wire.messages.node_node import Chunk, ChunksFailed, EndRelay, RelayData
+from rustray.wire.messages.node_node import ChunksFailed, EndRelay, ObjectChunk, RelayData
 from rustray.wire.security import split_address
 from tests.support.channel_ends import HELLO, SECURITY, TIMEOUT_S, End, Server, pair, run, until
 from tests.support.channel_processes import other_process
@@ -51,7 +51,7 @@ def test_data_arrives_as_the_last_field_of_its_message(caplog: pytest.LogCapture
                 near.channel.send(Ack(number))
                 near.channel.send_chunk(number, data)
                 near.channel.send(RelayData(number, data[:10]))
-                sent += [Ack(number), Chunk(number, data), RelayData(number, data[:10])]
+                sent += [Ack(number), ObjectChunk(number, data), RelayData(number, data[:10])]
             await until(lambda: len(far.messages) == len(sent))
             assert far.messages == sent
             await until(lambda: near.channel.backlog == 0)
