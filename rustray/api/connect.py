@@ -317,7 +317,7 @@ def _connect(
         "namespace": namespace,
         "name": name or program_name(),
         "options": from_plain(terms, JobOptions),
-        "environment": driver_environment(),
+        **driver_environment(),
     }
     surroundings = Surroundings()
     if runtime_env:

@@ -23,9 +23,11 @@ from rustray.errors import OptionError
 from rustray.integrations import call_settings
 from rustray.model.options import ActorOptions, TaskOptions
 from rustray.model.strategies import PlacementGroupSchedulingStrategy, constraint_of
+from rustray.runtime_env.variables import for_other_machines
 from rustray.serialization.bindings import Bindings
 from rustray.system.files import module_path
-from rustray.wire.messages.specs import ClassSpec, Environment, InGroup, PlacingSpec
+from rustray.system.processes import file_system_view, variables_at_start
+from rustray.wire.messages.specs import ClassSpec, Environment, InGroup, JobSpec, PlacingSpec
 from rustray.wire.security import TOKEN_VARIABLE
 
 KEY_BYTES = 16
@@ -287,21 +289,23 @@ def placement_fields(session: Session, options: TaskOptions | ActorOptions) -> P
     return spec
 
 
-def driver_environment() -> Environment:
+def driver_environment() -> JobSpec:
     """Return the environment variables, working directory, module path and warning filters for the workers.
 
-    The token of the cluster is omitted, because tasks could read it and heads would write it to disk.
+    The token of the cluster is omitted, because tasks could read it.
     """
     folder = os.getcwd()
     path = [os.path.abspath(entry) if os.path.exists(entry or folder) else entry for entry in module_path()]
-    env = {name: value for name, value in os.environ.items() if name != TOKEN_VARIABLE}
-    return {
-        "env": env,
+    variables = {name: value for name, value in os.environ.items() if name != TOKEN_VARIABLE}
+    environment: Environment = {
+        "env": for_other_machines(variables, variables_at_start()),
         "cwd": folder,
         "sys_path": path,
         "runtime_env": None,
         "warnings": runtime_envs.warning_filters(),
+        "view": file_system_view(),
     }
+    return {"environment": environment, "variables": variables}
 
 
 def changed_surroundings(session: Session) -> Changes:

@@ -79,7 +79,7 @@ class DriverSession:
             sock.close()
             raise
         hello: JobSpec = {"pid": os.getpid(), "namespace": namespace or None, "name": name}
-        hello |= {"prestart": False, "gateway": True, "environment": driver_environment()}
+        hello |= {"prestart": False, "gateway": True, **driver_environment()}
         hello["environment"]["runtime_env"] = prepared or None
         self._session = Session(NodeBackend(sock, Hello(VERSIONS, "driver", hello)))
         self._session.start(CONNECT_TIMEOUT_S)

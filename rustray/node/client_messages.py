@@ -120,7 +120,10 @@ class ClientMessages:
         if client.is_asker:
             self.welcome(client.client, None)
         else:
-            self._head(StartJob(client.client, hello.spec))
+            spec = hello.spec.copy()
+            if spec.pop("variables", None) is not None:
+                spec["environment"]["variables_file"] = f"{self._folder}/variables-{client.client:x}"
+            self._head(StartJob(client.client, spec))
 
     def add_worker(
         self, worker: WorkerProcess, sock: socket.socket, job: JobInfo, gpus: list[int | str]

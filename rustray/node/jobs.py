@@ -6,8 +6,11 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
+from msgspec.structs import replace
+
 from rustray.model.ids import ClientNumber, JobNumber
 from rustray.node.clients import Clients, Setting, WorkerProcess
+from rustray.node.environments import local_environment, remove_variables, save_variables
 from rustray.node.worker_pool import WorkerPool
 from rustray.wire.messages.client_node import AddClass, ClassesUnused, ClassInfeasible, NeedLeases
 from rustray.wire.messages.directions import NodeToHead
@@ -43,6 +46,9 @@ class NodeJobs:
         if driver.job == job.number:
             return  # the head has sent the message again
         driver.job = job.number
+        if (variables := driver.spec.get("variables")) is not None:
+            save_variables(job.environment, variables)
+        job = replace(job, environment=local_environment(job.environment, variables))
         self.by_number[job.number] = job
         self._welcome(job.driver, job)
         if driver.spec.get("prestart", True):
@@ -50,7 +56,8 @@ class NodeJobs:
                 self._pool.put_idle(self._pool.start(Setting(job.number, b"", 1, ()), job))
 
     def on_job(self, job: JobInfo) -> None:
-        self.by_number.setdefault(job.number, job)
+        if job.number not in self.by_number:
+            self.by_number[job.number] = replace(job, environment=local_environment(job.environment))
 
     def on_driver_gone(self, number: JobNumber) -> None:
         self._head(EndJob(number))
@@ -82,7 +89,9 @@ class NodeJobs:
     def forget_if_over(self, number: JobNumber) -> None:
         if number in self.by_number and self._is_over(number):
             if not any(worker.setting.job == number for worker in self._pool.workers.values()):
-                del self.by_number[number]
+                job = self.by_number.pop(number)
+                if self._clients.is_ours(job.driver) and "variables_file" in job.environment:
+                    remove_variables(job.environment)
                 self._classes.forget_job(number)
                 self._pool.end_job(number)
 

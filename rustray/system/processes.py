@@ -67,6 +67,28 @@ def this_place() -> Place:
     return Place(socket.gethostname(), system)
 
 
+@functools.cache
+def file_system_view() -> str:
+    """Return a text that is equal in two processes only if each path names the same file for both.
+
+    A host name proves nothing: containers and mount namespaces have other files, and names are not unique.
+    """
+    root, mounts = os.stat("/"), ""
+    with contextlib.suppress(OSError):  # macOS has no namespaces
+        mounts = os.readlink("/proc/self/ns/mnt")
+    return f"{this_place().machine} {mounts} {root.st_dev} {root.st_ino} {os.getuid()}"
+
+
+def variables_at_start() -> dict[str, str]:
+    """Return the environment variables with which this process was started."""
+    if not has_proc():
+        import psutil
+
+        return dict(psutil.Process().environ())
+    with open("/proc/self/environ", "rb") as file:
+        return dict(entry.partition("=")[::2] for entry in os.fsdecode(file.read()).split("\0"))
+
+
 def _hardware_id() -> str:
     """Return the UUID of a Mac, or "" if it is not available."""
     import ctypes

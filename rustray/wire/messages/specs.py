@@ -46,13 +46,22 @@ class Position(NamedTuple):
 
 
 class Environment(TypedDict):
-    """What the workers of a job get from its driver. `env` has the environment variables."""
+    """What the workers of a job get from its driver: see `node.environments`.
+
+    env: the environment variables that travel to other machines.
+    view: the `file_system_view` of the driver.
+    variables_file: a file on the driver's machine with all its variables.
+    is_elsewhere: a node sets it if it has another view.
+    """
 
     env: dict[str, str]
     cwd: str
     sys_path: list[str]
     runtime_env: PreparedEnv | None
     warnings: list[Filter] | None
+    view: NotRequired[str]
+    variables_file: NotRequired[str]
+    is_elsewhere: NotRequired[bool]
 
 
 class JobOptions(TypedDict, total=False):
@@ -68,6 +77,7 @@ class JobSpec(TypedDict, total=False):
     """A driver. Without `prestart=False`, workers start at once. `gateway` is true for clients of the gRPC service."""
 
     environment: Environment
+    variables: dict[str, str]  # all variables of the driver; its node does not pass them on
     pid: Count
     name: Text
     namespace: Text | None

@@ -7,12 +7,21 @@ import os
 import pytest
 
 from rustray.api.functions import driver_environment
+from rustray.runtime_env.variables import for_other_machines
 
 
 def test_workers_get_the_environment_without_the_token(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RUSTRAY_TOKEN", "t" * 64)
     monkeypatch.setenv("COLOUR", "green")
-    environment = driver_environment()
-    assert environment["env"]["COLOUR"] == "green"
-    assert "RUSTRAY_TOKEN" not in environment["env"]
-    assert environment["cwd"] == os.getcwd()
+    spec = driver_environment()
+    assert spec["variables"]["COLOUR"] == "green"
+    assert "t" * 64 not in repr(spec)
+    assert spec["environment"]["cwd"] == os.getcwd()
+
+
+def test_only_variables_that_the_program_has_set_travel(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("COLOUR", "DATA_PATH", "API_KEY", "db_password", "PATH", "LD_LIBRARY_PATH", "https_proxy"):
+        monkeypatch.setenv(name, "set here")
+    env = driver_environment()["environment"]["env"]
+    assert {name for name, value in env.items() if value == "set here"} == {"COLOUR", "DATA_PATH"}
+    assert for_other_machines({"A": "1", "B": "2", "C": "3"}, {"A": "1", "B": "0"}) == {"B": "2", "C": "3"}

@@ -1,0 +1,26 @@
+"""Decides which environment variables of a program reach workers on other machines."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+
+OF_MACHINE = re.compile(
+    r"(LIBRARY_|MAN|MODULE|PYTHON)?PATH|HOME|USER|LOGNAME|SHELL|HOSTNAME|(OLD)?PWD|TMPDIR|DISPLAY|VIRTUAL_ENV"
+    r"|PYTHONHOME|CUDA_(HOME|VISIBLE_DEVICES)|(?i:(https?|all|no)_proxy)"
+    r"|(LD_|DYLD_|XDG_|SSH_|CONDA_|SLURM|RUSTRAY_)\w*"
+)
+"""Variables that describe a machine. Only `env_vars` of a runtime environment replaces the values of a node."""
+_SECRET = re.compile(r"KEY|TOKEN|SECRET|PASS|CREDENTIAL|AUTH", re.IGNORECASE)
+
+
+def for_other_machines(now: Mapping[str, str], at_start: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables that the program has set since its start.
+
+    Heads store them. So names that suggest a secret are left out: `load_dotenv()` sets a whole file of them.
+    """
+    return {
+        name: value
+        for name, value in now.items()
+        if value != at_start.get(name) and not OF_MACHINE.fullmatch(name) and not _SECRET.search(name)
+    }
