@@ -15,6 +15,7 @@ import os
 import sqlite3
 import threading
 import time
+import warnings
 import zlib
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, TypeVar
@@ -41,7 +42,6 @@ CREATE TABLE IF NOT EXISTS contents (id INTEGER PRIMARY KEY, data BLOB);
 CREATE TRIGGER IF NOT EXISTS removal AFTER DELETE ON entries BEGIN DELETE FROM contents WHERE id = old.id; END;
 PRAGMA user_version = 1; COMMIT;
 """
-_DAMAGE = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CONSTRAINT)
 _lock = threading.Lock()
 """Threads wait here instead of polling. Also, closing the new file would release the locks of another thread."""
 
@@ -162,17 +162,19 @@ class ResultTable:
             with _lock:
                 try:
                     return self._transaction(work)
-                except sqlite3.DatabaseError as error:  # the error for a damaged text has no code
-                    if getattr(error, "sqlite_errorcode", sqlite3.SQLITE_CORRUPT) & 0xFF not in _DAMAGE:
+                except sqlite3.DatabaseError as error:
+                    if not _is_damage(error):
                         raise
+                    text = f"The cache in {self._path} is damaged ({error}). RustRay starts an empty cache."
+                    warnings.warn(text, RuntimeWarning, stacklevel=1)
                 for path in (f"{self._path}-journal", self._path):
                     with contextlib.suppress(FileNotFoundError):
                         os.unlink(path)
                 return self._transaction(work)
         except (sqlite3.Error, OSError) as error:
             raise DurableStoreError(
-                f"The cache in {self._path} cannot be used: {error}. Free space on this disk, or set "
-                f"{FOLDER_VARIABLE} to a folder that you can write."
+                f"The cache in {self._path} cannot be used: {error}. Free space on this disk, delete this file, "
+                f"or set {FOLDER_VARIABLE} to a folder that you can write."
             ) from error
 
     def _transaction(self, work: Callable[[sqlite3.Connection], T]) -> T:
@@ -186,6 +188,13 @@ class ResultTable:
             result = work(database)
             database.commit()
             return result
+
+
+def _is_damage(error: sqlite3.DatabaseError) -> bool:
+    code = getattr(error, "sqlite_errorcode", 0) & 0xFF
+    # The first text has no code. The second one has the general code, which mistakes in a statement have too.
+    texts = "Could not decode to UTF-8", "unsupported file format"
+    return code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB) or str(error).startswith(texts)
 
 
 def _evict(database: sqlite3.Connection, limit: int) -> None:

@@ -9,6 +9,7 @@ import pickle
 import sys
 import threading
 import traceback
+from array import array
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from time import perf_counter
@@ -37,6 +38,9 @@ STALL_S = 0.2
 REPORT_EVERY_S = 1.0
 QUICK_CHECK_S = 0.02
 """The thread that reports a stall also serves the worker's sockets, so it only does a quick search for changes."""
+TINY_S, GROUP = 2e-6, 256
+"""Reading the clock takes longer than a tiny call. If the first `GROUP` elements of a batch take less than `TINY_S`
+seconds on average, later ones are timed in groups of this size."""
 _PLOTS = "rustray.integrations.matplotlib_backend"
 
 
@@ -164,14 +168,10 @@ class _Run:
 
     def run(self, call: Callable[[Any], object], items: Sequence[object]) -> BaseException | None:
         """Fill `outcome`. Return the error that ends the task, if there is one."""
-        outcome, ticks = self.outcome, current().on_tick
-        add_value, add_seconds, what = (
-            outcome.values.append,
-            outcome.seconds.append,
-            f"the result of {self._name}()",
-        )
+        outcome, ticks, what = self.outcome, current().on_tick, f"the result of {self._name}()"
+        values, size, untimed = outcome.values, 0, 0
         ticks.append(self._tick)
-        size, last = 0, perf_counter()
+        began = last = perf_counter()
         try:
             for item in items:
                 try:
@@ -187,24 +187,39 @@ class _Run:
                         raise
                     outcome.errors[len(outcome.values)] = self._pack(error)
                     value = None
-                now = perf_counter()
-                add_seconds(now - last)
-                add_value(value)
-                last = now
-                if now > self._deadline:
+                values.append(value)
+                if untimed and self._deadline:
+                    untimed -= 1
+                    continue
+                last = self._record_time(last)
+                if last > self._deadline:
                     break
+                if len(values) >= GROUP and last - began < TINY_S * len(values):
+                    untimed = GROUP - 1
         except BaseException as error:  # the caller raises it again
-            del outcome.seconds[len(outcome.values) :]
-            if len(outcome.values) < len(items):
-                add_seconds(perf_counter() - last)
-                add_value(None)
+            if len(values) < len(items):
+                values.append(None)
                 outcome.has_raised = True
             return error
         finally:
             with self._lock:
                 self._due = float("inf")
                 ticks.remove(self._tick)
+            self._record_time(last)
+            outcome.is_plain = not size
         return None
+
+    def _record_time(self, since: float) -> float:
+        """Divide the time among the elements that have ended since then. Return the present time."""
+        now, seconds = perf_counter(), self.outcome.seconds
+        count = len(self.outcome.values) - len(seconds)
+        if count == 1:
+            seconds.append(now - since)
+        elif count and self._has_reported:  # the last element of the group has taken long
+            seconds.extend([0.0] * (count - 1) + [now - since])
+        elif count:
+            seconds += array("d", [(now - since) / count]) * count
+        return now
 
     def _pack(self, error: Exception) -> bytes:
         clock = self._task.clock
@@ -241,5 +256,6 @@ class _Run:
             return None
         with contextlib.suppress(RuntimeError):  # the running element changes a dict
             if watched is None or watched.check_s < QUICK_CHECK_S and not watched.changes():
-                return Outcome(values, outcome.seconds[:count], dict(outcome.errors))
+                seconds = outcome.seconds + array("d", [0.0]) * GROUP  # the last group has no time yet
+                return Outcome(values, seconds[:count], dict(outcome.errors))
         return None

@@ -291,7 +291,8 @@ class MapJob:
             positions = self._plan.on_outcome(
                 batch, count, sum(outcome.seconds), outcome.check_s, outcome.changed
             )
-            self._finish(batch, positions, outcome, None if ref._entry.state == VALUE else ref)
+            is_passed_on = self._keeps and ref._entry.state != VALUE
+            self._finish(batch, positions, outcome, ref if is_passed_on else None)
             for name in outcome.changed:
                 self._notes[changed_note(name)] = None
         elif not is_cancelled or sent.is_silent:
@@ -307,7 +308,7 @@ class MapJob:
     def _finish(
         self, batch: Batch[Chunk], positions: range, outcome: Outcome, ref: ObjectRef | None = None
     ) -> None:
-        """Publish final results. A large outcome is passed on as its `ref`."""
+        """Publish final results. A cell server passes a large outcome on as its `ref`."""
         if not positions:
             return
         chunk, part, offset = (

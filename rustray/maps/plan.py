@@ -20,8 +20,10 @@ BATCH_S = 0.05
 """A task costs 0.1 ms on RustRay's clusters and 5 ms on engines. A crash repeats at most twice this much work."""
 CHECKS = 4
 """A batch takes at least this many times as long as the search for changed variables at its end."""
-MAX_BATCH = 16_384
-PARTS = 128
+SMALLEST_S = 0.002
+"""The last elements are not divided into batches with less work than this, or than one search for changes."""
+MAX_BATCH = 65_536
+PARTS = 256
 """A lost batch is divided into this many parts, so two divisions find the element."""
 FIRST_ELEMENTS = 10
 
@@ -67,7 +69,7 @@ class Plan(Generic[C]):
         self._largest = MAX_BATCH if may_batch else 1
         self._may_give_up = may_give_up
         self._queue: deque[Batch[C]] = deque()
-        self._size = 1
+        self._size = self._smallest = 1
         self._first_errors: dict[int, object] = {}
         self.batches: set[Batch[C]] = set()
         self.waiting = 0
@@ -93,7 +95,7 @@ class Plan(Generic[C]):
             return None
         rest = self._queue[0]
         share = -(-self.waiting // max(2, workers))  # at the end, all workers should still have work
-        count = min(self._size, share, rest.largest, rest.stop - rest.start)
+        count = min(self._size, max(share, self._smallest), rest.largest, rest.stop - rest.start)
         batch = Batch(rest.chunk, rest.start, rest.start + count, rest.largest, rest.start, count == 1)
         rest.start += count
         if rest.start == rest.stop:
@@ -121,9 +123,9 @@ class Plan(Generic[C]):
         self._return(batch, stop, batch.largest)
         self.batch_s = max(self.batch_s, batch_seconds(check_s))
         if finished and not self._may_give_up:
-            self._size = max(
-                1, min(self._largest, int(batch_seconds(check_s) * finished / max(seconds, 1e-9)))
-            )
+            rate = finished / max(seconds, 1e-9)
+            self._size = max(1, min(self._largest, int(batch_seconds(check_s) * rate)))
+            self._smallest = int(max(SMALLEST_S, check_s) * rate)
         return range(batch.start, batch.stop)
 
     def on_lost(self, batch: Batch[C], overdue: int | None = None) -> range:

@@ -133,6 +133,7 @@ class Outcome:
     has_raised: whether the last element has ended the task with its error, such as a time limit or an interrupt.
     changed: the shared variables that the elements have changed.
     check_s: the seconds that the search for such changes takes.
+    is_plain: whether it is known that no value needs `decode`.
     """
 
     values: list[object] = field(default_factory=list)
@@ -141,6 +142,7 @@ class Outcome:
     has_raised: bool = False
     changed: tuple[str, ...] = ()
     check_s: float = 0.0
+    is_plain: bool = False
 
 
 class Stall(NamedTuple):

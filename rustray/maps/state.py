@@ -14,7 +14,7 @@ from rustray.console.bars import task_counts
 from rustray.errors import RustRayError
 from rustray.errors.error_packing import pack_system_error
 from rustray.maps.failures import MAX_NAMED, FailureGroups, label
-from rustray.maps.records import Item, Layout, Origin, Outcome, Piece, Report, Status, decode
+from rustray.maps.records import Layout, Origin, Outcome, Piece, Report, Status, decode
 from rustray.text import duration, rate_text, short_duration, time_left
 
 MISSING: Any = object()
@@ -40,7 +40,7 @@ class MapState:
 
     def __init__(self, layout: Layout, started: float, ended: float | None = None) -> None:
         self.layout = layout
-        self.inputs: list[Any] = []
+        self.inputs: Any = []
         self.values: list[Any] = []
         self.seconds = array("d")
         self.errors: dict[int, bytes] = {}
@@ -61,7 +61,10 @@ class MapState:
     def add_inputs(self, inputs: Sequence[object]) -> None:
         self.values += [MISSING] * len(inputs)
         self.seconds += array("d", [float("nan")]) * len(inputs)
-        self.inputs += inputs
+        if type(inputs) is range and len(inputs) == self.layout.total:
+            self.inputs = inputs  # a list of its numbers would take as long as tiny calls
+        else:
+            self.inputs += inputs
 
     def add_piece(self, piece: Piece) -> Outcome:
         """Take finished elements. If an interrupt comes before `order` has grown, the call can be repeated."""
@@ -69,7 +72,7 @@ class MapState:
         outcome: Outcome = decode(piece.outcome)
         part = slice(piece.offset, piece.offset + len(indices))
         values, seconds = outcome.values[part], outcome.seconds[part]
-        if errors or Item in set(map(type, values)):
+        if errors or not outcome.is_plain:
             for at, index in enumerate(indices):
                 try:
                     values[at] = MISSING if index in errors else decode(values[at])

@@ -159,7 +159,7 @@ def test_drawings_and_widgets_of_libraries(notebook: Notebook) -> None:
     shown = notebook.run("%%remote\nplot = figure()\nplot.line([1, 2], [3, 4])\nshow(plot)")
     assert any("application/vnd.bokehjs_exec.v0+json" in data for data in shown.displays), shown
     notebook.run("%%remote --map 'n in range(2)' -o plots\nplot = figure()\nplot.line([1, 2], [3, n])\nplot")
-    assert notebook.run("show(row(plots))").error == ""
+    assert notebook.run("show(row(*plots))").error == ""
     shown = notebook.run("%%remote\nipywidgets.VBox([ipywidgets.IntSlider(value=3)])")
     assert "comm_open" in shown.order and "value=3" in (shown.value or "")
     shown = notebook.run(

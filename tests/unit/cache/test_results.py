@@ -104,8 +104,19 @@ def test_a_damaged_file_is_replaced(kept: int) -> None:
     save({1: "one"})
     content = table_file().read_bytes()
     table_file().write_bytes(content[:kept] + b"?" * (len(content) - kept))
-    assert load(1) == [None]
+    with pytest.warns(RuntimeWarning, match="is damaged"):
+        assert load(1) == [None]
     save({1: "one"})
+    assert load(1) == ["one"]
+
+
+def test_a_failed_statement_does_not_delete_the_cache() -> None:
+    save({1: "one"})
+    with contextlib.closing(sqlite3.connect(table_file())) as database:
+        database.execute("ALTER TABLE contents RENAME TO other")
+        with pytest.raises(DurableStoreError, match="no such table"):
+            load(1)
+        database.execute("ALTER TABLE other RENAME TO contents")
     assert load(1) == ["one"]
 
 

@@ -34,7 +34,13 @@ def test_batches_follow_the_run_time(element_s: float, size: int) -> None:
 
 
 def test_workers_share_the_last_elements() -> None:
-    assert span(take(warm(41), workers=8)) == (1, 6)
+    assert span(take(warm(41, 1e-3), workers=8)) == (1, 6)
+
+
+def test_the_last_elements_are_not_divided_if_each_part_costs_a_long_check() -> None:
+    plan = warm(200, 1e-3)
+    plan.on_outcome(first := take(plan), first.stop - first.start, 0.05, 0.2, ())
+    assert take(plan).stop == 200
 
 
 def test_the_number_of_batches_grows_with_the_workers() -> None:
