@@ -45,6 +45,7 @@ def cluster(lab: Lab) -> Iterator[Cluster]:
     cluster.stop()
 
 
+@pytest.mark.slow
 def test_output_appears_below_its_own_cell(lab: Lab, page: Page, cluster: Cluster) -> None:
     write_notebook(lab.notebooks / "cells.ipynb", LINES.format(name="one"), LINES.format(name="two"))
     page.goto(lab.page("cells", "cells.ipynb"))

@@ -13,9 +13,6 @@ from rustray.clusters import Cluster
 from .lab import Lab
 from .sidebar import seen
 
-pytestmark = pytest.mark.slow
-
-
 HIDE = """hidden => {
   Object.defineProperty(document, "visibilityState", { configurable: true, get: () => hidden ? "hidden" : "visible" });
   document.dispatchEvent(new Event("visibilitychange"));
@@ -29,6 +26,7 @@ def cluster(lab: Lab) -> Iterator[Cluster]:
     cluster.stop()
 
 
+@pytest.mark.slow
 def test_page_hidden_during_a_request_opens_no_websocket(lab: Lab, page: Page, cluster: Cluster) -> None:
     held: list[Route] = []
     opened: list[WebSocket] = []
@@ -51,6 +49,7 @@ def test_page_hidden_during_a_request_opens_no_websocket(lab: Lab, page: Page, c
         page.evaluate(HIDE, True)
 
 
+@pytest.mark.slow
 def test_page_can_connect_only_to_its_own_server(lab: Lab, page: Page, cluster: Cluster) -> None:
     page.goto(f"{lab.url}rustray/dashboard/resources?cluster=paged&token={lab.token}")
     expect(page.locator("[data-rustray-state]")).to_have_attribute("data-rustray-state", "live")
@@ -64,6 +63,7 @@ def test_page_can_connect_only_to_its_own_server(lab: Lab, page: Page, cluster: 
     assert refused == ["ws://127.0.0.1:9/elsewhere", "connect-src"]
 
 
+@pytest.mark.slow
 def test_page_without_a_cluster_shows_the_preferred_one_if_it_is_running(
     lab: Lab, page: Page, cluster: Cluster
 ) -> None:

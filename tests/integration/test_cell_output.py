@@ -305,6 +305,7 @@ def test_output_of_a_background_cell_appears_below_that_cell(notebook: Notebook,
 
 
 @pytest.mark.skipif(ipykernel.version_info < (7,), reason="kernels have subshells since ipykernel 7")
+@pytest.mark.slow
 def test_cells_that_run_at_once_in_subshells(notebook: Notebook, gate: Gate) -> None:
     client = notebook.client
     client.control_channel.send(client.session.msg("create_subshell_request", {}))

@@ -12,6 +12,7 @@ from tests.support import eventually
 from tests.support.notebook import STOPPED, Notebook
 
 
+@pytest.mark.slow
 def test_suppressed_output_is_reported_above_the_value(notebook: Notebook) -> None:
     shown = notebook.run("%%remote --name loud\nfor n in range(20_000): print('line', n)\nn")
     assert shown.value == "19999"

@@ -99,6 +99,7 @@ def test_a_contact_is_not_a_job_and_does_not_keep_a_cluster_alive(
     cluster.stop()
 
 
+@pytest.mark.slow
 def test_an_embedded_cluster_stops_with_its_driver_despite_a_contact() -> None:
     rustray.init(num_cpus=1)
     (server,) = registry.processes()
@@ -108,6 +109,7 @@ def test_an_embedded_cluster_stops_with_its_driver_despite_a_contact() -> None:
         eventually(lambda: not is_running(server.pid))
 
 
+@pytest.mark.slow
 def test_the_cluster_of_a_notebook_is_listed() -> None:
     rustray.clusters.start("other", num_cpus=1).stop()  # the name of a stopped cluster is free again
     server = processes.start(processes.ServerSettings(processes.count_resources(1, 0, None), None))

@@ -139,6 +139,7 @@ def test_a_stored_variable_is_freed_when_the_notebook_deletes_it(notebook: Noteb
     eventually(lambda: notebook.run(large).value == "[]")
 
 
+@pytest.mark.slow
 def test_cells_share_a_long_list_until_it_changes(notebook: Notebook):
     notebook.run(
         "from rustray.util import state\nnames = [f'name {n}' for n in range(100_000)]\n"

@@ -31,7 +31,7 @@ def wait_for_end(pid: int) -> None:
     eventually(lambda: not any(map(is_running, family)))
 
 
-@pytest.mark.parametrize("crash", [False, True])
+@pytest.mark.parametrize("crash", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_background_cells_continue_after_a_restart_of_the_kernel(tmp_path: Path, crash: bool) -> None:
     notebook = Notebook()
     try:

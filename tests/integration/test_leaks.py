@@ -93,6 +93,7 @@ def test_small_results():
     rustray.get([small.remote(n) for n in range(N)])
 
 
+@pytest.mark.slow
 def test_results_that_are_never_read():
     for n in range(N):
         small.remote(n)
@@ -168,6 +169,7 @@ def test_refs_in_results():
         assert rustray.get(rustray.get(four)[0]) == number
 
 
+@pytest.mark.slow
 def test_refs_that_a_task_returns_unchanged():
     @rustray.remote
     def through(boxed):
@@ -297,6 +299,7 @@ def test_actors_that_keep_refs_and_drop_them():
     eventually(lambda: not rustray.get(keeper.drop.remote()))
 
 
+@pytest.mark.slow
 def test_actors_killed_before_they_send_their_result():
     @rustray.remote
     class Last:
@@ -313,6 +316,7 @@ def test_actors_killed_before_they_send_their_result():
             rustray.get(actor.make.remote())
 
 
+@pytest.mark.slow
 def test_workers_killed_before_they_send_their_result(tmp_path):
     @rustray.remote(max_retries=1)
     def make(path):
@@ -329,6 +333,7 @@ def test_workers_killed_before_they_send_their_result(tmp_path):
     assert ticks(tmp_path / "runs") == 2
 
 
+@pytest.mark.slow
 def test_detached_actors():
     @rustray.remote(lifetime="detached", max_restarts=-1, max_task_retries=-1)
     class Lasting:
@@ -351,6 +356,7 @@ def test_detached_actors():
     rustray.kill(rustray.get_actor("lasting"))
 
 
+@pytest.mark.slow
 def test_refs_in_lost_results_that_are_computed_again():
     @rustray.remote(num_returns=2)
     def make():
@@ -363,6 +369,7 @@ def test_refs_in_lost_results_that_are_computed_again():
         assert rustray.get(rustray.get(box)[0]) == 1
 
 
+@pytest.mark.slow
 def test_calls_cancelled_while_their_arguments_are_computed_again(tmp_path):
     gate = Gate(tmp_path / "gate")
 

@@ -38,6 +38,7 @@ def completed(notebook: Notebook, code: str) -> list[str]:
             return matches
 
 
+@pytest.mark.slow
 def test_names_and_options_are_completed(notebook: Notebook) -> None:
     notebook.run(
         "@rustray.remote\ndef nap(s):\n    time.sleep(s)\n    return s\n"
@@ -59,6 +60,7 @@ def test_names_and_options_are_completed(notebook: Notebook) -> None:
     assert completed(notebook, "rustray.get_a") == ["get_actor"]  # IPython's own completion still works
 
 
+@pytest.mark.slow
 def test_commands_return_the_same_as_the_python_functions_in_their_help(notebook: Notebook) -> None:
     looking = ("status", "nodes", "tasks", "actors", "objects", "jobs", "attach")
     pairs = {
@@ -222,6 +224,7 @@ def test_a_named_cluster_from_start_to_stop() -> None:
         opened.close()
 
 
+@pytest.mark.slow
 def test_unloading_the_extension_removes_its_patches_of_the_kernel(notebook: Notebook) -> None:
     patches = (
         "kernel = get_ipython().kernel\n"

@@ -162,6 +162,7 @@ LIBRARY_USER = """
 """
 
 
+@pytest.mark.slow
 def test_tasks_can_import_a_library_whose_logger_has_its_own_class(tmp_path: Path):
     (tmp_path / "telescope.py").write_text(LIBRARY)
     run_program(LIBRARY_USER, folder=tmp_path)
@@ -194,6 +195,7 @@ def start_in_terminal(program: Path) -> tuple[int, int]:
     return pid, terminal
 
 
+@pytest.mark.slow
 def test_a_cancelled_task_does_not_take_the_next_line_of_the_terminal(tmp_path):
     (tmp_path / "program.py").write_text(INPUT)
     pid, terminal = start_in_terminal(tmp_path / "program.py")

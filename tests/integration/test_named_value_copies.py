@@ -227,7 +227,7 @@ def test_a_draining_node_passes_its_values_on(cluster: Cluster) -> None:
     assert rustray.get("moved").sum() == 600_000
 
 
-@pytest.mark.parametrize("stop", [signal.SIGTERM, signal.SIGKILL])
+@pytest.mark.parametrize("stop", [pytest.param(signal.SIGTERM, marks=pytest.mark.slow), signal.SIGKILL])
 def test_durable_values_survive_the_cluster(
     stop: signal.Signals, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -298,6 +298,7 @@ def test_a_durable_value_moves_to_another_store_when_its_node_is_lost(
     )
 
 
+@pytest.mark.slow
 def test_what_becomes_durable(data_folder: Path, tmp_path: Path, cluster: Cluster) -> None:
     def is_durable(name: str) -> bool:
         return rustray.versions(name)[-1].durable
@@ -322,6 +323,7 @@ def test_what_becomes_durable(data_folder: Path, tmp_path: Path, cluster: Cluste
             assert isinstance(put.exception(), OutcomeUnknownError)
 
 
+@pytest.mark.slow
 def test_two_clusters_share_their_durable_values(data_folder: Path, cluster: Cluster) -> None:
     program = """
         import numpy, rustray

@@ -286,6 +286,7 @@ def test_a_closed_client_has_no_snapshots(cluster: Cluster) -> None:
     late.close()
 
 
+@pytest.mark.slow
 def test_a_snapshot_without_a_reference_is_closed(cluster: Cluster) -> None:
     rustray.put(np.zeros(900_000), name="forgotten", keep=1)
     before = stored_objects()

@@ -100,6 +100,7 @@ def test_a_chain_and_a_stream_survive_the_loss_of_two_nodes(cluster):
         assert rustray.get(rustray.remote(np.max).remote(state), timeout=120) == 45 * loss
 
 
+@pytest.mark.slow
 def test_actors_of_a_dead_node_restart_on_another_node(cluster):
     killed = cluster.nodes[1]
 

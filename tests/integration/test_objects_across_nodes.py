@@ -74,6 +74,7 @@ def test_arguments_and_results(driver: None) -> None:
     assert_stores_become_empty()
 
 
+@pytest.mark.slow
 def test_a_result_is_copied_only_when_it_is_read(driver: None) -> None:
     made = on("there", full).remote(8 * MIB, 1)
     assert rustray.wait([made], timeout=WAIT_S) == ([made], [])
@@ -142,6 +143,7 @@ def test_errors_are_raised_on_other_nodes(driver: None) -> None:
     assert "on purpose" in rustray.get(on("there", use).remote([failed]), timeout=WAIT_S)
 
 
+@pytest.mark.slow
 def test_actors_keep_refs_to_objects_of_other_nodes(driver: None) -> None:
     class Keeper:
         def __init__(self, first: np.ndarray, refs: list[Any]) -> None:

@@ -55,6 +55,7 @@ def test_flags_may_be_numbers():
         rustray.get(actor.ping.remote())
 
 
+@pytest.mark.slow
 def test_metrics_may_have_any_number_and_any_text():
     def misnamed():
         pass

@@ -310,6 +310,7 @@ def test_a_head_with_wrong_settings_does_not_start(tmp_path: Path) -> None:
         changed.join()
 
 
+@pytest.mark.slow
 def test_an_idle_single_head_uses_little_processor_time(tmp_path: Path) -> None:
     with RaftCluster(tmp_path, count=1) as cluster:
         used = cluster.leader().status()["cpu"]

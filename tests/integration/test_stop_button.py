@@ -38,6 +38,7 @@ def test_stop_kills_tasks_that_ignore_the_interrupt(notebook: Notebook) -> None:
 
 
 @pytest.mark.parametrize("magic", [True, False])
+@pytest.mark.slow
 def test_a_second_interrupt_still_reports_the_stopped_tasks(
     notebook: Notebook, tmp_path: Path, magic: bool
 ) -> None:

@@ -80,6 +80,7 @@ FORKS = """
 """
 
 
+@pytest.mark.slow
 def test_the_output_of_a_forked_child_appears():
     output = run_program(FORKS)
     assert "child 1" in output and "ValueError: in the child" in output and "parent 1" in output

@@ -22,6 +22,8 @@ from tests.integration.metrics import work
 from tests.integration.metrics.work import query
 from tests.support import WAIT_S, eventually
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
@@ -129,7 +131,6 @@ def test_the_commands_metrics_and_timeline(
     assert str(tmp_path / "no" / "file") in capsys.readouterr().err
 
 
-@pytest.mark.slow
 def test_a_new_leader_has_the_metrics_of_the_previous_one(cluster: Cluster, kept: list[Any]) -> None:
     work.check_functions(work.measured())
     began = query(queries.ClusterSamples())[0]["time"]

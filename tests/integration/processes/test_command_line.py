@@ -255,6 +255,7 @@ class TestCommandLine:
         assert output.startswith("rustray: ") and message in output and "Traceback" not in output
         assert registry.processes() == []
 
+    @pytest.mark.slow
     def test_a_failed_start_stops_the_head(self, tmp_path: Path) -> None:
         command = ["start", "--head", "--port", "0", "--storage", str(tmp_path / "head")]
         assert "num_cpus=-1" in rustray_command(*command, "--num-cpus", "-1", status=1)

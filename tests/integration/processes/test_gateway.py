@@ -48,7 +48,9 @@ class TestGateway:
             rustray.shutdown()
     """
 
-    @pytest.mark.parametrize("end", ["shutdown", "exit", "killed"])
+    @pytest.mark.parametrize(
+        "end", [*(pytest.param(end, marks=pytest.mark.slow) for end in ("shutdown", "exit")), "killed"]
+    )
     def test_tasks_run_on_the_cluster_and_the_gateway_ends(
         self, cluster: Cluster, other_machine: Path, end: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:

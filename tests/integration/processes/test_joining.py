@@ -65,6 +65,7 @@ class TestJoining:
         finally:
             node.stop()
 
+    @pytest.mark.slow
     def test_a_head_address_that_belongs_to_another_program(self, cluster: Cluster) -> None:
         with socket.create_server(("127.0.0.1", 0)) as server:
             head = f"127.0.0.1:{server.getsockname()[1]}"

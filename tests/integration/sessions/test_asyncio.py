@@ -60,6 +60,7 @@ class TestAsyncio:
 
         assert asyncio.run(main()) is None
 
+    @pytest.mark.slow
     def test_a_pending_await_fails_at_the_end_of_the_session(self, tmp_path):
         code = """
             import asyncio, rustray

@@ -155,6 +155,7 @@ class TestEnvironmentOfTasks:
         assert output == "('1', '1', 'from the module')\n('1', '2', 'from the module')\n"
 
 
+@pytest.mark.slow
 def test_a_script_folder_can_contain_a_module_with_a_standard_name(tmp_path):
     (tmp_path / "asyncio.py").write_text("mine = True\n")  # the server needs the standard module
     output = run_program(

@@ -7,6 +7,7 @@ import multiprocessing
 import os
 
 import numpy as np
+import pytest
 
 import rustray
 from rustray.exceptions import SessionError
@@ -50,6 +51,7 @@ class TestFork:
             assert pool.map(abs, range(-50, 0)) == list(range(50, 0, -1))
         assert rustray.get(refs) == [2 * n for n in range(200)]
 
+    @pytest.mark.slow
     def test_a_forked_child_can_start_its_own_session(self, tmp_path):
         output = run_program(
             """

@@ -187,6 +187,7 @@ def test_more_actors_than_the_soft_limit_of_open_files(tmp_path):
     assert run_program(program, folder=tmp_path).strip() == "True"
 
 
+@pytest.mark.slow
 def test_no_session_folder_is_left(tmp_path):
     script = tmp_path / "short.py"
     script.write_text("import rustray\nrustray.init(num_cpus=1)\n")

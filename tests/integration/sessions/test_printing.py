@@ -42,6 +42,7 @@ class TestPrinting:
                 )
         assert "from inside" in output
 
+    @pytest.mark.slow
     def test_a_closed_output_does_not_end_the_session(self, tmp_path):
         output = run_program(
             """
@@ -65,6 +66,7 @@ class TestPrinting:
         )
         assert output.count("rustray: ") == 1 and output.endswith("still running\n")
 
+    @pytest.mark.slow
     def test_output_is_not_shown_without_log_to_driver(self, tmp_path):
         output = run_program(
             """
@@ -81,6 +83,7 @@ class TestPrinting:
         )
         assert output == ""
 
+    @pytest.mark.slow
     def test_logs_returns_the_output_of_a_task(self, tmp_path):
         output = run_program(
             """

@@ -97,6 +97,7 @@ class Table:
 
 
 @pytest.mark.parametrize("size", [100_000, 2 << 20], ids=["in messages", "in the store"])
+@pytest.mark.slow
 def test_old_definitions_are_freed_in_the_workers_and_in_the_store(tmp_path, size):
     def define(table):
         return rustray.remote(lambda: len(table.data))

@@ -166,6 +166,7 @@ class TestLineage:
         with pytest.raises(rustray.exceptions.ObjectLostError):
             rustray.get(once)
 
+    @pytest.mark.slow
     def test_the_task_of_a_lost_argument_needs_the_same_resources(self, tmp_path):
         most = {"memory": int(0.6 * rustray.cluster_resources()["memory"])}
 
