@@ -25,7 +25,7 @@ MAX_TEXT = 1000
 
 
 class Item:
-    """A pickled input or value. Numbers, short texts and tuples of numbers travel as they are."""
+    """A pickled input or value. Numbers, short texts and tuples of these travel as they are."""
 
     __slots__ = ("buffers", "pickle", "refs")
 
@@ -52,8 +52,12 @@ def encode(value: Any, name: str) -> object:
     kind = type(value)
     if kind in NUMBERS or kind is Item or kind is str and len(value) <= MAX_TEXT:
         return value
-    if kind is tuple and len(value) < 100 and NUMBERS.issuperset(map(type, value)):
-        return value
+    if kind is tuple and len(value) < 100:
+        for part in value:
+            if type(part) not in NUMBERS and (type(part) is not str or len(part) > MAX_TEXT // 10):
+                break
+        else:
+            return value
     item = Item(*serialization.serialize(value, name))
     if item.buffers and item.size < INLINE_LIMIT:
         item.buffers = [bytes(buffer) for buffer in item.buffers]

@@ -94,10 +94,10 @@ class MappedCell:
             value = space.get(VALUE_NAME)
             show_figures(value)
             # Encoded here, because functions in the result need the variables that the cell has assigned.
-            return encode(
-                (value, *_wanted(self._wanted, space).values()) if self._wanted else (value,),
-                "the result of the cell",
-            )
+            row = [value]
+            for name in self._wanted:  # a loop is faster than `_wanted`
+                row.append(space[name] if name in space else _wanted(self._wanted, space)[name])
+            return encode(tuple(row), "the result of the cell")
         finally:
             space.clear()
             space.update(self._before)

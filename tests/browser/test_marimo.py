@@ -1,4 +1,4 @@
-"""The dashboard in a marimo notebook."""
+"""The dashboard and a map in a marimo notebook."""
 
 from __future__ import annotations
 
@@ -27,13 +27,16 @@ def _():
 @app.cell
 def _(mo):
     button = mo.ui.run_button(label="Submit tasks")
-    button
-    return (button,)
+    other = mo.ui.run_button(label="Run a map")
+    mo.hstack([button, other])
+    return button, other
 
 @app.cell
-def _(button, rustray):
+def _(button, mo, other, rustray):
     if button.value:
         rustray.get([rustray.remote(abs).remote(x) for x in range(37)])
+    if other.value:
+        mo.output.replace(f"The sum is {sum(rustray.map(lambda x: x * x, range(10)))}")
     return
 """
 
@@ -44,7 +47,7 @@ def accepts(port: int) -> bool:
 
 
 @pytest.mark.slow
-def test_dashboard_updates_in_marimo(page: Page, tmp_path: Path) -> None:
+def test_dashboard_and_map_in_marimo(page: Page, tmp_path: Path) -> None:
     pytest.importorskip("marimo")
     (tmp_path / "book.py").write_text(NOTEBOOK)
     with socket.create_server(("127.0.0.1", 0)) as free:
@@ -60,5 +63,7 @@ def test_dashboard_updates_in_marimo(page: Page, tmp_path: Path) -> None:
             expect(
                 page.locator("[data-rustray-panel=progress] [data-rustray-number='37']").first
             ).to_be_visible()
+            page.get_by_text("Run a map").click()
+            expect(page.get_by_text("The sum is 285")).to_be_visible()
         finally:
             server.terminate()

@@ -39,6 +39,25 @@ def test_values_are_in_order() -> None:
     assert pickle.loads(pickle.dumps(squares)).items()[3] == (3, 9)
 
 
+def test_special_elements_among_tiny_ones(tmp_path: Path) -> None:
+    """Tiny elements are timed in groups. Each still has its own value and error, and a long one holds nothing back."""
+    gate = Gate(tmp_path / "gate")
+
+    def element(x: int) -> object:
+        if x == 20_000:
+            gate.wait()
+            time.sleep(0.5)
+        elif x == 20_001:
+            gate.open()
+        return [x] if x == 30_000 else 1 / (x - 40_000)
+
+    results = rustray.map(element, range(50_000), errors="keep")
+    assert [failed.input for failed in results.failed] == [40_000] and results[30_000] == [30_000]
+    assert results[:30_000] == [1 / (x - 40_000) for x in range(30_000)]
+    seconds = results._state.seconds
+    assert seconds[20_000] >= 0.5 and len(seconds) == 50_000 and all(one >= 0 for one in seconds)
+
+
 def test_keys_are_kept_and_points_are_keywords() -> None:
     assert rustray.map(len, {"a": [1], "b": [1, 2]}).items() == [("a", 1), ("b", 2)]
     assert rustray.map(len, itertools.groupby("aab")).items() == [("a", 2), ("b", 1)]
