@@ -46,6 +46,7 @@ NODE_FIELDS = (
     "pid",
     "address",
     "gateway",
+    "away",
     "labels",
     "resources",
     "available",
@@ -230,7 +231,7 @@ def _node_row(node: Row, resources: dict[str, None]) -> Row:
 
 def _state(node: Row) -> str:
     if node["gateway"]:
-        return "gateway"
+        return "gateway, away" if node["away"] else "gateway"
     if not node["alive"]:
         return "lost"
     return "draining" if node["draining"] else "alive"

@@ -334,12 +334,15 @@ class Requests:
 # (`node.client_messages`). Running tasks do not need the head. New leases, actors, names, `rustray.kv` and queries of
 # the cluster need it.
 #
-# A request fails `GIVE_UP_AFTER_S` after it was made or after the head was lost, whichever is later. Tasks and calls of
-# actors do not fail: they wait until there is a head.
+# A request fails `GIVE_UP_AFTER_S` after it was made or after the head was lost, whichever is later. The time starts
+# again after this process was stopped. Tasks and calls of actors do not fail: they wait until there is a head.
 
 GIVE_UP_AFTER_S = 60.0
 CHECK_EVERY_S = 0.5
 """Seconds between two checks for a head while a request waits."""
+
+STOPPED_S = 10.0
+"""If two checks are further apart, this process was stopped in between, as in a closed laptop."""
 
 Wait = Callable[[Awaited, float | None], bool]
 
@@ -358,6 +361,7 @@ class HeadContact:
         self._wait = wait
         self.lost_since: float | None = None
         self.on_wait: list[Callable[[float, float], None]] = []
+        self._checked = self._woke = 0.0
         self._reason = ""
         self._heads: tuple[str, ...] = ()
 
@@ -397,9 +401,12 @@ class HeadContact:
     def check(self, asked: float, call: str, changes: bool) -> None:
         """Report that a request that was sent at `asked` still waits. Raises the errors of `wait_for_answer`."""
         now, lost_since = time.monotonic(), self.lost_since
+        if now - max(asked, self._checked) > STOPPED_S:
+            self._woke = now
+        self._checked = now
         if lost_since is not None:
             self.notify_waits(now, asked)
-            if now - max(asked, lost_since) >= GIVE_UP_AFTER_S:
+            if now - max(asked, lost_since, self._woke) >= GIVE_UP_AFTER_S:
                 raise self._given_up(now, call, changes)
 
     def _given_up(self, now: float, call: str, changes: bool) -> RustRayError:

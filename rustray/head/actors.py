@@ -219,14 +219,10 @@ class ActorRegistry(Part):
             # The actor may have exited by itself, and its last calls may still be running. Its node is no longer known.
             self._nodes.to_all(node_head.StopActor(actor, "kill", cause))
             return
-        link = self._nodes.by_name.get(record.node)
-        if record.state == records.ALIVE and not no_restart and link is not None:
-            link.send(node_head.StopActor(actor, "kill", cause))
-            return  # the node will report the end of the process
 
         def killed(result: Result) -> None:
             if "error" not in result:
-                if result["state"] == records.RESTARTING:  # a node may be starting it
+                if result["state"] == records.RESTARTING:  # a node runs it, or may be starting it
                     self._nodes.to_all(node_head.StopActor(actor, "kill", cause))
                 self.after_failure(actor, kill=True)
 

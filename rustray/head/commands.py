@@ -120,8 +120,9 @@ def add_node(
     record = state.nodes.get(node)
     if number:
         if record is None or record.number != number or record.removed is not None:
+            cause = f": {record.cause}" if record is not None and record.cause else ""
             raise CommandRefused(
-                "node_removed", f"node {node!r} (number {number}) was removed from the cluster"
+                "node_removed", f"node {node!r} (number {number}) was removed from the cluster{cause}"
             )
         record.address, record.total, record.labels = address, dict(total), dict(labels)
         return {"number": number}

@@ -95,12 +95,14 @@ class NodeLinks:
     ----------
     by_name, by_number: the connected nodes. Only `add` and `remove` change them.
     info: `ConnectedNode.info` by node name. It includes nodes that left recently.
+    away: the silent gateways, and the time when each became silent. A new leader has no link to them.
     """
 
     def __init__(self) -> None:
         self.by_name: dict[str, ConnectedNode] = {}
         self.by_number: dict[NodeNumber, ConnectedNode] = {}
         self.info: dict[str, NodeSpec] = {}
+        self.away: dict[str, float] = {}
 
     def add(self, link: ConnectedNode) -> None:
         """Add a node that has joined. A new link replaces the old one of the same node."""
@@ -108,6 +110,7 @@ class NodeLinks:
         self.info[link.name] = link.info
 
     def remove(self, name: str) -> ConnectedNode | None:
+        self.away.pop(name, None)
         link = self.by_name.pop(name, None)
         if link is not None:
             self.by_number.pop(link.number, None)

@@ -8,6 +8,8 @@ A node connects and sends `Join`. The answer is `Joined` or `JoinRefused`.
 - A node is removed after `NODE_TIMEOUT_S` without a message. If the node is still connected and its address
   accepts connections, it counts as hung, and the limit is `HUNG_S`. A removed node that connects again is refused with
   "removed".
+- A gateway can join only while its address accepts connections. A silent gateway is away (`head.nodes`), unless its
+  process has ended: its connection was closed, and its machine refuses new ones.
 """
 
 from __future__ import annotations
@@ -54,6 +56,17 @@ async def accepts_connections(address: str) -> bool:
     return True
 
 
+async def refuses_connections(address: str) -> bool:
+    """Return whether the machine answers that no program listens at the address."""
+    try:
+        async with asyncio.timeout(PROBE_S):
+            _reader, writer = await asyncio.open_connection(*split_address(address))
+    except (OSError, TimeoutError) as error:
+        return isinstance(error, ConnectionRefusedError)
+    writer.close()
+    return False
+
+
 @dataclass(eq=False, slots=True)
 class _NodeConnection:
     """The connection of one node. `received` and `closed` are times."""
@@ -62,6 +75,7 @@ class _NodeConnection:
     address: str
     channel: Channel
     received: float
+    is_direct_gateway: bool
     number: NodeNumber = NO_NODE
     closed: float | None = None
     out: list[HeadToNode] = field(default_factory=list)
@@ -89,7 +103,10 @@ class NodeConnections:
         self._last_beat = 0.0
         idle_s = BEAT_S if len(heads) > 1 else IDLE_BEAT_S
         self._ticks = Ticks(loop, self._tick, self._is_idle, lambda: self.head.tick(), idle_s)
-        self._probes = Probes(loop, probe)
+        self._probe = probe
+        self._probes, self._refusals = Probes(loop, probe), Probes(loop, refuses_connections)
+        self._checks: dict[Channel, asyncio.Task[None]] = {}
+        """The gateways that wait for the check of their address."""
         self.head = Head(
             loop.time,
             time.time,
@@ -115,8 +132,24 @@ class NodeConnections:
         if problem := version_mismatch(hello.versions, "node"):
             self._refuse(channel, node_head.JoinRefused("version", problem))
             return
-        name = hello.spec["name"]
-        connection = _NodeConnection(name, hello.spec["address"], channel, self._loop.time())
+        self._joining.add(channel)
+        if hello.spec["gateway"]:
+            self._checks[channel] = self._loop.create_task(self._join_if_reachable(channel, hello))
+        else:
+            self._join(channel, hello)
+
+    async def _join_if_reachable(self, channel: Channel, hello: node_head.Join) -> None:
+        is_reachable = await self._probe(hello.spec["address"])
+        del self._checks[channel]
+        if is_reachable and not channel.closed:
+            self._join(channel, hello)
+        else:
+            text = nodes.NO_WAY_BACK.format(hello.spec["address"])
+            self._refuse(channel, node_head.JoinRefused("unable", text))
+
+    def _join(self, channel: Channel, hello: node_head.Join) -> None:
+        name, is_direct = hello.spec["name"], hello.spec["gateway"] and not hello.spec.get("is_forwarded")
+        connection = _NodeConnection(name, hello.spec["address"], channel, self._loop.time(), is_direct)
 
         def joined(number: NodeNumber) -> None:
             self._joining.discard(channel)
@@ -126,21 +159,19 @@ class NodeConnections:
             connection.number = number
             self._connections[name] = connection
             members = [
-                node_head.NodeUp(node.number, node.name, node.address)
+                self.head.members.describe(node)
                 for node in self.head.state.nodes.values()
                 if node.removed is None
             ]
             self._send(connection, node_head.Joined(number, self.head.epoch, members, self._heads))
 
         def refused(result: Result) -> None:
-            self._joining.discard(channel)
             is_removed = result.get("error") in ("node_removed", "node_exists")
             self._refuse(
                 channel,
                 node_head.JoinRefused("removed" if is_removed else "unable", result.get("message", "")),
             )
 
-        self._joining.add(channel)
         channel.on_messages = lambda messages: self._on_messages(connection, messages)
         channel.on_closed = lambda reason: self._on_closed(connection, reason)
         self.head.members.on_node_up(
@@ -148,6 +179,7 @@ class NodeConnections:
         )
 
     def _refuse(self, channel: Channel, message: node_head.JoinRefused) -> None:
+        self._joining.discard(channel)
         channel.send(message)
         channel.close()
 
@@ -203,11 +235,20 @@ class NodeConnections:
             log.info("the connection to %s has closed: %s", connection.name, reason)
             connection.closed = self._loop.time()
 
-    def _remove(self, connection: _NodeConnection, cause: str) -> None:
+    def _remove(self, connection: _NodeConnection, cause: str, may_return: bool = False) -> None:
         if self._connections.pop(connection.name, None) is connection:
-            log.warning("removed %s: %s", connection.name, cause)
+            members = self.head.members
             connection.channel.close()
-            self.head.members.on_node_lost(connection.name, cause)
+            (members.on_silent if may_return else members.on_node_lost)(connection.name, cause)
+            event = "waiting for the gateway" if connection.name in self.head.nodes.away else "removed"
+            log.warning("%s %s: %s", event, connection.name, cause)
+
+    def _on_silent(self, connection: _NodeConnection, silence: float) -> None:
+        is_closed = connection.closed is not None
+        has_ended = is_closed and connection.is_direct_gateway and self._refusals.answer(connection.address)
+        if has_ended is not None:
+            problem = "no connection" if is_closed else "no message"
+            self._remove(connection, f"{problem} for {silence:.1f} s", may_return=not has_ended)
 
     def _disconnect(self, name: str, cause: str) -> None:
         connection = self._connections.get(name)
@@ -229,8 +270,7 @@ class NodeConnections:
         for connection in list(self._connections.values()):
             silence = now - connection.received
             if self._is_lost(connection, silence) and not is_waking:
-                problem = "no message" if connection.closed is None else "no connection"
-                self._remove(connection, f"{problem} for {silence:.1f} s")
+                self._on_silent(connection, silence)
             elif beat and connection.closed is None:
                 self._send(connection, node_head.Ping(now))
         self.head.tick()
@@ -252,6 +292,9 @@ class NodeConnections:
         self.head.commits.close()
         self._ticks.stop()
         self._probes.close()
+        self._refusals.close()
+        for check in self._checks.values():
+            check.cancel()
         for channel in (*self._joining, *(each.channel for each in self._connections.values())):
             channel.close("this head is no longer the leader")
         self._joining.clear()

@@ -2,6 +2,9 @@
 
 A new leader knows the replicated state only. The reports from the nodes add the leases, demands and clients.
 The leader grants no leases until all nodes have reported, or until `SETTLE_S` has passed.
+
+A silent gateway is *away*, and not lost. Its jobs, actors and objects stay for `AWAY_S`. Its clients get no new leases,
+and nodes end each of their leases when its tasks have finished. A gateway never causes the removal of another node.
 """
 
 from __future__ import annotations
@@ -16,11 +19,13 @@ from rustray.head.commits import ConnectedNode, Part, Send, Shared
 from rustray.head.jobs import Jobs
 from rustray.head.leases import Leases
 from rustray.head.metrics import NodeMetrics
-from rustray.head.records import Result
+from rustray.head.records import NodeRecord, Result
 from rustray.model import ids
 from rustray.model.ids import ClientNumber, NodeNumber
 from rustray.model.resources import NODE_ID, Resources
 from rustray.scheduler import events
+from rustray.text import short_duration
+from rustray.wire.messages import node_head
 from rustray.wire.messages.node_head import EndJob, NodeDown, NodeReport, NodeUp, Unreachable, WorkersDelayed
 from rustray.wire.messages.specs import NodeSpec
 from rustray.wire.security import split_address
@@ -31,6 +36,10 @@ NODE_TIMEOUT_S = 3.0
 """A node is removed after this silence in seconds."""
 HUNG_S = 10.0
 """The limit for a node that still accepts connections. Such a node may be busy, swap memory, or be stopped briefly."""
+NO_WAY_BACK = (
+    "the cluster cannot connect back to this program at {}. A tunnel, a firewall or address translation may prevent "
+    "it. Connect through SSH instead: init ssh://HOST"
+)
 
 
 class NodeMembership(Part):
@@ -115,9 +124,9 @@ class NodeMembership(Part):
             if previous is not None:
                 link.clients = previous.clients
             link.jobs = set(state.jobs)
-            joined(number)
             self._nodes.remove(name)
-            self._nodes.to_all(NodeUp(number, name, address))
+            joined(number)
+            self._nodes.to_all(self.describe(self._state.nodes[name]))
             self._nodes.add(link)
             self._leases.restore_classes(link, state.classes)
             leases = tuple(
@@ -137,6 +146,9 @@ class NodeMembership(Part):
 
         command = commands.add_node(name, address, dict(total), labels, number)
         self._commits.submit_own(command, added, retry_on=())
+
+    def describe(self, node: NodeRecord) -> NodeUp:
+        return NodeUp(node.number, node.name, node.address, node.is_gateway, node.name in self._nodes.away)
 
     def _on_report(self, link: ConnectedNode, report: NodeReport) -> None:
         """Update jobs, clients, actors and demands. Anything that is missing in the report has ended."""
@@ -213,15 +225,49 @@ class NodeMembership(Part):
         for name, deadline in list(self._expected.items()):
             is_hung = self._accepts_connections(self._state.nodes[name].address) is not False
             if now >= (deadline + HUNG_S - NODE_TIMEOUT_S if is_hung else deadline):
-                self.on_node_lost(name, "it did not join again after a change of the leading head")
+                self.on_silent(name, "it did not join again after a change of the leading head")
+        for name, since in list(self._nodes.away.items()):
+            if now - since > node_head.AWAY_S:
+                self.on_node_lost(name, f"it was away for more than {short_duration(node_head.AWAY_S)}")
+            elif (link := self._nodes.by_name.get(name)) is not None:
+                # In each tick, because a demand may have waited behind a command of this gateway.
+                self._leases.restore_demands(NodeReport(), link.clients)
         if self._unreachable.reports:
-            drivers = {ids.node_of(job.client) for job in self._state.jobs.values() if job.end is None}
-            chosen = self._unreachable.choose(now, self._nodes.by_number, drivers)
-            if chosen is not None:
-                name, other = (link.name for number in chosen if (link := self._nodes.by_number.get(number)))
-                self._disconnect(name, f"it and {other} could not reach each other")
+            self._remove_unreachable(now)
+
+    def _remove_unreachable(self, now: float) -> None:
+        links = {
+            link.number: link for link in self._nodes.by_name.values() if link.name not in self._nodes.away
+        }
+        gateways = {number for number, link in links.items() if link.info["gateway"]}
+        if (chosen := self._unreachable.choose(now, links, self._with_drivers(), gateways)) is not None:
+            link, other = (links[number] for number in chosen)
+            cause = f"it and {other.name} could not reach each other"
+            if link.number in gateways:
+                cause += f", or {NO_WAY_BACK.format(link.info['address'])}"
+            self._disconnect(link.name, cause)
+
+    def _with_drivers(self) -> set[NodeNumber]:
+        return {ids.node_of(job.client) for job in self._state.jobs.values() if job.end is None}
 
     # -- leaving ---------------------------------------------------------------------------------------
+
+    def on_silent(self, name: str, cause: str) -> None:
+        """A node no longer answers. Remove it, unless it is a gateway with a job."""
+        node = self._state.nodes.get(name)
+        if (
+            node is None
+            or node.removed is not None
+            or not node.is_gateway
+            or node.number not in self._with_drivers()
+        ):
+            self.on_node_lost(name, cause)
+            return
+        self._nodes.away[name] = self._now()
+        self._metrics.forget(name)
+        self._nodes.to_all(self.describe(node))
+        if self._expected.pop(name, None) is not None and not self._expected:
+            self._settle()
 
     def on_node_lost(self, name: str, cause: str) -> None:
         """A node has died or left. Remove it with its leases, clients, jobs and actors."""
@@ -261,6 +307,8 @@ class NodeMembership(Part):
 
 CONFIRM_S = 2.0
 """A node is removed after it was reported as unreachable for this time in seconds."""
+GATEWAY_CONFIRM_S = 120.0
+"""The same for a gateway that still answers the head. Its connection may be slow, and its removal ends its job."""
 REPORT_S = 3.0
 """A report that is not repeated within this time in seconds is forgotten."""
 
@@ -283,25 +331,35 @@ class UnreachableNodes:
             self.reports[sender, node] = (first, now)
 
     def choose(
-        self, now: float, members: Collection[int], with_drivers: Collection[int]
+        self,
+        now: float,
+        members: Collection[int],
+        with_drivers: Collection[int],
+        gateways: Collection[int] = (),
     ) -> tuple[NodeNumber, NodeNumber] | None:
         """Return (node to remove, a node that it cannot reach), or None. `members` are connected to the head.
 
         The node with the most unreachable neighbours is chosen. Among equal nodes, a node without drivers is
-        preferred, then the node that joined last.
+        preferred, then the node that joined last. Of a gateway and another node, only the gateway can be chosen.
         """
         self.reports = {
             pair: (first, latest)
             for pair, (first, latest) in self.reports.items()
             if now - latest <= REPORT_S and set(pair) <= set(members)
         }
-        confirmed = [pair for pair, (first, _latest) in self.reports.items() if now - first >= CONFIRM_S]
-        if not confirmed:
-            return None
+        confirmed = []
         neighbours: dict[NodeNumber, set[NodeNumber]] = defaultdict(set)
-        for sender, other in self.reports:
+        for (sender, other), (first, _latest) in self.reports.items():
+            if sender in gateways or other in gateways:
+                if now - first >= GATEWAY_CONFIRM_S:
+                    return (sender, other) if sender in gateways else (other, sender)
+                continue
             neighbours[sender].add(other)
             neighbours[other].add(sender)
+            if now - first >= CONFIRM_S:
+                confirmed.append((sender, other))
+        if not confirmed:
+            return None
         node = max(
             {node for pair in confirmed for node in pair},
             key=lambda node: (len(neighbours[node]), node not in with_drivers, node),

@@ -123,7 +123,7 @@ class Queries(Part):
         joined, rows = self._status.nodes(), []
         for node in self._state.nodes.values():
             info = self._nodes.info.get(node.name)
-            if node.removed is None and (gateways or not (info["gateway"] if info else not node.total)):
+            if node.removed is None and (gateways or not node.is_gateway):
                 usage = joined.get(node.name) or NodeUse(
                     total=visible(node.total), available={}, leases=0, draining=False
                 )
@@ -140,6 +140,8 @@ class Queries(Part):
                     "labels": dict(node.labels),
                     "silent_s": self._metrics.silence(node.name),
                 }
+                if node.is_gateway:
+                    row |= {"gateway": True, "away": node.name in self._nodes.away}
                 rows.append({**info, **row} if info else row)
         return rows
 
@@ -308,7 +310,7 @@ class RemoteQueries(Part):
         pending = self._gathering[token]
         for name, asked in list(pending.missing.items()):
             record, link = self._state.nodes.get(name), self._nodes.by_name.get(name)
-            if record is None or record.removed is not None or self._nodes.is_gateway(name):
+            if record is None or record.removed is not None or record.is_gateway:
                 pending.missing.pop(name, None)
             elif link is not None and link is not asked:
                 pending.missing[name] = link

@@ -73,6 +73,10 @@ class NodeRecord:
     removed: float | None = None
     cause: str = ""
 
+    @property
+    def is_gateway(self) -> bool:
+        return not self.total
+
 
 @dataclass(slots=True)
 class ActorRecord:

@@ -82,11 +82,12 @@ def map(
     session = auto_init()
     session.check_open()
     inputs, names, spreads = arguments_of(iterables, positional or ["input"])
-    start_owner = own_job
+    start_owner, keep = own_job, None
     if kernel_shell() is not None and not session.is_worker:
-        from rustray.notebook.map_owner import start_in_server as start_owner
+        from rustray.notebook import cell_client, map_owner
 
-    begin_cell(session)
+        start_owner, keep = map_owner.start_in_server, cell_client.keeper(session)
+    begin_cell(session, keep)
     work = Work(
         name,
         function,

@@ -126,7 +126,9 @@ class Inputs:
                 size += item.size
                 if self._iterator is not None and not self.has_keys:
                     shown = label(value) if item.size > KEPT_BYTES else _kept(value, item)
-                if item.size >= INLINE_LIMIT:
+                if item.size >= INLINE_LIMIT and session.info.get("on_gateway"):
+                    item.buffers = [bytes(buffer) for buffer in item.buffers]  # the gateway may be away later
+                elif item.size >= INLINE_LIMIT:
                     item = session.writer.put_pickled(Packed(item.pickle, item.buffers, item.refs))
             if self.has_keys:
                 identity = identity_of(shown, encode(shown, what)), identity

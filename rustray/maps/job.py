@@ -88,6 +88,7 @@ class MapJob:
         self._unsaved: list[reuse.Finished] = []
         self._notes: dict[str, None] = {}
         self._is_complete = self._is_cut = self._must_stop = False
+        self._looked = self._connected_since = time.monotonic()
         self._new: list[Piece] = []
         self._changed = threading.Condition()  # guards the following attributes
         self._pieces: list[Piece] = []
@@ -188,7 +189,12 @@ class MapJob:
 
     def _look(self) -> tuple[list[RunningElement], int, int]:
         """Return the elements that are known to run, the number of running batches, and the number of workers."""
-        running, runners, batches = [], set(), 0
+        running, runners, batches, now = [], set(), 0, time.monotonic()
+        if self._session.head.lost_since is not None or now - self._looked > SILENT_S / 2:
+            self._connected_since = (
+                now  # this process was cut off or stopped, so the reports could not arrive
+            )
+        self._looked, silent_s = now, SILENT_S + 2 * self._plan.batch_s
         with self._session.objects.lock:
             for batch, sent in self._sent.items():
                 task = sent.task
@@ -200,7 +206,7 @@ class MapJob:
                 batches += 1
                 if batch.is_alone or batch.stalled is not None:
                     running.append(RunningElement(batch.chunk.indices[batch.stop - 1], seconds, sent.place))
-                elif seconds > SILENT_S + 2 * self._plan.batch_s and not sent.is_silent:
+                elif min(seconds, now - self._connected_since) > silent_s and not sent.is_silent:
                     try:
                         self._session.tasks.cancel(task, True, True)
                     except UnsupportedError:

@@ -3,6 +3,9 @@ not for each cell. Here, a map counts as a cell.
 
 Each large array or list becomes an object of its own. The notebook can change it in place, so the next cell compares
 it with the stored object.
+
+The objects of a gateway are out of reach while it is away, and end with the kernel. So there the cell server owns the
+objects that workers read (`Keep`).
 """
 
 from __future__ import annotations
@@ -67,6 +70,8 @@ def value_or_ref(ref: ObjectRef) -> PickledValue | ObjectRef:
 
 
 Sent = PickledValue | ObjectRef
+Keep = Callable[[serialization.Packed], ObjectRef]
+"""Stores a pickled value in another process, which then owns the object."""
 
 
 def open_sent(sent: Sent) -> Any:
@@ -84,7 +89,7 @@ def pickled(session: Session, value: object, name: str, shared: bool = False) ->
     packed = serialization.serialize_with(arrays.dumps, value, name)
     if not packed.refs and packed_size(packed) < (SHARED_LIMIT if shared else INLINE_LIMIT):
         return PickledValue(inline(packed))
-    return session.writer.put_pickled(packed, in_store=True)
+    return arrays.keep(packed) if arrays.keep else session.writer.put_pickled(packed, in_store=True)
 
 
 @dataclass(eq=False)
@@ -93,12 +98,14 @@ class _Sent:
 
     Attributes
     ----------
+    ref, own: the object that workers read, and the object on this node. Without `Keep`, they are the same.
     items: for an array of Python objects, a copy that keeps the objects alive. The objects are immutable.
     cell: the number of the last cell that has used the array.
     owner: a weak reference to the array that owns the memory. None if another library owns it.
     """
 
     ref: ObjectRef
+    own: ObjectRef
     items: np.ndarray | None
     cell: int
     owner: weakref.ref[np.ndarray] | None
@@ -124,8 +131,11 @@ class SentArrays:
         self._sent: dict[tuple[object, ...], _Sent] = {}
         self._lists: dict[int, _SentList] = {}
         self._cell = 0
+        self.keep: Keep | None = None
 
-    def begin_cell(self) -> None:
+    def begin_cell(self, keep: Keep | None) -> None:
+        if keep != self.keep:  # the objects of the former cell server may be lost with its node
+            self._sent, self._lists, self.keep = {}, {}, keep
         self._cell += 1
         for key, sent in list(self._sent.items()):
             if self._cell - sent.cell > MAX_UNUSED_CELLS:
@@ -166,7 +176,9 @@ class SentArrays:
             if not _IMMUTABLE.issuperset(map(type, value)):
                 return None
             try:
-                ref = self.session.writer.put(value)
+                ref = (
+                    self.keep(serialization.serialize(value)) if self.keep else self.session.writer.put(value)
+                )
             except RustRayError:
                 return None
             stored = self._lists[id(value)] = _SentList(ref, value.copy(), self._cell)
@@ -185,10 +197,11 @@ class SentArrays:
                     return None
                 items = array.copy("K")
             try:
-                ref = self.session.writer.put(array)
+                own = self.session.writer.put(array)
+                ref = self.keep(serialization.serialize(array)) if self.keep else own
             except RustRayError:  # the caller gets the same error for the whole value, with its name
                 return None
-            sent = self._sent[key] = _Sent(ref, items, self._cell, self._owner(array, key))
+            sent = self._sent[key] = _Sent(ref, own, items, self._cell, self._owner(array, key))
         sent.cell = self._cell
         return sent.ref
 
@@ -196,7 +209,7 @@ class SentArrays:
         if sent.items is not None:
             return _equal(array, sent.items)
         try:
-            return _equal(array, core.get(sent.ref))
+            return _equal(array, core.get(sent.own))
         except RustRayError:  # all copies are lost
             return False
 
@@ -260,6 +273,6 @@ def _arrays_of(session: Session) -> SentArrays:
     return _arrays
 
 
-def begin_cell(session: Session) -> None:
+def begin_cell(session: Session, keep: Keep | None) -> None:
     """Free the stored arrays that the last cells have not used."""
-    _arrays_of(session).begin_cell()
+    _arrays_of(session).begin_cell(keep)

@@ -29,6 +29,7 @@ class NodeRow(_NodeName):
     silent_s: float
     pid: NotRequired[int]
     gateway: NotRequired[bool]
+    away: NotRequired[bool]
     socket: NotRequired[str]
 
 

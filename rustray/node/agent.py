@@ -99,7 +99,9 @@ class NodeAgent:
         self.named_objects = NamedObjects(loop, clients, store, not resources, neighbours, head)
         self.durable = DurableValues(loop, store, self.named_objects, not resources, head)
         self.outage = HeadOutage(loop, clients)
-        messages = self.messages = ClientMessages(loop, name, folder, clients, store, self.outage, head)
+        messages = self.messages = ClientMessages(
+            loop, name, folder, not resources, clients, store, self.outage, head
+        )
         logs = WorkerLogs(os.path.join(folder, "logs"))
         pool = self.pool = WorkerPool(spawner, clients, messages.add_worker, logs, keep=max(2, cpus))
         self.time_limits = TimeLimits(clients, pool)
@@ -146,6 +148,7 @@ class NodeAgent:
         on(client_node.NeedLeases, self.classes.on_demand)
         on(client_node.ReturnLease, self._on_return)
         on(client_node.SlotLent, self.leases.on_slot_lent)
+        on(client_node.LeaseIdle, self.leases.on_idle)
         on(client_node.KillWorker, self._on_kill)
         on(client_node.WithdrawTasks, self._on_withdraw)
         on(client_node.CancelObject, lambda message, _client: send(owner_of(message.object), message))
@@ -297,7 +300,7 @@ class NodeAgent:
 
     def on_node_up(self, message: node_head.NodeUp) -> None:
         self.remote_leases.on_node_up(message.number, message.name)
-        self.neighbours.add(message.number, message.address)
+        self.neighbours.add(message.number, message.address, message.gateway, message.away)
 
     def _on_node_down(self, node: NodeNumber) -> None:
         self.leases.on_node_down(node)
@@ -382,12 +385,13 @@ class NodeAgent:
         self.neighbours.tick()
         self.pool.logs.limit([worker.log for worker in self.pool.workers.values()])
         now = self._loop.time()
-        if now >= self._next_connect:
+        if now >= self._next_connect and not self.outage.lasts:  # otherwise the requests would pile up
             self._next_connect = now + CONNECT_S
             self.actors.request_again()
         if now >= self._next_ping:
             self._next_ping = now + PING_S
             self.neighbours.ping()
+            self.leases.end_of_absent(self.neighbours.away)
             if unreachable := self.neighbours.unreachable():
                 self.head(node_head.Unreachable(unreachable))
 

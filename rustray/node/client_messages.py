@@ -39,6 +39,7 @@ class ClientMessages:
     _loop: asyncio.AbstractEventLoop
     _name: str
     _folder: str
+    _is_gateway: bool
     _clients: Clients
     _store: StoreService
     _outage: HeadOutage
@@ -153,6 +154,7 @@ class ClientMessages:
             "job": job.number if job else NO_JOB,
             "namespace": job.namespace if job else "",
             "driver": job.driver if job else NO_CLIENT,
+            "on_gateway": self._is_gateway,
         }
 
 
@@ -168,6 +170,10 @@ class HeadOutage:
     @property
     def lasts(self) -> bool:
         return self._current is not None
+
+    @property
+    def seconds(self) -> float:
+        return 0.0 if self._current is None else self._loop.time() - self._current[0]
 
     def on_lost(self, reason: str, heads: Sequence[str]) -> None:
         """No head answers, because of `reason`. The reason may change during an outage."""

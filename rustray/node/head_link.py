@@ -43,6 +43,12 @@ class HeadLink:
         self._acting = False
         self._timer: asyncio.TimerHandle | None = None
         self._closed = False
+        self._heard_at = time.time()
+
+    @property
+    def absent_s(self) -> float:
+        """The seconds since the last message of a leader. They include a sleep, during which monotonic time stops."""
+        return time.time() - self._heard_at
 
     def start(self) -> None:
         self._set_timer()
@@ -115,9 +121,9 @@ class HeadLink:
             case decided.Lost(reason):
                 log.warning("lost the head: %s", reason)
                 self._node.on_head_lost(reason)
-            case decided.Removed():
-                log.error("the cluster has removed this node. Its workers end, and it joins as a new node")
-                self._node.on_removed()
+            case decided.Removed(reason):
+                log.error("the cluster has removed this node, so its workers and programs end: %s", reason)
+                self._node.on_removed(reason)
             case decided.Refused(reason, differs):
                 log.error("the cluster refused this node: %s", reason)
                 self._node.on_refused(reason, differs)
@@ -147,6 +153,8 @@ class HeadLink:
 
     def _on_messages(self, messages: list[Message]) -> None:
         self._act(self.session.on_messages(time.monotonic(), messages))
+        if not self.session.trouble:
+            self._heard_at = time.time()
 
     def _on_closed(self, reason: str) -> None:
         self._channel = None

@@ -73,6 +73,8 @@ class Lost(Struct, frozen=True):
 class Removed(Struct, frozen=True):
     """The cluster has removed this node. It must end its workers, forget everything, and join as a new node."""
 
+    reason: str
+
 
 class Refused(Struct, frozen=True):
     """The cluster will never accept this node. `differs` is "token", "version", or "" for other reasons."""
@@ -247,7 +249,7 @@ class HeadSession:
             self._kept.clear()
             self._tries, self._next_try = [self.head], now
             self.state = SessionState.SEARCHING
-            return [Removed()]
+            return [Removed(text)]
         self.state = SessionState.OVER
         return [Refused(text, code)]
 

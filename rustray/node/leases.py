@@ -8,7 +8,7 @@ import math
 import os
 import socket
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -199,6 +199,32 @@ class WorkerLeases:
     def on_node_down(self, node: NodeNumber) -> None:
         for client in [client for client in self.of_remote_clients if node_of(client) == node]:
             self.on_remote_client_gone(client)
+
+    def end_of_absent(self, gateways: Collection[NodeNumber]) -> None:
+        """End the leases of clients that are away, each after its tasks. Call it again until they have ended."""
+        for client, numbers in self.of_remote_clients.items():
+            for number in numbers if node_of(client) in gateways else ():
+                if not (worker := self.here[number].worker).is_ending_lease:
+                    worker.is_ending_lease = True
+                    self._clients.send(worker.client, client_node.EndLease(number))
+
+    def on_idle(self, message: client_node.LeaseIdle, client: ClientNumber) -> None:
+        """The results wait in the messages to the client's node. The client sends its other tasks again."""
+        worker, number = self._clients.connected[client].worker, message.lease
+        if worker is None:
+            return
+        relay = worker.relays.get(number)
+        worker.is_ending_lease = message.has_backlog and relay is not None
+        if relay is None:
+            return  # the client is back, and has returned the lease
+        if message.has_backlog:
+            self._relays.read_all(relay)
+            self._clients.send(client, client_node.EndLease(number))
+        else:
+            self._relays.end(
+                relay, client_node.LeaseLost(number, "requeue", "was idle while its client was away")
+            )
+            self.close(number)
 
     # -- blocked and suspended workers -----------------------------------------------------------------
 

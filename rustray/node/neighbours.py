@@ -97,6 +97,9 @@ class Neighbours:
         self._on_down: Callable[[NodeNumber], None] = lambda _node: None
         self._nodes: dict[NodeNumber, _Neighbour] = {}
         self._down: set[NodeNumber] = set()
+        self.gateways: set[NodeNumber] = set()
+        self.away: set[NodeNumber] = set()
+        """The gateways that do not answer the head. Their messages wait."""
         self._closed = False
 
     def serve(self, on_down: Callable[[NodeNumber], None]) -> None:
@@ -110,7 +113,10 @@ class Neighbours:
 
     # -- the nodes of the cluster ----------------------------------------------------------------------
 
-    def add(self, number: NodeNumber, address: str) -> None:
+    def add(self, number: NodeNumber, address: str, is_gateway: bool = False, is_away: bool = False) -> None:
+        if is_gateway:
+            self.gateways.add(number)
+        (self.away.add if is_away else self.away.discard)(number)
         if number != self.number and number not in self._down:
             node = self._node(number)
             node.address = address
@@ -121,6 +127,8 @@ class Neighbours:
         if number in self._down:
             return
         self._down.add(number)
+        self.gateways.discard(number)
+        self.away.discard(number)
         node = self._nodes.pop(number, None)
         if node is not None:
             self._disconnect(node)
@@ -135,6 +143,10 @@ class Neighbours:
     def numbers(self) -> list[NodeNumber]:
         """The running nodes except this one."""
         return list(self._nodes)
+
+    def may_be_away(self, number: NodeNumber) -> bool:
+        """Return whether the connection to a node may fail for hours, because one of its ends is a gateway."""
+        return number in self.gateways or self.number in self.gateways
 
     def is_down(self, number: NodeNumber) -> bool:
         return number in self._down or (number < self.number and number not in self.older)
@@ -194,7 +206,8 @@ class Neighbours:
                         node.address, NeighbourHello(self.number, self.epoch, node.number)
                     )
                 except RustRayError as error:
-                    log.info("cannot reach node %d at %s: %s", node.number, node.address, error)
+                    if node.tries <= len(RETRY_S):
+                        log.info("cannot reach node %d at %s: %s", node.number, node.address, error)
                     continue
                 self._on_open(node, channel)
                 return
@@ -302,7 +315,8 @@ class Neighbours:
 
     def unreachable(self) -> list[NodeNumber]:
         limit = self._loop.time() - UNREACHABLE_S
-        return [n for n, node in self._nodes.items() if node.outbox and node.last_answer < limit]
+        silent = (number for number, node in self._nodes.items() if node.outbox and node.last_answer < limit)
+        return [number for number in silent if number not in self.away]
 
     def _disconnect(self, node: _Neighbour) -> None:
         if node.dialing is not None:

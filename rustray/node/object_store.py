@@ -211,7 +211,8 @@ class StoreService:
         if puller is None:
             hello = PullHello(self._neighbours.number)
             dial = partial(self._neighbours.open_bulk, action.node, hello)
-            puller = self._pullers[action.node] = Puller(self._loop, dial, self._on_pulled)
+            is_patient = self._neighbours.may_be_away(action.node)
+            puller = self._pullers[action.node] = Puller(self._loop, dial, self._on_pulled, is_patient)
         puller.pull(action.oid, (self._segments[action.segment], action.offset, action.size))
 
     def _on_pulled(self, oid: bytes, error: str | None) -> None:

@@ -99,10 +99,15 @@ class Relays:
         relay = self._relays.get(number)
         if relay is None:
             return
-        while not relay.ended and self._read(relay):
-            pass
+        self.read_all(number)
         self._neighbours.send(relay.node, EndRelay(number, relay.page.started, last_message))
         self._close(relay)
+
+    def read_all(self, number: int) -> None:
+        """Send all data that the worker has written, even if the client does not read."""
+        relay = self._relays.get(number)
+        while relay is not None and not relay.ended and self._read(relay):
+            pass
 
     @property
     def is_active(self) -> bool:

@@ -3,7 +3,7 @@
 `clusters.processes` starts this process. It must fork the zygote first, while it has only one thread.
 
 If the cluster has removed the node, for example after a long network failure, the node ends its workers. It then joins
-again as a new node, with a new agent.
+again as a new node, with a new agent. A gateway ends instead.
 """
 
 from __future__ import annotations
@@ -20,17 +20,24 @@ from typing import TYPE_CHECKING
 
 from rustray.clusters.daemon import Daemon, Ticks, read_settings
 from rustray.clusters.processes import NodeSettings, ServerSettings
-from rustray.errors import AuthenticationError, ClusterStartError, RustRayError, VersionMismatchError
+from rustray.errors import (
+    AuthenticationError,
+    ClusterStartError,
+    RustRayError,
+    SessionError,
+    VersionMismatchError,
+)
 from rustray.model.ids import ClientNumber, NodeNumber
 from rustray.node import zygote
 from rustray.node.agent import NodeAgent
 from rustray.node.neighbours import Neighbours
 from rustray.node.object_store import store_capacity
 from rustray.node.spawner import Spawner
+from rustray.text import short_duration
 from rustray.wire.builds import VERSIONS, with_remedy
 from rustray.wire.messages import Message
 from rustray.wire.messages.directions import NodeToHead
-from rustray.wire.messages.node_head import ActorExited, Draining, Join, Joined, Leaving, NodeReport
+from rustray.wire.messages.node_head import AWAY_S, ActorExited, Draining, Join, Joined, Leaving, NodeReport
 from rustray.wire.messages.node_node import NeighbourHello, PullHello
 from rustray.wire.messages.specs import NodeSpec
 
@@ -48,6 +55,8 @@ REASON_S = 2.0
 """Seconds between two reports to clients about an outage."""
 LONELY_S = 30.0
 """Seconds after which a gateway without a driver ends."""
+LAST_SEARCH_S = 30.0
+"""After a sleep of more than `AWAY_S`, a gateway looks for a head for this many seconds. It may have slept as well."""
 DRAIN_S = 60.0
 """Maximum number of seconds that a draining node waits for its tasks, and for other nodes to copy its objects."""
 EVACUATE_S = 0.2
@@ -73,7 +82,8 @@ class NodeProcess(Daemon[NodeSettings]):
 
         self._name = f"node-{os.urandom(4).hex()}"
         self._gateway = settings.gateway
-        self._address = ""
+        self._address = self._own_address = ""
+        """Where other nodes connect, and where this process listens. They differ if another process forwards."""
         self._draining = False
         self._reported_lost = False
         self._next_reason = 0.0
@@ -97,7 +107,7 @@ class NodeProcess(Daemon[NodeSettings]):
         check_bind(host, self._security, settings.insecure)
         self._grpc = GrpcServer(settings.socket, self._security, self._on_channel)
         bound = await self._grpc.start(host, settings.port)
-        self._address = reachable_address(bound, settings.heads[0])
+        self._address = self._own_address = reachable_address(bound, settings.heads[0])
         self._link = HeadLink(self.loop, self, settings.heads, self._security)
         self._link.start()
         try:
@@ -132,6 +142,7 @@ class NodeProcess(Daemon[NodeSettings]):
             "hostname": socket.gethostname(),
             "pid": os.getpid(),
             "gateway": self._gateway,
+            "is_forwarded": self._address != self._own_address,
         }
         report = NodeReport()
         if self._host.agent is not None and self._link is not None:
@@ -189,13 +200,27 @@ class NodeProcess(Daemon[NodeSettings]):
         if self._host.agent is not None:
             self._host.agent.outage.on_lost(reason, self._link.session.addresses)
 
-    def on_removed(self) -> None:
+    def on_removed(self, reason: str) -> None:
+        if self._gateway:
+            self._end_programs(reason)
+            return
         if self._monitor is not None:
             self._monitor.stop()
             self._monitor = None
         if self._host.agent is not None:
             self._host.agent.neighbours.close()
         self._host.close_agent()
+
+    def _end_programs(self, reason: str) -> None:
+        """End the sessions of this gateway, and the gateway itself."""
+        error = SessionError(
+            f"This program has lost its cluster: {reason.rstrip('.')}. Call init() again. In a notebook, "
+            "%rustray attach then brings the results of cells."
+        )
+        if (agent := self._host.agent) is not None:
+            for driver in agent.clients.drivers():
+                agent.messages.disconnect(driver, error)
+        self.stop()
 
     def on_refused(self, reason: str, differs: str) -> None:
         """The cluster does not accept this node. For `differs` see `head_session.Refused`."""
@@ -237,6 +262,14 @@ class NodeProcess(Daemon[NodeSettings]):
                 # Each attempt to reach a head may fail for another reason.
                 self._next_reason = now + REASON_S
                 self.on_head_lost(self._link.session.trouble)
+            if self._gateway:
+                self._check_absence(agent.outage.seconds)
+
+    def _check_absence(self, searched_s: float) -> None:
+        """End a gateway whose job the cluster no longer keeps. The cluster itself may have stopped since then."""
+        assert self._link is not None
+        if searched_s > LAST_SEARCH_S and self._link.absent_s > AWAY_S:
+            self._end_programs(f"no head has answered for more than {short_duration(AWAY_S)}")
 
     def has_own_driver(self) -> bool:
         """Return whether this is a gateway with a connected driver."""

@@ -84,12 +84,14 @@ only weak references to its tasks."""
 class Puller:
     """Fetches objects from one other node.
 
-    `finished` is called with an object id, and with None or the reason of the failure.
+    `finished` is called with an object id, and with None or the reason of the failure. If `is_patient`, a pull
+    survives any number of failed connections.
     """
 
     _loop: asyncio.AbstractEventLoop
     _dial: Callable[[], Awaitable[Channel]]
     _finished: Callable[[bytes, str | None], None]
+    _is_patient: bool = False
     _pulls: dict[int, _Download] = field(default_factory=dict, init=False)
     _numbers: int = field(default=0, init=False)
     _failures: int = field(default=0, init=False)
@@ -140,7 +142,7 @@ class Puller:
 
     def _on_failure(self, reason: str) -> None:
         self._failures += 1
-        if self._failures >= TRIES:
+        if self._failures >= TRIES and not self._is_patient:
             self._failures = 0
             self._end_all(f"it could not be fetched from another node: {reason}")
 

@@ -24,14 +24,17 @@ from rustray.console.output import TaskLog
 from rustray.console.transcript import OutputSource
 from rustray.errors import ActorError, RustRayError, TaskError, UnsupportedError
 from rustray.integrations.ipykernel import is_restarting, kernel_shell
+from rustray.maps.records import Item
+from rustray.maps.sent_variables import Keep
 from rustray.model import ids
 from rustray.model.ids import CELL_SERVER_PREFIX, is_internal_name
 from rustray.notebook import connect
 from rustray.notebook.cell_card import LEFT, LOST, STOPPED, CellCard, CellState
 from rustray.notebook.cell_server import CellOutcome, CellServer
 from rustray.notebook.cell_task import CellRequest
+from rustray.serialization import Packed
 from rustray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
-from rustray.wire.messages.queries import ListActorNames
+from rustray.wire.messages.queries import ListActorNames, ListNodes
 
 if TYPE_CHECKING:
     from rustray.api.signatures import ActorKeywords
@@ -102,6 +105,11 @@ class CellClient:
         """Return the output of a cell, or the last part of a long output."""
         log: TaskLog = core.get(self.server.log.remote(cell), timeout=ANSWER_S)
         return log
+
+    def keep(self, packed: Packed) -> ObjectRef:
+        """Store a pickled value as an object of the cell server. Workers can read it while this kernel is away."""
+        refs: list[ObjectRef] = result_of(self.server.keep.remote(Item(*packed)))
+        return refs[0]
 
     def stop(self, cell: str) -> Stopped:
         """Stop the tasks of a cell. Raises GetTimeoutError if the cell server does not answer in time."""
@@ -188,6 +196,11 @@ def cell_client(session: Session) -> CellClient:
         return _own
 
 
+def keeper(session: Session) -> Keep | None:
+    """Return the function that stores the large variables of cells, or None if the kernel's own node keeps them."""
+    return cell_client(session).keep if session.info.get("on_gateway") else None
+
+
 def _new_client(session: Session) -> CellClient:
     options: ActorKeywords = {
         "name": CELL_SERVER_PREFIX + uuid.uuid4().hex[:12],
@@ -196,8 +209,7 @@ def _new_client(session: Session) -> CellClient:
         "num_cpus": 0,
         # Each running cell occupies one of these calls, and the stop button always needs a free one.
         "max_concurrency": 100_000,
-        # Prefer the kernel's node. A gateway cannot host actors.
-        "scheduling_strategy": NodeAffinitySchedulingStrategy(session.info["node"], soft=True),
+        "scheduling_strategy": NodeAffinitySchedulingStrategy(_home_node(session), soft=True),
     }
     if not session.backend.is_native:
         from rustray.engines import local_actor
@@ -208,6 +220,13 @@ def _new_client(session: Session) -> CellClient:
     client = CellClient(session, server)
     session.on_leave.append(lambda: _leave(client))
     return client
+
+
+def _home_node(session: Session) -> str:
+    """Return the kernel's node. A gateway cannot host actors, so use the oldest node, which scaling stops last."""
+    nodes = session.requests.query(ListNodes()) if session.info.get("on_gateway") else []
+    name: str = nodes[0]["name"] if nodes else session.info["node"]
+    return name
 
 
 def _leave(client: CellClient) -> None:
@@ -247,8 +266,6 @@ POLL_S = 0.5
 """The time between two queries if there are cards of unfinished cells."""
 IDLE_POLL_S = 30.0
 """The maximum time between two queries. They show the cell server that the kernel is running."""
-QUERY_S = 2.0
-"""How long to wait for an answer to such a query."""
 CELL_END_S = 0.3
 """How long the end of a notebook cell waits for an answer."""
 
@@ -295,7 +312,9 @@ class CardUpdater:
         idle_s = min(IDLE_POLL_S, connect.grace_s() / 4)
         while self._is_open():
             try:
-                self._refresh(QUERY_S)
+                self._refresh(
+                    None
+                )  # with a timeout, the queries would pile up while the cluster is out of reach
             except RustRayError:
                 pass  # the cards show the time of their last update
             except Exception:  # an unexpected error must not stop the updates of other cells
@@ -309,7 +328,7 @@ class CardUpdater:
     def _is_open(self) -> bool:
         return self._session.ended is None and self._server._channel.dead is None
 
-    def _refresh(self, timeout: float) -> None:
+    def _refresh(self, timeout: float | None) -> None:
         with self._lock:
             shown = list(self._shown)
         states: dict[str, CellState] = core.get(self._server.states.remote(shown), timeout=timeout)

@@ -28,7 +28,7 @@ from rustray.maps.sent_variables import PickledValue, Sent, begin_cell, pickled
 from rustray.model.option_checks import suggestion, unknown_name
 from rustray.model.options import TaskOptions
 from rustray.notebook.cell_card import FAILED, SENDING, CellCard, CellState
-from rustray.notebook.cell_client import cell_client
+from rustray.notebook.cell_client import cell_client, keeper
 from rustray.notebook.cell_run import CellRun, named_cells
 from rustray.notebook.cell_source import CellCode, definitions, read_cell
 from rustray.notebook.cell_task import CellRequest
@@ -350,7 +350,7 @@ def _run(
     TaskOptions.build(options)  # report wrong options before anything is sent
     name = options.pop("name")
     changes = session.code.module_changes()  # before the variables are pickled
-    begin_cell(session)
+    begin_cell(session, keeper(session))
     variables, mentioned = _variables_of(shell, code)
     card = CellCard(CellState(uuid.uuid4().hex, name, status=SENDING))
     is_large = sum(map(_size, variables.values())) >= LARGE_BYTES

@@ -30,13 +30,14 @@ from rustray.console.wait_warnings import WaitWarnings
 from rustray.errors import RustRayError, TaskCancelledError
 from rustray.errors.error_packing import read_summary
 from rustray.maps.job import MapJob
-from rustray.maps.records import Chunk, Layout, MapRequest, Report, decode, refs_in
+from rustray.maps.records import Chunk, Item, Layout, MapRequest, Report, decode, refs_in
 from rustray.maps.sent_variables import Sent, value_or_ref
 from rustray.model import ids
 from rustray.notebook.cell_card import STOPPED, TIMED_OUT, CellState
 from rustray.notebook.cell_records import CellRecord, MapRecord, Record
 from rustray.notebook.cell_task import CellRequest
 from rustray.runtime_context import get_runtime_context
+from rustray.serialization import Packed
 
 MAX_FINISHED = 100
 """Maximum number of finished cells that are kept."""
@@ -104,6 +105,11 @@ class CellServer:
         with record.followed():
             await record.ended.wait()
         return record.state({})
+
+    async def keep(self, item: Item) -> list[ObjectRef]:
+        """Store a variable of a kernel that is connected through a gateway, and return its ref."""
+        self._session.sharing.hold_now(item.refs)
+        return [self._session.writer.put_pickled(Packed(item.pickle, item.buffers, item.refs), in_store=True)]
 
     def _start(self, request: CellRequest) -> CellRecord:
         if request.cell in self._refused:

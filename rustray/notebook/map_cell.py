@@ -19,6 +19,7 @@ from rustray.maps.run import MapRun, Work
 from rustray.maps.sent_variables import PickledValue, Sent, begin_cell
 from rustray.model import option_checks as check
 from rustray.model.options import TaskOptions
+from rustray.notebook.cell_client import keeper
 from rustray.notebook.cell_run import named_cells
 from rustray.notebook.cell_source import CellCode, read_cell
 from rustray.notebook.cell_task import content_hash
@@ -170,7 +171,7 @@ def run_map(shell: InteractiveShell, session: Session, cell: MappedSource, given
         content_hash(source, wanted, target),
         {} if cell.settings is None else cell.settings.open(),
     )
-    begin_cell(session)
+    begin_cell(session, keeper(session))
     named_cells(shell.user_ns).pop(name, None)
     run = MapRun(
         session, start_in_server, work, inputs, layout, task_options, resume=resume, seed=seed, block=block

@@ -8,7 +8,7 @@ crashed. So the client knows which task was running, although the worker could n
          8   4, 4  number of the kept answers, and their end    the worker
         16      8  process id of the worker, or 0               the worker
         24      1  1 if the values above may be outdated        the client's node, when the worker's node is gone
-        25      1  1 if the worker must start no further task   the worker's node
+        25      1  1 if the worker must start no further task   the worker, or its node
         32         the kept answers                             the worker
 
 Numbers are little-endian. If the worker is on another node, a relay copies the number and the pid (`node.relays`).

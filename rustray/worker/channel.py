@@ -230,12 +230,16 @@ class Inbox(Waiters):
         """Guards `queue`, and the decision which task the main thread runs."""
         self.queue: deque[tuple[Channel, Call]] = deque()
         self.creates_actor = False  # whether the main thread must run the constructor of an actor next
+        self.ending: list[int] = []  # the leases that end when the queue is empty: see `EndLease`
         self.exit_when_idle = False  # whether the main thread ends the process when the queue is empty
         self.exit_code: int | None = None  # if set, the main thread ends the process now with this status
 
     @property
     def ready(self) -> bool:
-        return bool(self.queue) or self.creates_actor or self.exit_when_idle or self.exit_code is not None
+        return (
+            bool(self.queue or self.creates_actor or self.ending or self.exit_when_idle)
+            or self.exit_code is not None
+        )
 
     def return_tasks(self, channel: Channel | None) -> None:
         """Return the tasks of `channel` to their submitter. With None, return all tasks."""

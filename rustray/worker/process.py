@@ -30,7 +30,7 @@ from rustray.console import wait_warnings
 from rustray.console.output import Output
 from rustray.errors import RuntimeEnvSetupError
 from rustray.integrations.task_settings import task_settings
-from rustray.model.ids import is_internal_code
+from rustray.model.ids import LeaseNumber, is_internal_code
 from rustray.runtime_env import set_warning_filters
 from rustray.serialization.hooks import opened_files
 from rustray.system.memory import return_free_memory
@@ -103,6 +103,7 @@ class Worker:
         hooks.handlers.on(client_node.HostActor, lambda message: self._on_host(message.actor, message.spec))
         hooks.handlers.on(client_node.Terminate, lambda _message: self._on_terminate())
         hooks.handlers.on(client_node.ClassesUnused, lambda message: self._functions.forget(message.keys))
+        hooks.handlers.on(client_node.EndLease, self._on_end_lease)
         hooks.handlers.on(client_node.RetireWorker, lambda _message: self._on_retire())
         hooks.handlers.on(client_node.ExitWhenIdle, lambda _message: self._on_exit_when_idle())
         self._node = NodeBackend(sock)
@@ -186,6 +187,8 @@ class Worker:
             if not queue and not inbox.creates_actor:
                 self._flush()
                 self._node.leases.offer_idle()
+                while inbox.ending:
+                    self._end_lease(inbox.ending.pop())
                 if inbox.exit_when_idle:
                     self._leave(0)
                 self._session.reactor.wait(inbox)
@@ -202,6 +205,13 @@ class Worker:
             elif actor is not None and inbox.creates_actor:
                 inbox.creates_actor, interruption.current = False, actor.background
                 actor.construct()
+
+    def _end_lease(self, lease: int) -> None:
+        has_backlog = False
+        if (channel := self._channels.get(lease)) is not None:
+            channel.page.withdraw()
+            has_backlog = not channel.connection.flush()
+        self._session.send(client_node.LeaseIdle(LeaseNumber(lease), has_backlog))
 
     def _switch_to(self, channel: Channel) -> None:
         """Prepare for the tasks of another lease."""
@@ -404,6 +414,10 @@ class Worker:
         self._send_counters()  # now, because the main thread may be in a long call
         self._exit_soon(0)
         self._interruption.stop()
+
+    def _on_end_lease(self, message: client_node.EndLease) -> None:
+        self._inbox.ending.append(message.lease)
+        self._inbox.wake()
 
     def _on_retire(self) -> None:
         """The node no longer needs this idle worker. Continue if objects or tasks would be lost."""

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from tests.simulation.cluster import Cluster
     from tests.simulation.drivers import SimulatedDriver
     from tests.simulation.heads import SimulatedHead
+    from tests.simulation.nodes import SimulatedNode
     from tests.simulation.workers import SimulatedWorker
 
 SANITY_SHARE = 0.05
@@ -176,6 +177,14 @@ class Checks:
                 nodes = process.head.state.nodes.values()
                 return any(node.number == number and node.removed is None for node in nodes)
         return False
+
+    def while_away(self, gateway: SimulatedNode) -> Iterator[str]:
+        """Iterate over the leases that a gateway still has after a long silence, although their workers are idle."""
+        for node in self._cluster.nodes:
+            for lease, (process, client, _key) in node.agent.leases.here.items() if node.agent else ():
+                worker = node.workers.get(process.client)
+                if ids.node_of(client) == gateway.number and worker is not None and worker.current is None:
+                    yield f"{gateway._name} is away, but has the idle lease {lease:x} on {node._name}"
 
     # -- at the end
 

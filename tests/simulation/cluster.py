@@ -10,6 +10,7 @@ from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
+from rustray.wire.messages import node_head
 from rustray.wire.messages.node_head import SAMPLED, UsageSample
 from tests.simulation.checks import Checks
 from tests.simulation.clock import START, Clock, VirtualLoop
@@ -22,6 +23,8 @@ from tests.simulation.nodes import SimulatedNode, VirtualHost
 from tests.simulation.raft import Disk, Replica
 
 LOOK_S = 0.25
+AWAY_S = 40.0
+"""Replaces the day for which a head keeps a silent gateway."""
 REST_S = 90.0
 """The cluster must be idle within this time after the last fault."""
 
@@ -50,6 +53,7 @@ class Cluster:
             for n in range(random.choice((1, 2, 2, 3, 4)))
         }
         next(iter(self.machines.values())).update(CPU=2.0, gold=1.0)
+        self.machines |= {f"10.0.2.{n}": {} for n in range(random.choice((0, 1, 1, 2)))}  # gateways
         self.disks = {address: Disk() for address in self.head_addresses}
         self._replicas: dict[str, Replica] = {}
         self.heads: dict[str, SimulatedHead] = {}
@@ -139,9 +143,44 @@ class Cluster:
             if driver.alive:
                 driver.free_slots()
         self._rest("after the last fault")
+        self.clock.run_until(self.clock.now + 8.0 * bool(faults and self._laptops()))  # the planned repairs
+        for driver in self._laptops()[:1]:
+            self._close_lid(driver)
         for driver in list(self.drivers):
             driver.leave()
         self._rest("after the last driver has left")
+
+    def _laptops(self) -> list[SimulatedDriver]:
+        return [driver for driver in self.drivers if driver.alive and driver.node.settings.gateway]
+
+    def _close_lid(self, driver: SimulatedDriver) -> None:
+        """Disconnect the gateway of a working driver, and perhaps let it sleep. Nothing of its job may be lost."""
+        random, gateway = self.clock.random, driver.node
+        numbers = {node: node.number for node in self.nodes if node is gateway or not node.settings.gateway}
+        driver.work_for(3.0)
+        self._pass(random.uniform(0.1, 2.0))
+        self.trace("fault", f"{gateway._name} is away")
+        for name in self.names():
+            self.network.cut(gateway.name, name)
+            self.network.cut(name, gateway.name)
+        sleeping = [gateway.loop, *(one.loop for one in gateway.drivers)] * (random.random() < 0.5)
+        for loop in sleeping:
+            loop.pause()
+        self._pass(random.uniform(0.0, 8.0))
+        if len(self.heads) > 1 and random.random() < 0.5:
+            address = next(address for address, process in self.heads.items() if process.head is not None)
+            self.heads.pop(address).die()
+            self.loop.call_later(3.0, self.start_head, address)
+        self._pass(20.0)
+        for problem in self.checks.while_away(gateway):
+            self.fail(problem)
+        self.network.heal()
+        for loop in sleeping:
+            loop.resume()
+        self._rest("after the gateway is back")
+        if not driver.alive or any(node.number != number for node, number in numbers.items()):
+            self.fail(f"a node or {driver.name} has ended because a gateway was away")
+            self._check()
 
     def _pass(self, seconds: float) -> None:
         self.clock.run_until(self.clock.now + seconds, lambda: bool(self.failure))
@@ -180,6 +219,10 @@ class Cluster:
         error = context.get("exception")
         details = "".join(traceback.format_exception(error)) if error is not None else str(context)
         self.fail(f"{context.get('message')}: {details}")
+
+    async def _refuses_connections(self, address: str) -> bool:
+        """The machine of an ended process may have failed too. Then it does not answer."""
+        return address not in self.network.hosts and self.clock.random.random() < 0.5
 
     async def _dial(
         self, address: str, hello: Any, security: Any, timeout: float, **_options: object
@@ -230,6 +273,8 @@ class _FailOnLoggedError(logging.Handler):
         time = SimpleNamespace(monotonic=lambda: clock.now, time=clock.wall)
         self._patches = [
             mock.patch.object(connections, "time", time),
+            mock.patch.object(connections, "refuses_connections", self._cluster._refuses_connections),
+            mock.patch.object(node_head, "AWAY_S", AWAY_S),
             mock.patch.object(node_process, "os", SimpleNamespace(getpid=lambda: 1, urandom=bytes)),
             mock.patch.object(monitor, "Monitor", _Monitor),
             mock.patch.object(server, "NodeHost", VirtualHost),

@@ -145,6 +145,12 @@ class SimulatedDriver:
 
     # -- random work
 
+    def work_for(self, seconds: float) -> None:
+        """Begin to work again after a rest."""
+        self.busy_until = self.loop.time() + seconds
+        self.loop.call_soon(self._submit)
+        self.loop.call_soon(self._act)
+
     def _act(self) -> None:
         if self.loop.time() >= self.busy_until:
             return

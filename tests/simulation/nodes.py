@@ -78,7 +78,9 @@ class SimulatedNode(NodeProcess, VirtualDaemon, Host):
 
     def __init__(self, cluster: Cluster, machine: str, name: str, resources: dict[str, float]) -> None:
         loop, labels = VirtualLoop(cluster.clock, name), {"machine": machine}
-        settings = SimpleNamespace(loop=loop, node=self, resources=resources, labels=labels, gateway=False)
+        settings = SimpleNamespace(
+            loop=loop, node=self, resources=resources, labels=labels, gateway=not resources
+        )
         super().__init__(settings, 0, None)  # type: ignore[arg-type]
         self.cluster = cluster
         self.loop.host = self
@@ -89,7 +91,7 @@ class SimulatedNode(NodeProcess, VirtualDaemon, Host):
         self.highest_epoch = 0
         self.gone = False
         self._name = name
-        self._address = f"{machine}:1"
+        self._address = self._own_address = f"{machine}:1"
         self._security: Any = None
         self._link: Any = _Link(self.loop, self, cluster.head_addresses, self._security)
         cluster.network.hosts[self._address] = self
@@ -131,9 +133,9 @@ class SimulatedNode(NodeProcess, VirtualDaemon, Host):
         self.cluster.trace("node", self._name, f"lost the head: {reason}")
         super().on_head_lost(reason)
 
-    def on_removed(self) -> None:
+    def on_removed(self, reason: str) -> None:
         self.cluster.trace("node", self._name, "was removed")
-        super().on_removed()
+        super().on_removed(reason)
 
     def on_refused(self, reason: str, differs: str) -> None:
         self.cluster.fail(f"the head refused {self._name}: {reason}")

@@ -68,6 +68,7 @@ class SimulatedWorker:
         on(client_node.HostActor, lambda message: self._on_host(message.actor, message.spec))
         on(client_node.Terminate, lambda _message: self._on_terminate())
         on(client_node.ClassesUnused, lambda _message: None)
+        on(client_node.EndLease, self._on_end_lease)
         on(client_node.RetireWorker, lambda _message: self._on_retire())
         on(client_node.ExitWhenIdle, lambda _message: self._on_exit_when_idle())
         self.session.on_welcome = self._on_welcome
@@ -79,6 +80,7 @@ class SimulatedWorker:
         self.incarnation = 0
         self._constructed = False
         self._leaving = False
+        self._ending: list[int] = []
 
     @property
     def dead(self) -> bool:
@@ -129,6 +131,10 @@ class SimulatedWorker:
         if self.current is None:  # a busy worker is killed later
             self.session.send(client_node.Terminating())
             self.die(0)
+
+    def _on_end_lease(self, message: client_node.EndLease) -> None:
+        self._ending.append(message.lease)
+        self._next()
 
     def _on_retire(self) -> None:
         if self.leases or self.queue or self.current or self.session.tasks.waiting:
@@ -185,6 +191,10 @@ class SimulatedWorker:
             return
         if not self.queue:
             self.session.leases.offer_idle()
+            while self._ending:
+                if (number := self._ending.pop()) in self.leases:
+                    self.leases[number].page.withdraw()
+                self.session.send(client_node.LeaseIdle(number, False))
             if self._leaving:
                 self.die(0)
             return

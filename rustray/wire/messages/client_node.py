@@ -279,6 +279,19 @@ class SlotLent(ClientToNode):
     lent: bool
 
 
+class EndLease(NodeToClient):
+    """The client of this lease is away. The worker answers with `LeaseIdle` when it has run all its tasks."""
+
+    lease: LeaseNumber
+
+
+class LeaseIdle(ClientToNode):
+    """The worker starts no further task of this lease. `has_backlog`: its socket has not taken all results yet."""
+
+    lease: LeaseNumber
+    has_backlog: bool
+
+
 class RetireWorker(NodeToClient):
     """The worker exits, unless it has something left to do."""
 

@@ -20,6 +20,9 @@ from rustray.wire.messages.directions import (
 )
 from rustray.wire.messages.specs import ActorSpec, ClassSpec, Environment, JobSpec, NodeSpec
 
+AWAY_S = 24 * 3600.0
+"""Seconds for which the head keeps the job of a silent gateway. Its machine may sleep, or have no network."""
+
 # -- the connection ----------------------------------------------------------------------------------------
 
 
@@ -68,11 +71,13 @@ class Join(NodeToHead):
 
 
 class NodeUp(HeadToNode):
-    """Another node has joined."""
+    """Another node has joined. For a gateway, the message is sent again when it is away, and when it is back."""
 
     number: NodeNumber
     name: str
     address: str
+    gateway: bool = False
+    away: bool = False
 
 
 class NodeDown(HeadToNode):

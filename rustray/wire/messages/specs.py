@@ -95,6 +95,7 @@ class SessionInfo(TypedDict):
     job: JobNumber
     namespace: str
     driver: ClientNumber
+    on_gateway: NotRequired[bool]
     runtime_env: NotRequired[PreparedEnv | None]
     env_key: NotRequired[bytes]
     gpus: NotRequired[list[int | str]]
@@ -207,7 +208,10 @@ class GroupSpec(TypedDict):
 
 
 class NodeSpec(TypedDict):
-    """A node. `number` is 0 before it has joined. An embedded node has a `socket`, and no address."""
+    """A node. `number` is 0 before it has joined. An embedded node has a `socket`, and no address.
+
+    `is_forwarded`: another process listens at the address, and forwards the connections to the node.
+    """
 
     name: Text
     number: NodeNumber
@@ -217,4 +221,5 @@ class NodeSpec(TypedDict):
     hostname: Text
     pid: Count
     gateway: bool
+    is_forwarded: NotRequired[bool]
     socket: NotRequired[str]

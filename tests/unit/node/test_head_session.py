@@ -203,7 +203,7 @@ def test_removed_node_joins_as_a_new_node() -> None:
     session.on_open(1.0)
     assert session.on_messages(1.0, [node_head.Epoch(2), node_head.JoinRefused("removed", "")]) == [
         Close(),
-        Removed(),
+        Removed(""),
     ]
     assert len(session._kept) == 0
     assert session.tick(1.0) == [Dial("b:1")]
