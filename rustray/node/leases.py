@@ -209,17 +209,20 @@ class WorkerLeases:
                     self._clients.send(worker.client, client_node.EndLease(number))
 
     def on_idle(self, message: client_node.LeaseIdle, client: ClientNumber) -> None:
+        if (worker := self._clients.connected[client].worker) is not None:
+            # Not now, because the relay may be handling this message between reading data and sending it.
+            asyncio.get_running_loop().call_soon(self._end_idle, worker, message)
+
+    def _end_idle(self, worker: WorkerProcess, message: client_node.LeaseIdle) -> None:
         """The results wait in the messages to the client's node. The client sends its other tasks again."""
-        worker, number = self._clients.connected[client].worker, message.lease
-        if worker is None:
-            return
+        number = message.lease
         relay = worker.relays.get(number)
         worker.is_ending_lease = message.has_backlog and relay is not None
         if relay is None:
             return  # the client is back, and has returned the lease
         if message.has_backlog:
             self._relays.read_all(relay)
-            self._clients.send(client, client_node.EndLease(number))
+            self._clients.send(worker.client, client_node.EndLease(number))
         else:
             self._relays.end(
                 relay, client_node.LeaseLost(number, "requeue", "was idle while its client was away")
