@@ -141,7 +141,7 @@ class Queries(Part):
                     "silent_s": self._metrics.silence(node.name),
                 }
                 if node.is_gateway:
-                    row |= {"gateway": True, "away": node.name in self._nodes.away}
+                    row["gateway"], row["away"] = True, node.name in self._nodes.away
                 rows.append({**info, **row} if info else row)
         return rows
 
