@@ -6,7 +6,7 @@ import json
 import os
 import time
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from html import escape
 from typing import Any
 
@@ -72,6 +72,7 @@ class ClusterStatus:
     store, store_capacity: used and total size of the object store in bytes.
     tasks_per_s: finished tasks per second.
     functions: the recent functions, the latest first.
+    stops: when the cluster stops by itself, in words; "" if it does not.
     """
 
     nodes: tuple[NodeStatus, ...]
@@ -84,6 +85,7 @@ class ClusterStatus:
     store_capacity: int = 0
     tasks_per_s: float = 0.0
     functions: tuple[FunctionStatus, ...] = ()
+    stops: str = ""
 
     def facts(self) -> list[tuple[str, str]]:
         workers = f"{self.workers}" if self.busy is None else f"{self.busy} busy of {self.workers}"
@@ -97,7 +99,7 @@ class ClusterStatus:
                 ("Memory", f"{byte_size(self.memory)} of {byte_size(self.memory_total)}"),
                 ("Tasks", f"{self.tasks_per_s:,.0f}/s"),
             ]
-        return rows
+        return rows + [("Stops", self.stops)] * bool(self.stops)
 
     def __repr__(self) -> str:
         lines = []
@@ -139,8 +141,9 @@ def query_status(query: queries.Querier) -> ClusterStatus:
         query(queries.ListWorkers()),
         query(queries.StoreStats()),
     )
-    return cluster_status(
-        nodes, workers, store, query(queries.ClusterSamples()), query(queries.ListEstimates())
+    samples, functions = query(queries.ClusterSamples()), query(queries.ListEstimates())
+    return replace(
+        cluster_status(nodes, workers, store, samples, functions), stops=str(query(queries.GetIdleState()))
     )
 
 

@@ -17,6 +17,7 @@ from rustray.clusters import discovery, processes, registry
 from rustray.clusters.discovery import TLS_VARIABLE, TOKEN_FILE_VARIABLE
 from rustray.clusters.registry import TOKEN_FILE, Process
 from rustray.errors import ClusterStartError, OptionError
+from rustray.model.option_checks import time_span
 from rustray.model.resources import is_shown
 from rustray.system.files import check_private_folder
 from rustray.text import short_duration
@@ -107,6 +108,11 @@ def add_commands(parser: Parser) -> None:
         metavar="DIR",
         default="",
         help="a folder for the head's state, which survives 'rustray stop'",
+    )
+    start.add_argument(
+        "--idle",
+        metavar="TIME",
+        help="stop the cluster when no program has used it for this time, such as 2h, and its results are on disk",
     )
     start.add_argument(
         "--block",
@@ -228,6 +234,9 @@ def _start_head(options: argparse.Namespace, started: list[processes.StartedProc
     if heads and len(heads) not in (1, 3, 5):
         raise OptionError(f"--heads has {len(heads)} addresses. A cluster needs 1, 3 or 5 heads.")
     _check_gaps(heads)
+    idle_s = time_span("--idle", options.idle or 0)
+    if idle_s and len(heads) > 1:
+        raise OptionError("--idle needs a cluster with a single head. Leave out --heads.")
     host = options.host or "127.0.0.1"
     _check_not_running(host, port)
     storage = os.path.abspath(options.storage) if options.storage else ""
@@ -254,6 +263,7 @@ def _start_head(options: argparse.Namespace, started: list[processes.StartedProc
                     storage,
                     lifeline=options.block,
                     cluster=name,
+                    idle_s=idle_s,
                     node=node_settings,
                 )
             )
@@ -294,7 +304,7 @@ Stop:         rustray stop {name}""")
 
 
 def _start_node(options: argparse.Namespace, started: list[processes.StartedProcess]) -> None:
-    for option in ("heads", "storage", "name"):
+    for option in ("heads", "storage", "name", "idle"):
         if getattr(options, option):
             raise OptionError(f"--{option} needs --head.")
     heads = _read_addresses(options.address)

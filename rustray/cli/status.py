@@ -151,6 +151,7 @@ def _status(query: queries.Querier, node: Process) -> Row:
         ],
         "tasks_per_s": sample.get("tasks_per_s", 0.0),
         "memory": {"used_bytes": sample.get("memory", 0), "total_bytes": sample.get("memory_total", 0)},
+        "stops": str(query(queries.GetIdleState())),
         "launches": launches(title),
         "token_file": token_file or os.path.join(node.folder, CONNECTION_FILE),
     }
@@ -207,6 +208,8 @@ def _print(status: Row, tasks: list[TaskCountRow]) -> None:
         print(
             f"Memory in use on all machines: {byte_size(status['memory']['used_bytes'])} of {byte_size(total)}"
         )
+    if status["stops"]:
+        print(f"Stops {status['stops']}")
     print(f"Token file: {status['token_file']}")
     for line in status["launches"]:
         print(f"Starting on {line}")

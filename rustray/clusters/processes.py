@@ -92,6 +92,9 @@ class HeadSettings:
     storage: str = ""  # the folder for the state. A relative path is inside the session folder.
     lifeline: bool = False  # stop when the starting program ends or closes the standard input
     cluster: str = ""  # the cluster's name
+    idle_s: float = (
+        0.0  # a single head stops the cluster after this idle time (`head.idle_stop`); 0 for never
+    )
     node: registry.NodeTemplate = field(default_factory=registry.NodeTemplate)
     within: Sequence[str] = ()  # a command that runs the process without a fork, such as "ip netns exec NAME"
     folder: str = ""

@@ -268,6 +268,8 @@ class EngineBackend:
                 return queries.ClusterResources(dict(total), dict(available))
             case queries.IsMissing():
                 return False
+            case queries.GetIdleState():
+                return queries.IdleState(0.0, 0.0, [])
             case queries.FindActor():
                 if (found := self._find_actor(query.name, query.namespace)) is None:
                     raise ActorNotFoundError(

@@ -84,7 +84,8 @@ class _NodeConnection:
 class NodeConnections:
     """The connections of all nodes while this head is the leader. For the parameters see `Head`.
 
-    Nodes receive `heads`, the addresses of all heads, when they join.
+    Nodes receive `heads`, the addresses of all heads, when they join. `stop` is called when the cluster has been
+    idle for `idle_s`, and its nodes have stopped.
     """
 
     def __init__(
@@ -95,14 +96,17 @@ class NodeConnections:
         heads: list[str],
         history: History | None = None,
         probe: Callable[[str], Awaitable[bool]] = accepts_connections,
+        idle_s: float = 0.0,
+        stop: Callable[[], None] = lambda: None,
     ) -> None:
         self._loop = loop
+        self._stop = stop
         self._heads = heads
         self._connections: dict[str, _NodeConnection] = {}
         self._joining: set[Channel] = set()
         self._last_beat = 0.0
-        idle_s = BEAT_S if len(heads) > 1 else IDLE_BEAT_S
-        self._ticks = Ticks(loop, self._tick, self._is_idle, lambda: self.head.tick(), idle_s)
+        tick_s = BEAT_S if len(heads) > 1 else IDLE_BEAT_S
+        self._ticks = Ticks(loop, self._tick, self._is_idle, lambda: self.head.tick(), tick_s)
         self._probe = probe
         self._probes, self._refusals = Probes(loop, probe), Probes(loop, refuses_connections)
         self._checks: dict[Channel, asyncio.Task[None]] = {}
@@ -117,6 +121,7 @@ class NodeConnections:
             wake_at=self._ticks.wake_at,
             accepts_connections=self._probes.answer,
             disconnect=self._disconnect,
+            idle_s=idle_s,
         )
         self._ticks.start()
 
@@ -274,6 +279,11 @@ class NodeConnections:
             elif beat and connection.closed is None:
                 self._send(connection, node_head.Ping(now))
         self.head.tick()
+        if self.head.idle_stop.is_due:
+            self.head.nodes.to_all(node_head.StopNode())
+            if not self._connections:
+                log.info("the cluster stops, because it has been idle")
+                self._stop()
 
     def _is_lost(self, connection: _NodeConnection, silence: float) -> bool:
         if silence <= nodes.NODE_TIMEOUT_S - PROBE_S:

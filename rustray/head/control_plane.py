@@ -17,6 +17,7 @@ from rustray.head.actor_starts import ActorStarts
 from rustray.head.actors import ActorCallers, ActorRegistry
 from rustray.head.commits import Commits, Done, Log, NodeLinks, Responder, Shared
 from rustray.head.durable_stores import DurableStores
+from rustray.head.idle_stop import IdleStop
 from rustray.head.jobs import FunctionEstimates, Jobs, TaskClasses
 from rustray.head.leases import Leases
 from rustray.head.metrics import History, NodeMetrics
@@ -29,6 +30,7 @@ from rustray.scheduler import events
 from rustray.scheduler.core import Scheduler
 from rustray.wire.boundary import ErrorBoundary
 from rustray.wire.messages import Dispatcher, Message, client_node, node_head
+from rustray.wire.messages.queries import GetIdleState
 
 
 class Head:
@@ -44,6 +46,7 @@ class Head:
     wake_at: called with the time when `tick` is needed, if that is sooner than usual.
     accepts_connections: returns whether something listens at the address of a node, or None if that is not known yet.
     disconnect: disconnect(node, cause) closes the connection of a node and calls `members.on_node_lost`.
+    idle_s: see `IdleStop`.
     """
 
     def __init__(
@@ -57,6 +60,7 @@ class Head:
         wake_at: Callable[[float], None] = lambda _time: None,
         accepts_connections: Callable[[str], bool | None] = lambda _address: False,
         disconnect: Callable[[str, str], None] | None = None,
+        idle_s: float = 0.0,
     ) -> None:
         self._now = now
         self._wake_at = wake_at
@@ -92,6 +96,9 @@ class Head:
         self.queries = Queries(shared, log, classes, actors, metrics, run_times)
         for part in (groups, remote, self._versions, named, durable):
             part.add_queries(self.queries.handlers)
+
+        self.idle_stop = IdleStop(shared, idle_s)
+        self.queries.handlers.on(GetIdleState, lambda _query, answer: answer(self.idle_stop.state()))
 
         on = self.handlers.on
         on(client_node.Ask, self.queries.on_ask)
@@ -215,4 +222,5 @@ class Head:
         self._remote.tick(now)
         self._versions.tick(now)
         self._durable.tick(now)
+        self.idle_stop.tick(now)
         self.step(events.Tick())

@@ -176,6 +176,8 @@ class HeadProcess(Daemon[HeadSettings]):
             self._heads,
             self._history,
             self._accepts_connections,
+            self.settings.idle_s,
+            self.stop,
         )
         if len(self._heads) > 1:
             self._send_history()

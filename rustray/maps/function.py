@@ -84,9 +84,9 @@ def map(
     inputs, names, spreads = arguments_of(iterables, positional or ["input"])
     start_owner, keep = own_job, None
     if kernel_shell() is not None and not session.is_worker:
-        from rustray.notebook import cell_client, map_owner
+        from rustray.notebook.map_owner import keeper, start_in_server
 
-        start_owner, keep = map_owner.start_in_server, cell_client.keeper(session)
+        start_owner, keep = start_in_server, keeper(session)
     begin_cell(session, keep)
     work = Work(
         name,

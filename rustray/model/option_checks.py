@@ -96,6 +96,16 @@ def seconds(name: str, value: object) -> float | None:
     return float(value) if value < MAX_AMOUNT else None
 
 
+def time_span(name: str, value: object) -> float:
+    """Return the seconds of a time such as 90, "90s", "30m", "2h" or "1d"."""
+    value = plain(value)
+    if isinstance(value, str) and (time := re.fullmatch(r"(\d+\.?\d*) ?(s|m|min|h|d)?", value)):
+        value = float(time[1]) * {"m": 60, "h": 3600, "d": 86400}.get((time[2] or "s")[0], 1)
+    if not is_number(value) or not 0 <= value <= MAX_AMOUNT:
+        raise refused(name, value, "a number of seconds, or a time such as '30m', '2h' or '1d'")
+    return float(value)
+
+
 def gpus(name: str, value: object) -> float:
     """Check a number of GPUs: a fraction of one GPU, or a whole number."""
     number = amount(name, value)

@@ -37,7 +37,16 @@ from rustray.text import short_duration
 from rustray.wire.builds import VERSIONS, with_remedy
 from rustray.wire.messages import Message
 from rustray.wire.messages.directions import NodeToHead
-from rustray.wire.messages.node_head import AWAY_S, ActorExited, Draining, Join, Joined, Leaving, NodeReport
+from rustray.wire.messages.node_head import (
+    AWAY_S,
+    ActorExited,
+    Draining,
+    Join,
+    Joined,
+    Leaving,
+    NodeReport,
+    StopNode,
+)
 from rustray.wire.messages.node_node import NeighbourHello, PullHello
 from rustray.wire.messages.specs import NodeSpec
 
@@ -187,7 +196,9 @@ class NodeProcess(Daemon[NodeSettings]):
         return agent
 
     def from_head(self, message: Message) -> None:
-        if self._host.agent is not None:
+        if isinstance(message, StopNode):
+            self.stop()
+        elif self._host.agent is not None:
             self._ticks.on_event()
             self._host.agent.from_head(message)
 

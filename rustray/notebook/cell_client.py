@@ -25,7 +25,6 @@ from rustray.console.transcript import OutputSource
 from rustray.errors import ActorError, RustRayError, TaskError, UnsupportedError
 from rustray.integrations.ipykernel import is_restarting, kernel_shell
 from rustray.maps.records import Item
-from rustray.maps.sent_variables import Keep
 from rustray.model import ids
 from rustray.model.ids import CELL_SERVER_PREFIX, is_internal_name
 from rustray.notebook import connect
@@ -194,11 +193,6 @@ def cell_client(session: Session) -> CellClient:
         if _own is None or not _own.is_open(session):
             _own = _new_client(session)
         return _own
-
-
-def keeper(session: Session) -> Keep | None:
-    """Return the function that stores the large variables of cells, or None if the kernel's own node keeps them."""
-    return cell_client(session).keep if session.info.get("on_gateway") else None
 
 
 def _new_client(session: Session) -> CellClient:

@@ -28,7 +28,7 @@ from rustray.maps.sent_variables import PickledValue, Sent, begin_cell, pickled
 from rustray.model.option_checks import suggestion, unknown_name
 from rustray.model.options import TaskOptions
 from rustray.notebook.cell_card import FAILED, SENDING, CellCard, CellState
-from rustray.notebook.cell_client import cell_client, keeper
+from rustray.notebook.cell_client import cell_client
 from rustray.notebook.cell_run import CellRun, named_cells
 from rustray.notebook.cell_source import CellCode, definitions, read_cell
 from rustray.notebook.cell_task import CellRequest
@@ -41,6 +41,7 @@ from rustray.notebook.map_cell import (
     add_map_options,
     run_map,
 )
+from rustray.notebook.map_owner import keeper
 from rustray.notebook.worker_cell import GLOBALS_NAME
 from rustray.serialization.global_names import names_in_text
 from rustray.text.command_line import Parser, parse_line

@@ -19,11 +19,10 @@ from rustray.maps.run import MapRun, Work
 from rustray.maps.sent_variables import PickledValue, Sent, begin_cell
 from rustray.model import option_checks as check
 from rustray.model.options import TaskOptions
-from rustray.notebook.cell_client import keeper
 from rustray.notebook.cell_run import named_cells
 from rustray.notebook.cell_source import CellCode, read_cell
 from rustray.notebook.cell_task import content_hash
-from rustray.notebook.map_owner import start_in_server
+from rustray.notebook.map_owner import keeper, start_in_server
 from rustray.notebook.worker_cell import MappedCell, cell_tree
 from rustray.text.command_line import Parser
 

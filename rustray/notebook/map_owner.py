@@ -13,6 +13,7 @@ from rustray.maps.card import MapCard
 from rustray.maps.records import Chunk, MapRequest, Report, Status, decode
 from rustray.maps.results import MapResults
 from rustray.maps.run import Follower, Owner
+from rustray.maps.sent_variables import Keep
 from rustray.maps.state import MapState
 from rustray.notebook.cell_client import CellClient, cell_client, result_of
 
@@ -48,6 +49,11 @@ class ServerOwner:
     def drop_results(self) -> None:
         if self._client.is_open(self._client.session) and self._client.session.ended is None:
             self._client.server.delivered.remote(self._id)
+
+
+def keeper(session: Session) -> Keep | None:
+    """Return the function that stores the large variables of cells, or None if the kernel's own node keeps them."""
+    return cell_client(session).keep if session.info.get("on_gateway") else None
 
 
 def start_in_server(session: Session, request: MapRequest) -> Owner:

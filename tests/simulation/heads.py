@@ -35,7 +35,7 @@ class SimulatedHead(HeadProcess, VirtualDaemon, Host):
     """One process of a head. Its disk survives the process."""
 
     def __init__(self, cluster: Cluster, address: str, disk: Disk, peers: dict[str, Replica]) -> None:
-        super().__init__(SimpleNamespace(loop=VirtualLoop(cluster.clock, address)))  # type: ignore[arg-type]
+        super().__init__(SimpleNamespace(loop=VirtualLoop(cluster.clock, address), idle_s=0.0))  # type: ignore[arg-type]
         self.name = address.partition(":")[0]
         self.cluster = cluster
         self._address = address

@@ -133,6 +133,10 @@ class Leaving(NodeToHead):
     """The node shuts down."""
 
 
+class StopNode(HeadToNode):
+    """The cluster stops, because it has been idle."""
+
+
 class Draining(Reported):
     """The node accepts no new tasks."""
 

@@ -40,6 +40,7 @@ from rustray.model.rows import (
     WorkerRow,
 )
 from rustray.model.structs import Count, Id, Int, Number, Text
+from rustray.text import short_duration
 from rustray.wire.messages import Message, union_of
 from rustray.wire.messages.specs import Amounts, GroupSpec, HandleSpec, Payload
 
@@ -478,6 +479,22 @@ class GetResources(HeadQuery[ClusterResources]):
     """The total and the available resources."""
 
     call = "cluster_resources()"
+
+
+class IdleState(NamedTuple):
+    """The cluster stops after `limit_s` seconds without `users`, or never if this is 0. `left_s` are left."""
+
+    limit_s: float
+    left_s: float
+    users: list[str]
+
+    def __str__(self) -> str:
+        when = f"now needed by {', '.join(self.users)}" if self.users else f"in {short_duration(self.left_s)}"
+        return f"after {short_duration(self.limit_s)} idle; {when}" if self.limit_s else ""
+
+
+class GetIdleState(HeadQuery[IdleState]):
+    """When the cluster stops by itself."""
 
 
 class ListHeads(HeadQuery[list[HeadRow]]):
