@@ -330,15 +330,6 @@ def wait(
     session = current()
     if isinstance(refs, ObjectRef) or not isinstance(refs, list | tuple):
         raise TypeError(f"wait() takes a list of ObjectRefs, not {type_text(refs)}.")
-    generators = [ref for ref in refs if isinstance(ref, ObjectRefGenerator)]
-    if any(generator.stream.objects is not session.objects for generator in generators):
-        raise SessionError.shut_down("wait()")
-    if generators:
-        _check_refs([ref for ref in refs if not isinstance(ref, ObjectRefGenerator)], session, "wait")
-    else:
-        _check_refs(refs, session, "wait")
-    if len(set(refs)) != len(refs):
-        raise ValueError("The list for wait() contains the same ObjectRef twice.")
     if timeout is not None and timeout < 0:
         raise ValueError(
             f"timeout={timeout!r} is not allowed in wait(). Use a number of seconds >= 0, or None."
@@ -349,7 +340,13 @@ def wait(
         return [], []
     if num_returns > len(refs):
         raise ValueError(f"num_returns={num_returns} is not allowed in wait() for {len(refs)} refs.")
-    return session.reader.wait(refs, num_returns, timeout)
+    return session.reader.wait(refs, num_returns, timeout, lambda new: _check_waitable(new, session))
+
+
+def _check_waitable(refs: Sequence[object], session: Session) -> None:
+    if any(isinstance(ref, ObjectRefGenerator) and ref.stream.objects is not session.objects for ref in refs):
+        raise SessionError.shut_down("wait()")
+    _check_refs([ref for ref in refs if not isinstance(ref, ObjectRefGenerator)], session, "wait")
 
 
 def cancel(ref: Any, *, force: bool = False, recursive: bool = True) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import NamedTuple
 
 from rustray import serialization
@@ -21,11 +21,14 @@ from rustray.client.records import (
     failed_argument,
     inline,
     packed_size,
+    plain_size,
     small_value,
 )
-from rustray.client.values import Writer
+from rustray.client.repeated_parts import RepeatedParts
 from rustray.errors import SessionError
 from rustray.wire.messages.tasks import (
+    Pickled,
+    Plain,
     Stored,
     Value,
 )
@@ -34,7 +37,7 @@ from rustray.wire.messages.tasks import (
 class PackedArguments(NamedTuple):
     """The fields of a `Task` that describe its arguments."""
 
-    args: Value | None = None
+    args: Plain | Value | None = None
     deps: tuple[tuple[Place, Entry], ...] = ()
     pins: tuple[Entry, ...] = ()
     weight: int = 0
@@ -50,14 +53,14 @@ class Arguments:
         self,
         objects: ObjectTable,
         sharing: Sharing,
-        writer: Writer,
+        parts: RepeatedParts,
         fail: Callable[[Task, bytes], None],
         is_awaited_by_backend: Callable[[Task], bool],
     ) -> None:
         self._is_awaited_by_backend = is_awaited_by_backend
         self._objects = objects
         self._sharing = sharing
-        self._writer = writer
+        self._parts = parts
         self._fail = fail
         self._ready: deque[Task] = deque()
         self.waiting: dict[int, Task] = {}
@@ -69,38 +72,52 @@ class Arguments:
 
         `signature` is a function with the same parameters. Errors name the parameter that cannot be pickled.
         """
-        deps: list[tuple[Place, Entry]] = [
-            (position, value._entry) for position, value in enumerate(args) if type(value) is ObjectRef
-        ]
-        if deps:
-            self._check(args)
-            args = tuple(None if type(value) is ObjectRef else value for value in args)
+        deps: list[tuple[Place, Entry]] = []
+        values, size = list(args), -1
+        for position, value in enumerate(args):
+            if type(value) is ObjectRef:
+                deps.append((position, self._entry_of(value)))
+                values[position] = None
         if kwargs:
-            in_kwargs = [(key, value._entry) for key, value in kwargs.items() if type(value) is ObjectRef]
-            if in_kwargs:
-                self._check(kwargs.values())
-                deps += in_kwargs
-                kwargs = {key: None if type(value) is ObjectRef else value for key, value in kwargs.items()}
-        packed = serialization.serialize_call(args, kwargs, signature, name)
-        size = packed_size(packed)
+            deps += [
+                (key, self._entry_of(value)) for key, value in kwargs.items() if type(value) is ObjectRef
+            ]
+            kwargs = {key: None if type(value) is ObjectRef else value for key, value in kwargs.items()}
+        elif deps:
+            size = plain_size(values)
+        together: Plain | Value
         pins: tuple[Entry, ...] = ()
-        if packed.refs:
-            pins = self._sharing.share(packed.refs)
-        if size >= INLINE_LIMIT:
-            big = self._writer.put_packed(packed, pins)
-            together: Value = Stored(big.id)
-            pins = (*pins, big)
+        if size >= 0:
+            together = Plain(tuple(values))  # type: ignore[arg-type]  # `plain_size` has checked the types
         else:
-            together = small_value(inline(packed))
+            whole = packed = serialization.serialize_call(tuple(values), kwargs, signature, name)
+            if (size := packed_size(packed)) >= INLINE_LIMIT:
+                size = packed_size(packed := self._parts.shorten(whole))
+            if packed.refs:
+                pins = self._sharing.share(packed.refs)
+            if size >= INLINE_LIMIT:
+                pins = (*pins, self._parts.put(packed, pins))
+                together = Stored(pins[-1].id)
+            elif packed is whole:
+                together = small_value(inline(packed))
+            else:
+                together = Pickled(packed.pickle, tuple(map(bytes, packed.buffers)), reads_store=True)
         if deps:
-            pins = (*pins, *(entry for _position, entry in deps))
+            pins += tuple([entry for _place, entry in deps])
         if pins:
             self._objects.pin(pins)
         return PackedArguments(together, tuple(deps), pins, size + len(deps) * 1024)
 
-    def _check(self, values: Iterable[object]) -> None:
-        if any(type(value) is ObjectRef and value._table is not self._objects for value in values):
+    def _entry_of(self, ref: ObjectRef) -> Entry:
+        if ref._table is not self._objects:
             raise SessionError.shut_down("remote()")
+        return ref._entry
+
+    def put(self, value: object) -> ObjectRef:
+        """Do the same as `Writer.put` for a large value that will be an argument. It shares its repeated parts."""
+        packed = self._parts.shorten(serialization.serialize(value))
+        contained = self._sharing.share(packed.refs)
+        return self._objects.new_ref(self._parts.put(packed, contained))
 
     def enqueue_when_ready(self, task: Task) -> None:
         """Pass a WAITING task to its target when all its arguments are ready. It fails if one of them is an error."""
@@ -110,12 +127,17 @@ class Arguments:
         if task.limit is not None:
             # The task may `get` a reference inside an argument. So it must not take the place that this result needs.
             entries += [entry for entry in task.pins if _waits_for_limit(entry.task, task.limit)]
-        objects.want(entry for entry in entries if entry.state == PENDING)
+        if borrowed := [entry for entry in entries if entry.state == PENDING and not entry.owned]:
+            objects.want(borrowed)
 
         def on_ready() -> None:
             # Called under the lock.
             task.missing -= 1
-            if task.missing == 0:
+            if task.state is not WAITING:
+                return  # it has ended, or it is a follower
+            if task.missing:
+                task.target.foresee(task)
+            else:
                 self._on_ready(task)
 
         with objects.lock:
@@ -132,6 +154,7 @@ class Arguments:
                 task.target.enqueue(task)  # the call enters the queue now, so that later calls wait behind it
             else:
                 self.waiting[task.number] = task
+                task.target.foresee(task)
 
     def release(self, task: Task) -> None:
         """Let the next task of the same `ConcurrencyLimit` run. The caller has the lock."""

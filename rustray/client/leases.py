@@ -21,7 +21,19 @@ from rustray.client.class_cache import ClassCache, report_run_times
 from rustray.client.functions import Code
 from rustray.client.node_link import NodeLink
 from rustray.client.reactor import NEVER, Reactor
-from rustray.client.records import BLOCKED, CLOSED, OPEN, QUEUED, REVOKED, SENT, STALLED, LeaseState, Task
+from rustray.client.records import (
+    BLOCKED,
+    CLOSED,
+    OPEN,
+    QUEUED,
+    REVOKED,
+    SENT,
+    STALLED,
+    WAITING,
+    LeaseState,
+    Task,
+    failed_argument,
+)
 from rustray.client.task_queue import SchedulingClass, first_of
 from rustray.client.tasks import Tasks
 from rustray.errors import InfeasibleError, error_packing
@@ -40,6 +52,7 @@ from rustray.wire.messages.specs import ClassSpec, Position
 from rustray.wire.messages.tasks import (
     CancelTask,
     ItemsTaken,
+    Pickled,
     Printed,
     ReturnTasks,
     RunTasks,
@@ -90,7 +103,7 @@ class ClientLease:
         self.node = node_of(self.worker)
         self.idle_since = time.monotonic()
 
-    def send(self, tasks: Sequence[Task]) -> None:
+    def send(self, tasks: Iterable[Task]) -> None:
         """Send tasks to the worker. The code of the function is sent before the first tasks."""
         in_flight, target = self.in_flight, self.target
         if not in_flight:
@@ -100,6 +113,10 @@ class ClientLease:
             task.move(SENT, self)
             in_flight[task.number] = task
             batch.append(task.call())
+            if task.dependants:
+                target.followers.on_sent(task, self)
+        if not batch:
+            return
         if self.has_function:
             self.connection.send([RunTasks(batch)])
         else:
@@ -378,7 +395,8 @@ class LeaseManager:
         if not answered:
             return
         target, tasks = lease.target, self.tasks
-        first, _answer = answered[0]
+        first, answer = answered[0]
+        target.followers.is_useful = type(answer.outcome) in (bytes, Pickled)
         target.metrics.answered(first, len(done.answers), done.seconds, now)
         for task, _answer in answered:
             if task.cancelled or lease.is_withdrawn:
@@ -389,12 +407,20 @@ class LeaseManager:
         if not lease.in_flight and self._reactor.alarm == NEVER:
             self._reactor.alarm = now + OFFER_AFTER_S
         for task, answer in answered:
-            tasks.take_answer(task, answer, lease.worker)
+            if task.missing:
+                self._requeue(target, [task])  # a follower whose answer has overtaken the earlier answers
+            else:
+                tasks.take_answer(task, answer, lease.worker)
 
     def _requeue(self, target: SchedulingClass, tasks: Sequence[Task]) -> None:
         for task in reversed(tasks):
             if task.cancelled:
                 self.tasks.fail(task, losses.cancelled(task))
+            elif task.missing:
+                task.move(WAITING)
+                self.tasks.arguments.waiting[task.number] = task
+            elif task.is_follower and (error := failed_argument(task.deps)) is not None:
+                self.tasks.fail(task, error)
             else:
                 task.move(QUEUED)
                 target.queue.appendleft(task)
@@ -416,6 +442,7 @@ class LeaseManager:
         lease.state = CLOSED
         del self._leases[lease.id]
         target.leases.remove(lease)
+        target.followers.candidates.pop(lease, None)
         if not lease.in_flight:
             target.idle -= 1
         target.unused_since = time.monotonic()

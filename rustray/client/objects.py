@@ -68,6 +68,7 @@ class ObjectTable:
         self.on_failure: list[Callable[[Entry], object]] = []  # called with each object that fails
         self.delegated_tasks: list[DelegatedTasks] = []
         self.read = read
+        self.read_parts: Callable[[Entry], tuple[bytes | memoryview, list[memoryview]]]  # `Reader.parts_of`
         self.futures = Futures(self, link)
         self._release: list[bytes] = []
         self._unread: list[bytes] = []

@@ -79,6 +79,9 @@ class Reactor:
         self._on_background = on_background
         self.shield = Shield(self.wake)
         self._next_tick = 0.0
+        self._poll_s = _TICK_S  # longer during a rest
+        self._on_rest_end: Callable[[], None] | None = None
+        self.had_events = False  # set by each event
         self.alarm = NEVER  # set by the thread that has the turn
         self._closed = False
         self._ended = False
@@ -253,7 +256,7 @@ class Reactor:
         started = time.monotonic()
         while not awaited.ready and not self._ended and not pending:
             if deadline is None:
-                poll(_TICK_S)
+                poll(self._poll_s)
             else:
                 left = deadline - time.monotonic()
                 if left <= 0:
@@ -281,6 +284,9 @@ class Reactor:
         if timeout and self.alarm < NEVER:
             timeout = min(timeout, max(0.0, self.alarm - time.monotonic()))
         for key, events in self._selector.select(timeout):
+            self.had_events = True
+            if self._on_rest_end is not None:
+                self.end_rest()
             key.data(events)
         now = time.monotonic()
         if now >= self.alarm:
@@ -293,6 +299,15 @@ class Reactor:
                 connection.flush()
                 self._update_events(connection)
             self._call_handler(self._on_tick)
+
+    def rest(self, seconds: float, on_end: Callable[[], None]) -> None:
+        """Tick only every `seconds`, until the next event. `on_end` is called before its handler. Call it in a tick."""
+        self._poll_s, self._on_rest_end = seconds, on_end
+
+    def end_rest(self) -> None:
+        on_end, self._poll_s, self._on_rest_end = self._on_rest_end, _TICK_S, None
+        if on_end is not None:
+            on_end()
 
     def poll_now(self) -> bool:
         """Handle pending events without waiting. Return False if another thread has the turn."""
@@ -326,7 +341,7 @@ class Reactor:
                 try:
                     self._on_background()
                     while self._waiting_threads == 0 and not self._closed and not self._visitor:
-                        self.poll(_TICK_S)
+                        self.poll(self._poll_s)
                 finally:
                     self._has_thread_turn = False
                     self._turn.release()

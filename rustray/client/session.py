@@ -24,6 +24,7 @@ from rustray.client.node_link import ClientInfo, HeadContact, NodeLink, Requests
 from rustray.client.objects import ObjectRef, ObjectTable
 from rustray.client.reactor import Reactor
 from rustray.client.records import OutputReceiver, Target, WorkerHooks
+from rustray.client.repeated_parts import RepeatedParts
 from rustray.client.surroundings import Surroundings
 from rustray.client.tasks import Tasks
 from rustray.client.values import Reader, Writer
@@ -86,7 +87,7 @@ class Session:
             requests,
             objects,
             sharing,
-            self.writer,
+            RepeatedParts(objects, self.writer, backend.is_native),
             waits,
             reactor.visit,
             hooks.running,
@@ -98,6 +99,7 @@ class Session:
         )
         self.describer = TaskDescriber(link, requests, objects, tasks, self.targets, backend.without_worker)
         self.reader = Reader(objects, sharing, self.store, waits, self.describer.why_not_started)
+        objects.read_parts = self.reader.parts_of
         backend.attach(self)
 
     @property
@@ -149,7 +151,9 @@ class Session:
         self.objects.tick()
         self.objects.settle_drops()
         self.requests.tick()
-        self.backend.tick(time.monotonic())
+        now = time.monotonic()
+        self.reader.tick(now)
+        self.backend.tick(now)
         self.tasks.tick()
         self._call_all(self.on_tick)
 

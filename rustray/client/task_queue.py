@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import TYPE_CHECKING
 
+from rustray.client.followers import Followers
 from rustray.client.functions import Code
 from rustray.client.records import (
     BLOCK,
@@ -68,6 +69,7 @@ class SchedulingClass:
         self.demand = 0  # the number of requested leases, including leases in use
         self.run_times = RunTimes()
         self.metrics = TaskMetrics()
+        self.followers = Followers(manager)
         # Only `client.leases` changes the following attributes.
         self.leases: list[ClientLease] = []
         self.idle = 0  # leases without a task
@@ -98,6 +100,12 @@ class SchedulingClass:
                 self.raise_demand()
 
     retry = enqueue
+
+    def foresee(self, task: Task) -> None:
+        lease = self.followers.add(task)
+        if lease is not None and len(lease.in_flight) < BUSY_TASKS:  # otherwise the next answer sends it
+            with self._manager.shield:
+                self.followers.send(MAX_FRAME_BYTES)
 
     @property
     def queued(self) -> int:
@@ -184,6 +192,8 @@ class SchedulingClass:
         if self.queue:
             self.dispatch()
             self.raise_demand()
+        if self.followers.candidates:
+            self.followers.send(MAX_FRAME_BYTES)
 
     def dispatch(self) -> None:
         """Send as many tasks as the workers can take, and prefetch arguments of the next tasks.

@@ -38,9 +38,9 @@ from rustray.client.records import (
     Task,
     plain_size,
 )
+from rustray.client.repeated_parts import RepeatedParts
 from rustray.client.streams import ObjectRefGenerator, Stream
 from rustray.client.threads import present
-from rustray.client.values import Writer
 from rustray.errors import error_packing
 from rustray.model import ids
 from rustray.model.ids import ClientNumber
@@ -79,7 +79,7 @@ class Tasks:
         requests: Requests,
         objects: ObjectTable,
         sharing: Sharing,
-        writer: Writer,
+        parts: RepeatedParts,
         waits: UserWaits,
         visit: Callable[[], None],
         running: Callable[[], Running | None],
@@ -95,7 +95,7 @@ class Tasks:
         self._visit = visit
         self._running = running
         self._prepare_stream = prepare_stream
-        self.arguments = Arguments(objects, sharing, writer, self.fail, awaits_arguments)
+        self.arguments = Arguments(objects, sharing, parts, self.fail, awaits_arguments)
         self._abandoned_streams: deque[Stream] = deque()
         """Streams whose generators were garbage-collected."""
         self.finished = 0  # since the start, without RustRay's own tasks

@@ -18,18 +18,22 @@ from rustray.client.node_link import LEND_AFTER_S, NodeLink, UserWaits
 from rustray.client.objects import ObjectRef, ObjectTable
 from rustray.client.reactor import Awaited
 from rustray.client.records import BLOCK, ERROR, INLINE_LIMIT, PENDING, VALUE, Entry, inline, packed_size
-from rustray.client.streams import ObjectRefGenerator, Stream
 from rustray.client.threads import Shield
+from rustray.client.wait_lists import Waitable, WaitList
 from rustray.errors import GetTimeoutError, error_packing
 from rustray.model.waiters import Waiters
 
 if TYPE_CHECKING:
     from rustray.client.borrowing import Sharing
 
-Waitable = ObjectRef | ObjectRefGenerator
-
 MANY_REFS_BYTES = 512
 """For a pickle of at least this size, the holds of all its references are sent in one message."""
+
+KEEP_SLOT_S = 0.1
+"""Seconds for which a task keeps its slot while an existing argument is copied to its node."""
+MANY_WAITED = 16
+"""`wait` keeps its list for the next call if at least this many refs are left."""
+KEEP_LIST_S = 1.0
 
 
 @dataclass(eq=False, repr=False)
@@ -41,6 +45,9 @@ class Reader:
     _blocks: Store
     _waits: UserWaits
     _why_not_started: Callable[[Sequence[Entry], float], str]
+    _last_list: WaitList | None = None
+    """The refs that the last `wait` has returned as not ready. A thread takes the list out while it uses it."""
+    _last_wait: float = 0.0
 
     def get(self, refs: Sequence[ObjectRef], timeout: float | None) -> list[Any]:
         """Return the values of `refs` in order. Large values are views of shared memory."""
@@ -137,6 +144,14 @@ class Reader:
                 raise error_packing.unpack_error(no_room)
             self.wait_for([entry], None)
 
+    def parts_of(self, entry: Entry) -> tuple[bytes | memoryview, list[memoryview]]:
+        """Return (pickle, buffers) of a large value that exists, without unpickling it. Raises the errors of `get`."""
+        while (parts := self.block_parts(entry)) is None:
+            if error := entry.payload if entry.state == ERROR else self._table.take_no_room(entry):
+                raise error_packing.unpack_error(error)
+            self.wait_for([entry], None, KEEP_SLOT_S)
+        return parts
+
     def read(self, data: bytes | memoryview, buffers: Iterable[Any] = ()) -> Any:
         """Unpickle a value, and hold the objects that it refers to."""
         if len(data) < MANY_REFS_BYTES:
@@ -152,30 +167,60 @@ class Reader:
         return self._blocks.read(location, partial(self._table.drop_view, entry))
 
     def wait(
-        self, refs: Sequence[Waitable], num_returns: int, timeout: float | None
+        self,
+        refs: Sequence[Waitable],
+        num_returns: int,
+        timeout: float | None,
+        check: Callable[[Sequence[object]], None] | None = None,
     ) -> tuple[list[Waitable], list[Waitable]]:
-        """Return the first `num_returns` refs that are ready, and all others, both in the given order."""
+        """Return the first `num_returns` refs that are ready, and all others, both in the given order.
+
+        For a list of the user, `check` is called with the refs that the last call has not checked. Such a list raises
+        ValueError if a ref occurs twice.
+        """
         self._table.settle_drops()
-        entries = [ref._entry if isinstance(ref, ObjectRef) else ref.stream for ref in refs]
-        self._table.want(entry for entry in entries if entry.state == PENDING and type(entry) is Entry)
-        self._waits.check_open()
-        with self._table.lock:
-            enough = _Enough(entries, num_returns)
-        try:
-            if not enough.ready and timeout != 0:
-                self._waits.wait(enough, timeout, requested=True)
-            elif not enough.ready:
-                self._waits.poll_now()
-        finally:
+        deadline = None if timeout is None else time.monotonic() + timeout
+        watched = None
+        if check:
             with self._table.lock:
-                enough.leave()
-        self._waits.check_open()
-        ready: list[Waitable] = []
-        rest: list[Waitable] = []
-        for ref, entry in zip(refs, entries, strict=True):
-            is_ready = entry.state != PENDING and len(ready) < num_returns
-            (ready if is_ready else rest).append(ref)
-        return ready, rest
+                watched, self._last_list = self._last_list, None
+        watched = watched or WaitList(self._table)
+        try:
+            watched.keep_if_start_of(refs)
+            while True:
+                if new := refs[len(watched.entries) :]:
+                    if check:
+                        check(new)
+                    watched.add(new)
+                if check and len(watched.members) != len(refs):
+                    raise ValueError("The list for wait() contains the same ObjectRef twice.")
+                self._waits.check_open()
+                watched.wanted = num_returns
+                left = None if deadline is None else max(0.0, deadline - time.monotonic())
+                if not watched.ready and left != 0:
+                    self._waits.wait(watched, left, requested=True)
+                elif not watched.ready:
+                    self._waits.poll_now()
+                self._waits.check_open()
+                if (parts := watched.take(refs)) is not None:
+                    break
+                watched.clear()
+        except BaseException:
+            watched.clear()
+            raise
+        with self._table.lock:
+            if check and len(watched.entries) >= MANY_WAITED and self._last_list is None:
+                self._last_list, self._last_wait = watched, time.monotonic()
+            else:
+                watched.clear()
+        return parts
+
+    def tick(self, now: float) -> None:
+        """Forget an unused list, because its entries would keep the small values of deleted refs."""
+        with self._table.lock:
+            if self._last_list is not None and now - self._last_wait > KEEP_LIST_S:
+                self._last_list.clear()
+                self._last_list = None
 
 
 AHEAD = 16
@@ -235,35 +280,6 @@ class ReadAhead:
 
     def clear(self) -> None:
         self._groups, self._refs = {}, {}
-
-
-class _Enough(Waiters):
-    """Becomes ready when `wanted` of `entries` are settled. Create it and call `leave` with the table's lock."""
-
-    def __init__(self, entries: Sequence[Entry | Stream], wanted: int) -> None:
-        super().__init__()
-        self._wanted = wanted
-        self._settled = 0
-        self._pending = []
-        for entry in entries:
-            if entry.state == PENDING:
-                entry.add_waiter(self._on_settled)
-                self._pending.append(entry)
-            else:
-                self._settled += 1
-
-    def _on_settled(self) -> None:
-        self._settled += 1
-        if self._settled == self._wanted:
-            self.wake()
-
-    @property
-    def ready(self) -> bool:
-        return self._settled >= self._wanted
-
-    def leave(self) -> None:
-        for entry in self._pending:
-            entry.remove_waiter(self._on_settled)
 
 
 class _UntilFailure(Waiters):

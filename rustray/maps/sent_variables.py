@@ -11,7 +11,6 @@ objects that workers read (`Keep`).
 from __future__ import annotations
 
 import ctypes
-import functools
 import operator
 import os
 import sys
@@ -27,6 +26,7 @@ from rustray.api import core
 from rustray.client.functions import load_stored
 from rustray.client.objects import ObjectRef
 from rustray.client.records import INLINE_LIMIT, VALUE, Packed, inline, packed_size
+from rustray.client.repeated_parts import same_bytes
 from rustray.client.session import Session
 from rustray.errors import RustRayError
 from rustray.serialization.classes import reduce_class, travels_by_value
@@ -253,14 +253,12 @@ def _equal(array: np.ndarray, other: np.ndarray) -> bool:
     """Return whether the memory of two arrays is equal."""
     if array.nbytes != other.nbytes or array.flags.c_contiguous != other.flags.c_contiguous:
         return False
-    return not _memcmp()(_address(array), _address(other), array.nbytes)
+    return same_bytes(_memory(array), _memory(other))
 
 
-@functools.cache
-def _memcmp() -> Callable[[int, int, int], int]:
-    function = ctypes.CDLL(None).memcmp
-    function.argtypes = ctypes.c_void_p, ctypes.c_void_p, ctypes.c_size_t
-    return function
+def _memory(array: np.ndarray) -> memoryview:
+    """Return the bytes of a contiguous array. NumPy exports no buffer of bytes for dates and objects."""
+    return memoryview((ctypes.c_ubyte * array.nbytes).from_address(_address(array))).cast("B")
 
 
 _arrays: SentArrays | None = None

@@ -154,6 +154,7 @@ class NodeAgent:
         on(client_node.CancelObject, lambda message, _client: send(owner_of(message.object), message))
         on(client_node.WorkerStarted, lambda _message, client: spawner.on_started(client))
         on(client_node.SetupFailed, lambda message, client: pool.on_setup_failed(client, message.reason))
+        on(client_node.Resting, pool.on_resting)
         on(client_node.StillBusy, lambda _message, client: pool.on_still_busy(client))
         on(client_node.Terminating, lambda _message, client: pool.on_terminating(client))
         on(client_node.TaskCounts, self.task_metrics.on_task_counts)
@@ -383,7 +384,7 @@ class NodeAgent:
         self.time_limits.tick()
         self.relays.tick()
         self.neighbours.tick()
-        self.pool.logs.limit([worker.log for worker in self.pool.workers.values()])
+        self.pool.logs.limit([worker.log for worker in self.pool.workers.values() if not worker.is_resting])
         now = self._loop.time()
         if now >= self._next_connect and not self.outage.lasts:  # otherwise the requests would pile up
             self._next_connect = now + CONNECT_S

@@ -64,6 +64,10 @@ class WorkerLeases:
     _retries: dict[int, asyncio.TimerHandle] = field(default_factory=dict, init=False)
     """Leases whose workers are to be suspended when they have unlocked their files."""
 
+    @property
+    def are_active(self) -> bool:
+        return not all(lease.worker.is_resting for lease in self.here.values())
+
     def on_grant(self, grant: node_head.Grant) -> None:
         number, key, client = grant.lease, grant.key, grant.client
         cls = self._classes.by_key.get(key)

@@ -34,6 +34,8 @@ log = logging.getLogger(__name__)
 DEFAULT_THRESHOLD = 0.95
 FASTEST_S, REPORT_S, STEADY_S, IDLE_S = 0.02, 0.1, 0.5, 2.0
 """Seconds between two measurements: if memory is almost full, while a task grows, while tasks run, and otherwise."""
+SCARCE = 0.9
+"""From this share of the allowed memory on, resting workers are measured too. One of their threads may be growing."""
 FILLS_PER_S = 2 << 30
 """Bytes that one process can fill in a second."""
 GROWING_S = 0.3
@@ -115,7 +117,7 @@ class MemoryGuard:
     def tick(self) -> None:
         """Measure if that is due. Called ten times a second, or once a second while the node is idle."""
         now = time.monotonic()
-        if now < self._measured_at + 0.9 * (self._pause if self._leases.here else IDLE_S):
+        if now < self._measured_at + 0.9 * (self._pause if self._leases.are_active else IDLE_S):
             return
         self._measure(now)
         free = self._threshold * self.limit - self.used
@@ -142,7 +144,10 @@ class MemoryGuard:
 
     def _measure(self, now: float) -> None:
         families = {}
+        is_scarce = self.used >= SCARCE * self._threshold * self.limit
         for worker in self._pool.workers.values():
+            if worker.is_resting and not is_scarce:
+                continue
             if children := descendants(worker.pid) if worker.pid and worker.used else []:
                 families[worker] = [worker.pid, *children]
             else:

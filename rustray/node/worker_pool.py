@@ -29,7 +29,7 @@ from rustray.system.children import signal_group
 from rustray.system.files import write_private
 from rustray.system.processes import private_memory
 from rustray.wire.clock_file import add_suspension, clock_path, read_deadline
-from rustray.wire.messages.client_node import RetireWorker, Terminate
+from rustray.wire.messages.client_node import Resting, RetireWorker, Terminate
 from rustray.wire.messages.node_head import JobInfo
 from rustray.wire.messages.node_zygote import Fork
 
@@ -259,6 +259,11 @@ class WorkerPool:
         worker = self._clients.connected[client].worker
         if worker is not None:
             self.kill(worker, "setup", f"could not be set up: {reason}")
+
+    def on_resting(self, message: Resting, client: ClientNumber) -> None:
+        worker = self._clients.connected[client].worker
+        if worker is not None:
+            worker.is_resting = message.is_resting
 
     def on_terminating(self, client: ClientNumber) -> None:
         self._deadlines[client] = time.monotonic() + EXIT_S

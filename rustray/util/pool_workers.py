@@ -21,10 +21,10 @@ from typing import Any
 
 from rustray import errors, serialization
 from rustray.api.actors import ActorHandle
-from rustray.api.core import cancel, cluster_resources, get, kill, put, remote
+from rustray.api.core import cancel, cluster_resources, get, kill, remote
 from rustray.api.functions import RemoteFunction
 from rustray.client.objects import ObjectRef
-from rustray.client.session import is_connected
+from rustray.client.session import auto_init, is_connected
 from rustray.integrations import call_settings
 from rustray.integrations.registry import integration
 from rustray.model.options import ActorOptions, TaskOptions
@@ -49,7 +49,8 @@ def _freeze(value: object, name: str, pickler: Any = ByValuePickler, may_store: 
     # Proxies of a Manager need the key that a child process would inherit.
     authkey = bytes(multiprocessing.current_process().authkey) if b"RebuildProxy" in pickled else None
     if may_store and len(pickled) + sum(map(len, buffers)) >= STORED_BYTES:
-        return put(partial(_load, pickled, list(map(pickle.PickleBuffer, buffers)), refs, authkey))
+        load = partial(_load, pickled, list(map(pickle.PickleBuffer, buffers)), refs, authkey)
+        return auto_init().tasks.arguments.put(load)
     return partial(_load, pickled, list(map(bytes, buffers)), refs, authkey)
 
 

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from rustray.actor import ActorExit
 from rustray.client.functions import group_of
 from rustray.client.records import Entry, Running
-from rustray.wire.messages.tasks import Call, Failure, Outcome, Stored, TaskAnswer
+from rustray.wire.messages.tasks import Call, Failure, Outcome, Pickled, Stored, TaskAnswer
 from rustray.worker.actor import ActorHost, ConcurrentCalls, Phase
 from rustray.worker.channel import Submitter, running
 from rustray.worker.executor import CONGESTED_PAUSE_S, Executor, Exit, Find, cancellation, check_generator
@@ -179,7 +179,7 @@ async def _attempt(
     executor: Executor, channel: Submitter, call: Call, task: Running, find: Find, lent: list[Entry]
 ) -> Outcome:
     # This is a separate function, so that arguments and result are released before `end` checks the refs in use.
-    if call.deps or isinstance(call.args, Stored):
+    if call.deps or isinstance(call.args, Stored) or isinstance(call.args, Pickled) and call.args.reads_store:
         # Reading arguments from the store may block, and the event loop must continue.
         reading = asyncio.get_running_loop().run_in_executor(None, executor.arguments, call, lent)
         args, kwargs = await _await_thread(reading)

@@ -25,6 +25,7 @@ from rustray.client.functions import LastCall
 from rustray.client.records import INLINE_LIMIT, NUMBERS, Entry, Running
 from rustray.client.session import Session
 from rustray.client.tasks import results_of
+from rustray.client.values import KEEP_SLOT_S
 from rustray.errors import (
     GetTimeoutError,
     OptionError,
@@ -60,8 +61,6 @@ from rustray.worker.time_limits import Clock, Clocks
 Find = Callable[[Call], Callable[..., object]]
 """Returns the function or method that a call runs."""
 
-KEEP_SLOT_S = 0.1
-"""Seconds for which a task keeps its slot while an existing argument is copied to its node."""
 CHECK_ARGUMENT_S = 0.5
 """Seconds until the first check of whether the argument was lost. The time doubles with each check."""
 CONGESTED_PAUSE_S = 0.001
@@ -246,14 +245,15 @@ class Executor:
         args = call.args
         if args is None:
             return (), {}
-        if isinstance(args, Plain):
+        if isinstance(args, Plain) and not call.deps:
             return args.values, {}
         objects, sharing = self.session.objects, self.session.sharing
         with sharing.lending(lent, call.renamed):
-            positional, kwargs = self._read(args)
-            if len(call.deps) > 1:
+            positional, kwargs = (args.values, {}) if isinstance(args, Plain) else self._read(args)
+            if len(call.deps) > 1 and (
+                stored := [dep.value.id for dep in call.deps if isinstance(dep.value, Stored)]
+            ):
                 # Request all large arguments in one message, so that the task waits for only one answer of the node.
-                stored = [dep.value.id for dep in call.deps if isinstance(dep.value, Stored)]
                 with objects.lock:
                     objects.want(list(map(sharing.entry_of, stored)))
             positional = list(positional)

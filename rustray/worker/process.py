@@ -62,6 +62,7 @@ from rustray.worker.interruption import Interruption
 from rustray.worker.metrics import RunMetrics
 from rustray.worker.output import TaskOutput
 from rustray.worker.process_state import ProcessState
+from rustray.worker.rest import Rest
 from rustray.worker.time_limits import Clocks
 
 LAST_SEND_S = 2.0
@@ -121,6 +122,9 @@ class Worker:
         self._clocks: Clocks = Clocks(self._interruption, self._open_clock_file)
         self._executor = Executor(
             session, self._interruption, self._output, self._metrics, clocks=self._clocks
+        )
+        self._rest = Rest(
+            session.reactor, session.send, lambda: bool(self._running_tasks()) or awaits_results(session)
         )
         session.on_tick.append(self._tick)
         session.on_end.append(lambda: os._exit(1))  # no process can receive the results
@@ -235,11 +239,13 @@ class Worker:
         is_task, function = self._actor is None, call.method or channel.function
         if self._durations.get(function, 1.0) > FLUSH_S:
             self._flush()  # this task may take long, and must not delay the results of earlier tasks
-        if not (channel.begin(call.number) if is_task else channel.page.begin(call.number)):
+        is_complete = not call.earlier or channel.complete(call)
+        if not (is_complete and (channel.begin(call.number) if is_task else channel.page.begin(call.number))):
             with self._inbox.lock:
                 self._interruption.current = self._interruption.cancelled = None
             channel.send(TasksReturned([call.number]))
-            self._inbox.return_tasks(channel)
+            if is_complete:  # the node has withdrawn the tasks
+                self._inbox.return_tasks(channel)
             return
         if is_task and channel.surroundings is not self._surroundings:
             self._switch_to(channel)
@@ -262,6 +268,7 @@ class Worker:
             # Send the result now. If this process died first, a task that may run only once would fail.
             channel.flush()
         if is_task:
+            channel.recent.append(answer)
             self._state.restore()
 
     def _exit_after(self, end: Exit, channel: Channel, task: Running) -> NoReturn:
@@ -369,6 +376,7 @@ class Worker:
         if self._interruption.current is not None or self._actor is not None:
             self._output.tick(now)
             self._flush()
+        self._rest.tick(now)
 
     def _collect_garbage(self) -> None:
         """Free old definitions. Classes, and functions with their global variables, are parts of reference cycles.
@@ -442,6 +450,7 @@ class Worker:
         """Let the main thread end this process after the running call. Can be called from any thread."""
         self._inbox.exit_code = code
         self._inbox.wake()
+        self._session.reactor.wake()
         if self._actor is not None:
             self._actor.stop_serving()
 

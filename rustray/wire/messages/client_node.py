@@ -292,6 +292,12 @@ class LeaseIdle(ClientToNode):
     has_backlog: bool
 
 
+class Resting(ClientToNode):
+    """The worker has been idle for a while, so the node need not watch it. Or it is active again."""
+
+    is_resting: bool
+
+
 class RetireWorker(NodeToClient):
     """The worker exits, unless it has something left to do."""
 

@@ -23,6 +23,8 @@ class Pickled(_Part):
     buffers: tuple[bytes, ...] = ()
     contains: tuple[bytes, ...] = ()
     """In a result, the ids of the references in the value. The worker has counted a hold on each for the submitter."""
+    reads_store: bool = False
+    """In arguments, whether unpickling may wait for the object store: see `client.repeated_parts`."""
 
 
 class Stored(_Part):
@@ -109,6 +111,12 @@ class Call(_Part):
     """The new ids of references inside the arguments, if their objects were freed and computed again."""
     timeout: float = 0.0
     """The limit of its running time in seconds, or 0."""
+    earlier: dict[int | str, Count] | None = None
+    """Arguments that are results of earlier tasks of this lease: their numbers, by position or keyword."""
+
+
+KEPT_ANSWERS = 128
+"""Number of its last answers that a worker keeps for `Call.earlier`."""
 
 
 # -- an answer ---------------------------------------------------------------------------------------------

@@ -222,7 +222,9 @@ class TestLimit:
     @pytest.mark.parametrize(
         "batch",
         [
-            lambda: np.ones(BIG, np.uint8),
+            lambda: np.random.default_rng().integers(
+                256, size=BIG, dtype=np.uint8
+            ),  # equal ones are stored once
             lambda: rustray.put(np.ones(BIG, np.uint8)),
             lambda: rustray.put([rustray.put(np.ones(BIG, np.uint8))]),
             lambda: bytes(90_000),
