@@ -248,7 +248,9 @@ def create_actor(
 ) -> ActorHandle:
     """Create an actor from its pickled class: see `ActorClass.remote`. Errors name the parameters of `signature`."""
     actor = ids.make_object_id(session.client, session.link.next_number(), 0)
-    env, env_key = class_environment(session, options.runtime_env)
+    env, env_key = class_environment(session, options.runtime_env, is_internal=ids.is_internal_code(cls.name))
+    if session.project.before_submit is not None and not ids.is_internal_code(cls.name):
+        session.project.before_submit()
     handle = describe_handle(cls, options)
     spec: ActorSpec = {
         "name": cls.name,
@@ -264,6 +266,7 @@ def create_actor(
         "runtime_env": env,
         "env_key": env_key,
         "surroundings": changed_surroundings(session),
+        "project": session.project.packed,
         "code": code.pickle,
         "handle": handle,
         **placement_fields(session, options),  # type: ignore[typeddict-item]

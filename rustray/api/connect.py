@@ -332,7 +332,13 @@ def _connect(
     session.info["runtime_env"] = hello["environment"]["runtime_env"]
     session.info["socket"] = path
     session.surroundings, session.has_own_server = surroundings, _server is not None
+    session.info["given_env"] = runtime_env, []
     _attach(session, log_to_driver)
+    if _server is None or isinstance(_server, processes.StartedProcess) and _server.settings.role == "node":
+        from rustray.project.program import ProgramFiles  # an embedded server has no other machines
+
+        output.on_written = session.project.on_written
+        ProgramFiles(session)
     return session
 
 

@@ -180,9 +180,13 @@ def get(
         entry = refs._entry
         if refs._table is not session.objects:
             raise SessionError.shut_down("get()")
-        if entry.state == VALUE:
+        if entry.state == VALUE and not session.project.is_receiving:
             return session.reader.value_of(entry)
-        if entry.state == BLOCK and (parts := session.reader.block_parts(entry)) is not None:
+        if (
+            entry.state == BLOCK
+            and not session.project.is_receiving
+            and (parts := session.reader.block_parts(entry)) is not None
+        ):
             session.objects.settle_drops()
             return session.reader.read(*parts)
         return _values(session, (refs,), timeout)[0]
@@ -204,10 +208,14 @@ def _values(session: Session, refs: Sequence[ObjectRef], timeout: float | None) 
     if timeout is not None and timeout < 0:
         timeout = None
     try:
-        return session.reader.get(refs, timeout)
+        values = session.reader.get(refs, timeout)
     except RustRayError as error:
+        session.project.wait(timeout)
         # The text of the error contains the traceback of the task. The frames of RustRay itself would only hide it.
         raise error.with_traceback(None) from error.__cause__
+    if session.project.is_receiving:
+        session.project.wait(timeout)
+    return values
 
 
 def _check_refs(refs: Sequence[object], session: Session, call: str) -> None:
@@ -340,7 +348,9 @@ def wait(
         return [], []
     if num_returns > len(refs):
         raise ValueError(f"num_returns={num_returns} is not allowed in wait() for {len(refs)} refs.")
-    return session.reader.wait(refs, num_returns, timeout, lambda new: _check_waitable(new, session))
+    lists = session.reader.wait(refs, num_returns, timeout, lambda new: _check_waitable(new, session))
+    session.project.wait(timeout)
+    return lists
 
 
 def _check_waitable(refs: Sequence[object], session: Session) -> None:

@@ -14,7 +14,7 @@ from rustray import runtime_env as runtime_envs
 from rustray import serialization
 from rustray.client import session as this_process
 from rustray.client import surroundings
-from rustray.client.functions import Code, LimitedCalls, ModuleEdits, TimedCalls, signature_of
+from rustray.client.functions import Code, LimitedCalls, TimedCalls, signature_of
 from rustray.client.objects import ObjectRef
 from rustray.client.records import ConcurrencyLimit, Target, num_returns_of, returns_of
 from rustray.client.session import Session
@@ -223,7 +223,7 @@ def scheduling_class(
     name: str,
     options: TaskOptions,
     content: bytes | None = None,
-    changes: ModuleEdits | None = None,
+    environment: ClassEnvironment | None = None,
     place: Changes | None = None,
     is_batch: bool = False,
     limit: int | None = None,
@@ -231,7 +231,7 @@ def scheduling_class(
     """Return the scheduling class of a function's tasks, for `Tasks.submit`.
 
     `content` is the key under which the function's run times are kept: see `code_hash`. By default it is the hash of
-    the pickle. `changes` are the edited modules of the program, and `place` is its changed working directory and
+    the pickle. `environment` is a result of `class_environment`, and `place` has the changed working directory and
     variables. By default, both come from this process. `is_batch` is described at `Code`. `limit` is the number of
     tasks with this `content` that may run at once in the whole job.
     """
@@ -240,7 +240,7 @@ def scheduling_class(
     if code.refs:
         session.sharing.share(code.refs)
     resources = options.resource_request()
-    env, env_key = class_environment(session, options.runtime_env, changes)
+    env, env_key = environment or class_environment(session, options.runtime_env)
     places = placement_fields(session, options)
     place = place or changed_surroundings(session)
     folder = surroundings.folder_number()  # a worker enters the folder only at the start of a lease
@@ -315,23 +315,32 @@ def changed_surroundings(session: Session) -> Changes:
     return changes._replace(settings=settings) if settings else changes
 
 
-def class_environment(
-    session: Session, env: Mapping[str, object] | None, changes: ModuleEdits | None = None
-) -> tuple[runtime_envs.PreparedEnv | None, bytes]:
-    """Return the prepared runtime environment of a task or actor and its key.
+ClassEnvironment = tuple[runtime_envs.PreparedEnv | None, bytes]
+"""A prepared runtime environment and its key. (None, b"") is the environment of the job."""
 
-    (None, b"") is the environment of the job. Tasks and actors that a worker submits inherit the worker's environment.
+
+def class_environment(
+    session: Session, env: Mapping[str, object] | None, is_detached: bool = False, is_internal: bool = False
+) -> ClassEnvironment:
+    """Return the environment of a task or actor. Those that a worker submits inherit the worker's environment.
+
+    `is_detached`: the work continues without this program. `is_internal`: it needs none of the program's files.
     """
-    folders, edited = changes or session.code.module_changes()
-    if not (env or folders or edited):
-        key = session.info.get("env_key", b"")
-        return (session.info["runtime_env"], key) if key else (None, b"")
-    prepared = runtime_envs.prepare(runtime_envs.RuntimeEnv(env), session.info["folder"])
-    inherited: runtime_envs.PreparedEnv | None = session.info.get("runtime_env")
-    merged = runtime_envs.merge(inherited or {}, prepared)
-    merged = merged or {"env_vars": {}, "cwd": "", "sys_path": []}
-    merged = {**merged, "sys_path": [*merged["sys_path"], *folders]}
-    return merged, runtime_envs.key(merged, edited)
+    info, (folders, edited) = session.info, ([], []) if is_internal else session.code.module_changes()
+    given, copied_after = info.get("given_env", (None, []))
+    if given and edited and edited != copied_after:  # the job's copies have the old code
+        info["runtime_env"], info["given_env"] = runtime_envs.prepare(given, info["folder"]), (given, edited)
+    key = info.get("env_key", b"")
+    merged: runtime_envs.PreparedEnv | None = info["runtime_env"] if key else None
+    if env or folders or edited:
+        prepared = runtime_envs.prepare(runtime_envs.RuntimeEnv(env), info["folder"])
+        merged = runtime_envs.merge(info.get("runtime_env") or {}, prepared)
+        merged = merged or {"env_vars": {}, "cwd": "", "sys_path": []}
+        merged = {**merged, "sys_path": [*merged["sys_path"], *folders]}
+        key = runtime_envs.key(merged, edited)
+    if session.project.program is not None and not is_internal:
+        session.project.program.prepare(merged, is_detached)
+    return merged, key
 
 
 def code_hash(function: Callable[..., object]) -> bytes | None:

@@ -114,8 +114,13 @@ def _add_surroundings(hasher: PartHasher, options: TaskOptions) -> None:
                 raise Uncacheable(f"{path} has changed since init() sent it to the cluster")
     job = session and session.info.get("runtime_env") or {}
     # The name of a copied folder is a hash of its content. Its parent is new in each session.
-    copies = [path.rpartition("/runtime_envs/")[2] for path in (job.get("cwd", ""), *job.get("sys_path", ()))]
+    copies = [
+        path.rpartition("/runtime_envs/")[2]
+        for path in (job.get("cwd", ""), *job.get("sys_path", ()), *job.get("package_copies", {}).values())
+    ]
     hasher.add_plain("the runtime_env of init()", (job.get("env_vars"), job.get("packages"), copies))
+    if session and session.project.program and (files := session.project.program.fingerprint()):
+        hasher.add_plain("a file on another machine", files)
     for name, value in session.surroundings.changes().variables if session and session.surroundings else ():
         hasher.add_plain(f"the environment variable {name}\nchanged", value)
 

@@ -200,10 +200,10 @@ class ActorChannel:
             batch.append(task.call())
             size += task.weight
             if size >= MAX_FRAME_BYTES:
-                connection.send([RunTasks(batch)])
+                connection.send([RunTasks(batch, self._actors.tasks.project.packed)])
                 batch, size = [], 0
         if batch:
-            connection.send([RunTasks(batch)])
+            connection.send([RunTasks(batch, self._actors.tasks.project.packed)])
 
     def _fail_queue(self) -> None:
         """Fail the calls that must not wait for the restarted actor. The caller has the lock."""

@@ -183,7 +183,7 @@ class ModuleChanges:
             attributes = getattr(module, "__dict__", {})
             spec = attributes.get("__spec__")  # `importlib.reload` replaces it
             path = getattr(spec, "origin", None)
-            if not path or _is_installed(name, path) or not os.path.exists(path):
+            if not path or is_installed(name, path) or not os.path.exists(path):
                 continue
             current = spec, code_of(name, attributes)
             if name != "__main__" and name not in cloudpickle.list_registry_pickle_by_value():
@@ -203,7 +203,7 @@ class ModuleChanges:
         """
         if "" not in sys.path:
             return False
-        root, searched = _root_of(name, file), self._later_folders
+        root, searched = root_of(name, file), self._later_folders
         if root == folder != self._first_folder and root not in searched:
             searched.append(root)
         if root != self._first_folder and root not in searched:
@@ -219,7 +219,7 @@ def _import_state() -> tuple[int, str]:
     return len(sys.modules), working_directory()
 
 
-def _root_of(name: str, file: str) -> str:
+def root_of(name: str, file: str) -> str:
     """Return the folder in which `import` has found a module, or its outermost package."""
     levels = name.count(".") + 1 + os.path.basename(file).startswith("__init__.")
     return file.rsplit(os.sep, levels)[0]
@@ -243,9 +243,9 @@ _INSTALLED = (sys.prefix, sys.base_prefix, os.path.dirname(os.__file__), _PACKAG
 """The folders of modules that a program does not edit."""
 
 
-def _is_installed(name: str, file: str) -> bool:
+def is_installed(name: str, file: str) -> bool:
     """Return whether pip or Python has installed this module."""
-    return file.startswith(_INSTALLED) or _has_packages(_root_of(name, file))
+    return file.startswith(_INSTALLED) or _has_packages(root_of(name, file))
 
 
 @functools.cache

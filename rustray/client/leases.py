@@ -20,6 +20,7 @@ from rustray.client import losses
 from rustray.client.class_cache import ClassCache, report_run_times
 from rustray.client.functions import Code
 from rustray.client.node_link import NodeLink
+from rustray.client.project import ProjectLink
 from rustray.client.reactor import NEVER, Reactor
 from rustray.client.records import (
     BLOCKED,
@@ -89,6 +90,7 @@ class ClientLease:
     page: LeasePage  # shows which task the worker started last, also after the worker's death
     next_number: int  # tasks with a smaller number are older than the lease
     to_node: Callable[..., None]
+    project: ProjectLink
     node: NodeNumber = field(init=False)
     has_function: bool = False  # whether this client has sent the code of the function on this lease
     state: LeaseState = OPEN
@@ -118,13 +120,13 @@ class ClientLease:
         if not batch:
             return
         if self.has_function:
-            self.connection.send([RunTasks(batch)])
+            self.connection.send([RunTasks(batch, self.project.packed)])
         else:
             self.has_function, code = True, target.code
             function = UseFunction(
                 code.key, code.pickle, code.name, target.key, pickle.dumps(code.surroundings)
             )
-            self.connection.send([function, RunTasks(batch)])
+            self.connection.send([function, RunTasks(batch, self.project.packed)])
 
     def run_s(self, task: Task) -> float | None:
         if self.page.started != task.number:
@@ -255,7 +257,9 @@ class LeaseManager:
             return
         connection = Connection(socket.socket(fileno=socket_fd), ToSubmitter)
         page = LeasePage.received(page_fd)
-        lease = ClientLease(number, target, worker, connection, page, self._link.next_number(), self.send)
+        lease = ClientLease(
+            number, target, worker, connection, page, self._link.next_number(), self.send, self.tasks.project
+        )
         with self.lock:
             self._leases[number] = lease
             target.leases.append(lease)

@@ -16,6 +16,7 @@ from rustray.client.records import Running
 from rustray.errors import OutcomeUnknownError, RustRayError, SessionError, error_packing
 from rustray.model.ids import NO_CLIENT
 from rustray.model.waiters import Waiters
+from rustray.runtime_env import RuntimeEnv
 from rustray.wire.codec import from_plain
 from rustray.wire.messages import client_node
 from rustray.wire.messages.queries import DriverQuery, HeadQuery, Query, StoreStats
@@ -32,6 +33,7 @@ class ClientInfo(SessionInfo, total=False):
 
     socket: str
     notebook: str | None
+    given_env: tuple[RuntimeEnv | None, list[tuple[str, int]]]  # of `init`, and the edits in its copies
     engine_env: tuple[Mapping[str, Any], float]
 
 

@@ -31,7 +31,7 @@ from rustray.client.values import Reader, Writer
 from rustray.errors import RustRayError, SessionError, error_packing
 from rustray.model.ids import ClientNumber
 from rustray.wire.messages import Dispatcher
-from rustray.wire.messages.queries import MainValue
+from rustray.wire.messages.queries import MainValue, SendProject
 
 
 class _NoOutput:
@@ -67,6 +67,7 @@ class Session:
         self.questions = Dispatcher[[Callable[[object], None]]]()
         """Functions that answer other processes of the job (`Requests.ask_driver`). Each call has its own thread."""
         self.questions.on(MainValue, lambda query, answer: answer(self._pack_main_value(query.name)))
+        self.questions.on(SendProject, lambda _query, answer: answer(None))
 
         link = self.link = NodeLink(backend.send)
         self.send = backend.send
@@ -94,6 +95,7 @@ class Session:
             backend.prepare_stream,
             backend.awaits_arguments,
         )
+        self.project = tasks.project
         self.actors = Actors(
             link.send, objects, sharing, tasks, reactor, self.output.take, hooks, backend.actor
         )

@@ -31,6 +31,8 @@ class Surroundings:
         _count_calls()
         self.folder = working_directory()
         self.variables = dict(os.environ)
+        self.copy = ""
+        """In a worker on another machine, the folder that it puts in front of the program's paths."""
         self._last = revision, UNCHANGED
 
     def changes(self) -> Changes:
@@ -48,7 +50,7 @@ class Surroundings:
         )
         if folder == self.folder:
             return Changes(variables=variables)
-        return Changes(folder, self.folder, "" in sys.path, variables)
+        return Changes(folder.removeprefix(self.copy), self.folder, "" in sys.path, variables)
 
 
 DELETED = "/(a deleted folder)"

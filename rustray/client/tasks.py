@@ -18,6 +18,7 @@ from rustray.client.lineage import CannotRepeat, Lineage, Recipe
 from rustray.client.losses import cancelled
 from rustray.client.node_link import NodeLink, Requests, UserWaits
 from rustray.client.objects import ObjectRef, ObjectTable, published
+from rustray.client.project import ProjectLink
 from rustray.client.records import (
     BLOCK,
     CANCELLED,
@@ -88,6 +89,7 @@ class Tasks:
     ) -> None:
         self._link = link
         self._requests = requests
+        self.project = ProjectLink()
         self.lineage = Lineage(link, objects, sharing)
         self._objects = objects
         self._sharing = sharing
@@ -135,6 +137,8 @@ class Tasks:
         objects = self._objects
         if len(objects.dropped) > _SETTLE_DROPS_EVERY:
             objects.settle_drops()
+        if self.project.before_submit is not None and not target.is_internal:
+            self.project.before_submit()
         number = self._link.next_number()
         if not number % VISIT_EVERY:
             self._visit()

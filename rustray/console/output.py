@@ -13,9 +13,10 @@ import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, NamedTuple
 
+from rustray.client.project import WRITTEN
 from rustray.client.records import Sink, Task
 from rustray.console import bars
 from rustray.console.transcript import STREAMS, UNENDED, OutputSource, Shown, Transcript, counted
@@ -34,12 +35,15 @@ class Output:
     def __init__(self, sink: Sink | None = None, has_logs: bool = False) -> None:
         self.sink = sink
         self.internal_sink: Sink | None = None
+        self.on_written: Callable[[str], bool] = lambda _text: True
         self.logs = TaskLogs()
         self.bars = bars.OpenBars()
         self._has_logs = has_logs
 
     def take(self, task: Task | None, kind: str, text: str, pid: int, name: str | None = None) -> None:
         """Receive output. `name` is the function's name if the task is not known, and "" for lines of RustRay."""
+        if kind == WRITTEN and self.on_written(text):
+            return
         if task is not None and self._has_logs:
             self.logs.add(task.number, kind, text, pid)
         if task is not None and (bar := bars.read_bar(kind, text)) is not None:
@@ -202,7 +206,7 @@ class TaskLog:
     """
 
     def __init__(self, entries: list[LogEntry], dropped: tuple[int, int] = (0, 0)) -> None:
-        self.entries = entries
+        self.entries = [entry for entry in entries if entry.kind != WRITTEN]
         self.dropped = dropped
 
     def __str__(self) -> str:

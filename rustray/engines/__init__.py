@@ -7,16 +7,14 @@ RustRay node: `engines.backend` passes tasks, actors and large values to an `Eng
 from __future__ import annotations
 
 import os
-import platform
 import struct
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
-from importlib import metadata, util
+from importlib import util
 from typing import Protocol
 
 from rustray.engines.records import EngineJob, EngineNode, Events, Native, Request
-from rustray.errors import RustRayError, UnsupportedError, VersionMismatchError
-from rustray.text.table import Column, Table
+from rustray.errors import RustRayError, UnsupportedError
 from rustray.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
 
 
@@ -104,7 +102,7 @@ class Engine(Protocol):
         """Return the nodes. Blocks."""
 
     def versions(self) -> dict[str, str]:
-        """Return the result of `installed` in a worker. Blocks."""
+        """Return the result of `runtime_env.versions.installed` in a worker. Blocks."""
 
     def close(self) -> None: ...
 
@@ -125,46 +123,6 @@ def check_scheduling(engine: Engine, spec: ClassSpec) -> None:
         raise unsupported(engine, "The choice of a node with scheduling_strategy or label_selector")
     if constraint and "spread" not in engine.can:
         raise unsupported(engine, 'The option scheduling_strategy="SPREAD"')
-
-
-# Versions: `open_session` compares this process with the workers.
-
-PYTHON = "Python"
-PACKAGES = (
-    *("jax", "matplotlib", "numpy", "pandas", "pillow", "polars", "pyarrow", "scikit-learn"),
-    *("scipy", "tensorflow", "torch", "xarray"),
-)
-"""Packages whose objects often are arguments or results of tasks."""
-
-
-def installed(packages: Iterable[str] = PACKAGES) -> dict[str, str]:
-    """Return the version of Python and of each package in this process. Missing packages are left out."""
-    found = {PYTHON: platform.python_version()}
-    for package in packages:
-        try:
-            found[package] = metadata.version(package)
-        except metadata.PackageNotFoundError:
-            pass
-    return found
-
-
-def differences(here: Mapping[str, str], there: Mapping[str, str], cluster: str) -> Table:
-    """Return the packages of this process that are missing on `cluster` or have another version there.
-
-    Raises VersionMismatchError if the minor version of Python differs.
-    """
-    if here[PYTHON].split(".")[:2] != there[PYTHON].split(".")[:2]:
-        raise VersionMismatchError(
-            f"The workers of {cluster} have Python {there[PYTHON]}, and this program has Python {here[PYTHON]}. Use "
-            "the same minor version for both, because functions are sent as byte code."
-        )
-    rows = [
-        {"package": package, "here": version, "there": there.get(package, "missing")}
-        for package, version in here.items()
-        if version != there.get(package)
-    ]
-    columns = {"package": Column("package"), "here": Column("here"), "there": Column(f"on {cluster}")}
-    return Table(rows, columns)
 
 
 # The workers need no installation of RustRay, because the engines send it to them.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import importlib
-import json
 import random
 import tempfile
 import time
@@ -14,9 +13,10 @@ from typing import Any
 from rustray.client.records import OutputReceiver
 from rustray.client.session import Session
 from rustray.console import cells
-from rustray.engines import Engine, differences, installed, unsupported
+from rustray.engines import Engine, unsupported
 from rustray.engines.backend import EngineBackend
 from rustray.errors import VersionMismatchError
+from rustray.runtime_env.versions import as_display, differences, used
 from rustray.wire.builds import changed_files
 
 ENGINES = {"ray": "rustray.engines.ray_engine", "dask": "rustray.engines.dask_engine"}
@@ -54,14 +54,12 @@ def open_session(address: str, options: Mapping[str, Any], output: OutputReceive
     try:
         if options["scheduling"]:
             raise unsupported(engine, f"init() with {' and '.join(options['scheduling'])}")
-        different = differences(installed(), engine.versions(), engine.name)
+        different = differences(used(), engine.versions(), engine.name)
     except BaseException:
         engine.close()
         raise
     if different:
-        text = f"These packages have other versions on {engine.name}, so tasks may behave differently:"
-        data = {"text/plain": f"{text}\n{different!r}", "text/html": f"{text}{different._repr_html_()}"}
-        cells.writer()("display_data", json.dumps({"data": data, "metadata": {}}))
+        cells.writer()("display_data", as_display(different, engine.name))
     session = Session(EngineBackend(engine, info), output)
     session.start(0.0)
     return session

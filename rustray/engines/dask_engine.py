@@ -30,17 +30,11 @@ from distributed import threadpoolexecutor
 from distributed.worker_state_machine import SecedeEvent
 
 from rustray import errors
-from rustray.engines import (
-    PACKAGES,
-    PYTHON,
-    differences,
-    installed,
-    package_files,
-    unsupported,
-)
+from rustray.engines import package_files, unsupported
 from rustray.engines.channel import EngineChannel
 from rustray.engines.records import EngineJob, EngineNode, Events, Native, Request
 from rustray.engines.worker import HostedActor, run_task, with_stored_values, worker_of_process
+from rustray.runtime_env.versions import PYTHON, differences, installed
 from rustray.wire.builds import BUILD, FOLDER
 from rustray.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
 
@@ -70,7 +64,9 @@ def connect(address: str, options: Mapping[str, Any]) -> DaskEngine:
                 client = distributed.Client(f"tcp://{place}", timeout=CONNECT_S)
             started.callback(client.close)
             # Workers with another version of Python cannot read our code, so this must be the first check.
-            differences(installed(), _versions(client), DaskEngine.name)
+            for report in client.get_versions()["workers"].values():
+                version = ".".join(report["packages"]["python"].split(".")[:3])
+                differences(installed(), {PYTHON: version}, DaskEngine.name)
             _send_package(client)
         except (OSError, TimeoutError) as error:
             raise errors.ClusterStartError(f"Cannot connect to Dask at {address!r}: {error}") from error
@@ -417,22 +413,13 @@ class DaskEngine:
         return rows
 
     def versions(self) -> dict[str, str]:
-        return _versions(self._client)
+        return next(iter(self._client.run(installed).values()), installed())  # no worker may have joined yet
 
     def close(self) -> None:
         for name in self._registered:
             with contextlib.suppress(Exception):  # the scheduler has ended
                 self._client.unpublish_dataset(name)
         self._disconnect()
-
-
-def _versions(client: distributed.Client) -> dict[str, str]:
-    reports = client.get_versions(packages=list(PACKAGES))["workers"]
-    if not reports:
-        return installed()  # no worker has joined yet
-    packages = next(iter(reports.values()))["packages"]
-    version = ".".join(packages["python"].split(".")[:3])
-    return {PYTHON: version} | {name: packages[name] for name in PACKAGES if packages.get(name)}
 
 
 def _registered(name: str, namespace: str) -> str:

@@ -24,9 +24,10 @@ from ray import exceptions as ray_errors
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rustray import errors
-from rustray.engines import installed, package_files, unsupported
+from rustray.engines import package_files, unsupported
 from rustray.engines.records import EngineJob, EngineNode, Events, Native, Request
 from rustray.engines.worker import HostedActor, run_task, with_separate_values
+from rustray.runtime_env.versions import installed
 from rustray.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
 from rustray.worker.executor import Exit
 

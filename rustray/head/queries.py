@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, field
+from typing import cast
 
 from msgspec.structs import astuple
 
@@ -74,6 +75,7 @@ class Queries(Part):
             queries.GetResources,
             lambda _, answer: answer(queries.ClusterResources(status.total(), status.available())),
         )
+        on(queries.ListMachines, lambda query, answer: answer(self.machines(set(query.known))))
         on(queries.ListNodes, lambda query, answer: answer(self.nodes(query.gateways)))
         on(queries.ListGoneNodes, lambda _, answer: answer(self.gone_nodes()))
         on(queries.ListHeads, lambda _, answer: answer(self.heads()))
@@ -143,7 +145,17 @@ class Queries(Part):
                 if node.is_gateway:
                     row["gateway"], row["away"] = True, node.name in self._nodes.away
                 rows.append({**info, **row} if info else row)
+                cast("dict[str, object]", rows[-1]).pop(
+                    "versions", None
+                )  # they are long, and only for `machines`
         return rows
+
+    def machines(self, known: set[int]) -> list[queries.Machine]:
+        return [
+            queries.Machine(number, info["hostname"], info["gateway"], info["view"], info["versions"])
+            for number, link in self._nodes.by_number.items()
+            if number not in known and "view" in (info := link.info)
+        ]
 
     def gone_nodes(self) -> list[GoneNodeRow]:
         """Return a row for each node that was removed recently, except gateways, in the order of removal.

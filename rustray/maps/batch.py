@@ -225,6 +225,7 @@ class _Run:
         clock = self._task.clock
         if clock is not None and clock.error is error:
             return pack_system_error(clock.error)
+        current().project.explain(error)
         return pack_error(error, self._name, pid=os.getpid())
 
     def _tick(self) -> None:

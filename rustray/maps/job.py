@@ -75,7 +75,7 @@ class MapJob:
             self.layout.name,
             options,
             request.content,
-            request.changes,
+            request.environment,
             request.surroundings,
             is_batch=True,
         )

@@ -14,9 +14,9 @@ from rustray.client.objects import ObjectRef
 from rustray.client.records import INLINE_LIMIT, NUMBERS
 
 if TYPE_CHECKING:
+    from rustray.api.functions import ClassEnvironment
     from rustray.cache.results import FunctionCache, Key
     from rustray.client.cancellation import Stopped
-    from rustray.client.functions import ModuleEdits
     from rustray.client.surroundings import Changes
     from rustray.model.options import TaskOptions
 
@@ -111,7 +111,7 @@ class MapRequest:
     Attributes
     ----------
     code: the pickled `batch.BatchRunner`.
-    content: the key of its run times. changes, surroundings: see `api.functions.scheduling_class`.
+    content: the key of its run times. environment, surroundings: see `api.functions.scheduling_class`.
     cache, host: where results are saved, and the name of the machine with this cache.
     """
 
@@ -120,7 +120,7 @@ class MapRequest:
     code: serialization.Packed
     options: TaskOptions
     content: bytes | None
-    changes: ModuleEdits
+    environment: ClassEnvironment
     surroundings: Changes
     cache: FunctionCache | None
     host: str

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from rustray.api.functions import changed_surroundings
+from rustray.api.functions import changed_surroundings, class_environment
 from rustray.cache import Uncacheable
 from rustray.cache.fingerprints import Fingerprint
 from rustray.cache.paths import FINE_TICK_S, Paths
@@ -21,7 +21,7 @@ from rustray.cache.values import FileTimes
 from rustray.client.cancellation import Stopped
 from rustray.client.functions import LimitedCalls
 from rustray.client.records import Task
-from rustray.client.session import Session
+from rustray.client.session import Session, current_or_none
 from rustray.console.output import output_of
 from rustray.errors import DurableStoreError, RustRayError
 from rustray.integrations import Settings
@@ -128,6 +128,8 @@ class Follower:
 
     def receive(self, timeout: float) -> None:
         report = self._owner.report(len(self.state.order), timeout)
+        if (session := current_or_none()) is not None:
+            session.project.wait()
         self._take(report)
         self.state.report = dataclasses.replace(report, pieces=())
         if report.status is Status.RUNNING:
@@ -192,7 +194,8 @@ class MapRun(Follower):
         self._earlier, self._input_keys = reuse.recall(self._identity) if resume else {}, reuse.InputKeys()
         if resume and not self._earlier:
             state.notes[NO_RUN_OF_VARIANT if work.variant else NO_RUN] = None
-        changes = session.code.module_changes()  # before the variables are pickled
+        # Before the variables are pickled, because this finds the modules that workers cannot import.
+        environment = class_environment(session, options.runtime_env, start_owner is not own_job)
         self._fingerprint = self._open_cache(work, options, seed) if options.cache else None
         self._splitter = Splitter(is_open=inputs.total is None and not block)
         with self._splitter.active():
@@ -205,7 +208,7 @@ class MapRun(Follower):
         )
         cache, place = self._fingerprint.cache if self._fingerprint else None, changed_surroundings(session)
         request = MapRequest(
-            id, layout, code, options, work.content, changes, place, cache, os.uname().nodename
+            id, layout, code, options, work.content, environment, place, cache, os.uname().nodename
         )
         is_card = kernel_shell() is not None and not session.is_worker
         card = MapCard(state, id) if is_card else MapBar(state, session, block)

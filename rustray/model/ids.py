@@ -148,13 +148,15 @@ class WorkerID(UniqueID): ...
 CELL_SERVER_CLASS = "CellServer"
 CELL_SERVER_PREFIX = "rustray-cells-"
 """The names of cell servers start with this."""
+KEEPER_PREFIX = "rustray-files-"
+"""The names of the keepers of projects start with this. It is also their namespace."""
 
 
 def is_internal_code(name: str) -> bool:
     """Whether an actor class, a function or a method ("Class.method") belongs to RustRay."""
-    return name.partition(".")[0] == CELL_SERVER_CLASS
+    return name.partition(".")[0] in (CELL_SERVER_CLASS, "ProjectKeeper")
 
 
 def is_internal_name(name: str) -> bool:
     """Whether the name of an actor belongs to RustRay."""
-    return name.startswith(CELL_SERVER_PREFIX)
+    return name.startswith((CELL_SERVER_PREFIX, KEEPER_PREFIX))

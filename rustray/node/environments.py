@@ -3,7 +3,7 @@
 On the program's machine, workers start like the program. Its variables may contain secrets, so they never enter the
 network: the program's node writes them to a private file, and other nodes of this machine read the file.
 
-On another machine, workers start like their node.
+On another machine, workers start like their node. `project.worker` later adds the program's folders.
 """
 
 from __future__ import annotations
@@ -40,8 +40,7 @@ def local_environment(environment: Environment, variables: dict[str, str] | None
     if environment.get("view", file_system_view()) != file_system_view():
         own = {name: value for name, value in os.environ.items() if name != TOKEN_VARIABLE}
         env = own | environment["env"]
-        path = [*sys.path, *environment["sys_path"]]
-        return {**environment, "env": env, "sys_path": path, "is_elsewhere": True}
+        return {**environment, "env": env, "sys_path": list(sys.path), "cwd": "/", "is_elsewhere": True}
     if variables is None and "variables_file" in environment:
         try:
             with open(environment["variables_file"]) as file:

@@ -33,6 +33,8 @@ from rustray.node.agent import NodeAgent
 from rustray.node.neighbours import Neighbours
 from rustray.node.object_store import store_capacity
 from rustray.node.spawner import Spawner
+from rustray.runtime_env.versions import installed
+from rustray.system.processes import file_system_view
 from rustray.text import short_duration
 from rustray.wire.builds import VERSIONS, with_remedy
 from rustray.wire.messages import Message
@@ -151,6 +153,8 @@ class NodeProcess(Daemon[NodeSettings]):
             "hostname": socket.gethostname(),
             "pid": os.getpid(),
             "gateway": self._gateway,
+            "view": file_system_view(),
+            "versions": {} if self._gateway else installed(),
             "is_forwarded": self._address != self._own_address,
         }
         report = NodeReport()

@@ -238,7 +238,10 @@ def _become_worker(fd: int, fork: node_zygote.Fork, zygote: int) -> NoReturn:
                 node.send([ActorLog(fork.driver, "stderr", line, os.getpid(), "runtime_env")])
 
             try:
-                runtime_env.apply(place["runtime_env"], os.path.normpath(folder), report)
+                env = place["runtime_env"]
+                if "is_elsewhere" in place:  # the worker applies the rest when the files have arrived
+                    env = {"env_vars": variables, "cwd": "", "sys_path": []}
+                runtime_env.apply(env, os.path.normpath(folder), report)
             except RustRayError as error:
                 node.send([SetupFailed(str(error))])
                 raise

@@ -83,6 +83,9 @@ def attach() -> Attached:
             ]
         except RustRayError as error:
             print(f"rustray: the cells of an earlier kernel are not available: {error}")
+    if (program := notebook_session().project.program) is not None:
+        program.receive_earlier()
+        program.wait(None)
     found.sort(key=lambda item: item[1].started)
     names = labels([state.name for _client, state in found])
     attached = {name: _attached(*item, name) for name, item in zip(names, found, strict=True)}

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, cast
 from IPython.core.magic import Magics, cell_magic, magics_class, output_can_be_silenced
 
 from rustray.api import core
-from rustray.api.functions import changed_surroundings
+from rustray.api.functions import changed_surroundings, class_environment
 from rustray.client.session import Session
 from rustray.errors import ActorAlreadyExistsError, ActorDiedError, OptionError, SerializationError, TaskError
 from rustray.integrations.cell_settings import read_settings
@@ -350,7 +350,8 @@ def _run(
     background, timeout = options.pop("background", False), options.pop("timeout", None)
     TaskOptions.build(options)  # report wrong options before anything is sent
     name = options.pop("name")
-    changes = session.code.module_changes()  # before the variables are pickled
+    # Before the variables are pickled, because this finds the modules that workers cannot import.
+    environment = class_environment(session, None, is_detached=True)
     begin_cell(session, keeper(session))
     variables, mentioned = _variables_of(shell, code)
     card = CellCard(CellState(uuid.uuid4().hex, name, status=SENDING))
@@ -369,7 +370,7 @@ def _run(
             timeout=timeout,
             background=background,
             settings=_library_settings(session),
-            changes=changes,
+            environment=environment,
             surroundings=changed_surroundings(session),
         )
     except BaseException:  # a value that cannot be pickled, or the stop button

@@ -6,8 +6,7 @@ import functools
 import hashlib
 from dataclasses import dataclass, field, replace
 
-from rustray.api.functions import KEY_BYTES, scheduling_class
-from rustray.client.functions import ModuleEdits
+from rustray.api.functions import KEY_BYTES, ClassEnvironment, scheduling_class
 from rustray.client.objects import ObjectRef
 from rustray.client.records import Sink
 from rustray.client.session import Session
@@ -35,7 +34,7 @@ class CellRequest:
     timeout: seconds after which it is stopped.
     background: whether `-b` was given.
     settings: the notebook's settings of libraries, or None for the defaults.
-    changes: the edited modules of the notebook: see `client.functions.ModuleEdits`.
+    environment: its runtime environment, with the edited modules of the notebook.
     surroundings: the working directory and the environment variables of the notebook.
     """
 
@@ -49,7 +48,7 @@ class CellRequest:
     timeout: float | None = None
     background: bool = False
     settings: PickledValue | None = None
-    changes: ModuleEdits = ([], [])
+    environment: ClassEnvironment = (None, b"")
     surroundings: Changes = UNCHANGED
 
     def without_values(self) -> CellRequest:
@@ -71,7 +70,7 @@ def submit_cell(session: Session, request: CellRequest, output: Sink) -> list[Ob
     # Each cell is a function of its own, but all cells with the same source share their expected run times.
     code, content = serialize_code(body, f"cell {request.name}"), content_hash(request.source, request.wanted)
     target = scheduling_class(
-        session, code, request.name, options, content, request.changes, request.surroundings
+        session, code, request.name, options, content, request.environment, request.surroundings
     )
     returns = 1 + len(request.wanted)
     result = session.tasks.submit(

@@ -3,8 +3,8 @@
 `RuntimeEnv` checks the user's options. `prepare` copies the files, and returns a `PreparedEnv` that can be sent to
 other processes. `merge` combines the environments of a job and a task. `apply` sets the environment in a worker.
 
-The files of a job are copied by `init`, so later changes do not affect a running job. The folder of a copy is named
-after its content, so tasks with the same content can share workers.
+The files of a job are copied by `init`, and again after a module was reloaded. The folder of a copy is named after its
+content, so tasks with the same content can share workers. `rustray.project` takes the files to other machines.
 """
 
 from __future__ import annotations
@@ -14,8 +14,7 @@ import os
 import re
 import sys
 import warnings
-from collections.abc import Callable, Mapping, Sequence
-from functools import partial
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from types import ModuleType
 from typing import Any, TypedDict, TypeGuard, cast
 
@@ -38,6 +37,9 @@ class PreparedEnv(TypedDict, total=False):
     cwd: str  # "" without a working_dir
     sys_path: list[str]
     packages: list[str]  # only if there are some: see `files.install_once`
+    package_copies: dict[str, str]  # for each local path in `packages`, the folder with its copy
+    origins: dict[str, tuple[str, str, list[str]]]
+    """For each copy: the folder that replaces it on other machines, its needed entry ("" for all), and the excludes."""
 
 
 class RuntimeEnv(dict[str, Any]):
@@ -48,8 +50,10 @@ class RuntimeEnv(dict[str, Any]):
     env_vars: {name: value}. A value can contain variables of the worker, as in {"PATH": "${PATH}:/opt/bin"}.
     working_dir: a folder or .zip file. Tasks run in a copy of it, and can import its modules.
     py_modules: packages and modules to import: folders, .py, .zip and .whl files, or module objects.
-    excludes: files that are not copied, as patterns of .gitignore. ".git" and "__pycache__" are never copied.
+    excludes: files that are not copied, as patterns of .gitignore. They take precedence over the .gitignore files
+        of the folder. ".git", ".ssh", "__pycache__" and environments of Python are never copied.
     pip, uv: packages to install with pip or uv, such as ["scipy==1.14", "emoji"], or the path of a requirements file.
+        A package can be a local folder or wheel, such as "./lib".
         Each node installs them once, and keeps them until the cluster ends. Ray's form {"packages": [...]} is allowed.
 
     Raises OptionError if an option does not exist or its value is not allowed, and RuntimeEnvSetupError if a path does
@@ -69,7 +73,10 @@ class RuntimeEnv(dict[str, Any]):
                     continue
                 raise unknown_name("entry of a runtime_env", name, KNOWN)
             if value:
-                self[name] = _CHECKS[name](value)
+                self[name] = _CHECKS[name](value) if name in _CHECKS else value
+        for tool in self.keys() & {"pip", "uv"}:  # last, because relative paths start in the working_dir
+            folder = self.get("working_dir", "")
+            self[tool] = _packages(tool, self[tool], folder if os.path.isdir(folder) else os.curdir)
         if "pip" in self and "uv" in self:
             raise OptionError("runtime_env['pip'] and runtime_env['uv'] cannot be combined. Use one of them.")
 
@@ -82,17 +89,30 @@ def prepare(env: RuntimeEnv, session_dir: str) -> PreparedEnv:
     if not env:
         return {}
     from rustray.runtime_env.files import copy_once
+    from rustray.runtime_env.listing import CODE
 
-    folder = os.path.join(session_dir, "runtime_envs")
-    excludes = env.get("excludes", ())
-    working_dir = env.get("working_dir")
+    folder, origins = os.path.join(session_dir, "runtime_envs"), dict[str, tuple[str, str, list[str]]]()
+
+    def copy(path: str, is_module: bool = False, is_package: bool = False) -> str:
+        has_name = is_module or is_package
+        excludes = [*(CODE if has_name else ()), *env.get("excludes", ())]
+        target = copy_once(path, excludes, folder, keep_name=has_name, extracts=not is_package)
+        if is_package or path.endswith((".zip", ".whl")):
+            origins[target] = target, "", ["!*"]
+        else:
+            origins[target] = (*os.path.split(path), excludes) if is_module else (path, "", excludes)
+        return target
+
     prepared: PreparedEnv = {
         "env_vars": dict(env.get("env_vars", {})),
-        "cwd": copy_once(working_dir, excludes, folder, keep_name=False) if working_dir else "",
-        "sys_path": [copy_once(path, excludes, folder, keep_name=True) for path in env.get("py_modules", ())],
+        "cwd": copy(env["working_dir"]) if "working_dir" in env else "",
+        "sys_path": [copy(path, is_module=True) for path in env.get("py_modules", ())],
+        "origins": origins,
     }
     for tool in env.keys() & {"pip", "uv"}:
         prepared["packages"] = [tool, *env[tool]["packages"]]
+        paths = (local[1] for local in map(_LOCAL_PATH.match, prepared["packages"]) if local)
+        prepared["package_copies"] = {path: copy(path, is_package=True) for path in paths}
     return prepared
 
 
@@ -106,7 +126,20 @@ def merge(job: PreparedEnv, task: PreparedEnv) -> PreparedEnv:
         "env_vars": {**job["env_vars"], **task["env_vars"]},
         "cwd": task["cwd"] or job["cwd"],
         "sys_path": task["sys_path"] or job["sys_path"],
+        "origins": job.get("origins", {}) | task.get("origins", {}),
     }
+
+
+def moved(env: PreparedEnv, places: Mapping[str, str]) -> PreparedEnv:
+    """Return the files and packages of an environment for another machine. `places` has the new folder of each copy."""
+    copies = [places.get(path, path) for path in env["sys_path"] if path in env.get("origins", ())]
+    there: PreparedEnv = {"env_vars": {}, "cwd": places.get(env["cwd"], env["cwd"]), "sys_path": copies}
+    if "packages" in env:
+        there["packages"] = env["packages"]
+        there["package_copies"] = {
+            path: places.get(copy, copy) for path, copy in env["package_copies"].items()
+        }
+    return there
 
 
 def key(env: PreparedEnv, edited: Sequence[tuple[str, int]] = ()) -> bytes:
@@ -119,7 +152,14 @@ def key(env: PreparedEnv, edited: Sequence[tuple[str, int]] = ()) -> bytes:
         return b""
     from hashlib import blake2b
 
-    content = (sorted(env["env_vars"].items()), env["cwd"], env["sys_path"], env.get("packages"), *edited)
+    content = (
+        sorted(env["env_vars"].items()),
+        env["cwd"],
+        env["sys_path"],
+        env.get("packages"),
+        env.get("origins"),
+        *edited,
+    )
     return blake2b(repr(content).encode(), digest_size=16).digest()
 
 
@@ -136,7 +176,12 @@ def apply(env: PreparedEnv, folder: str = "", report: Callable[[str], None] = la
     if "packages" in env:
         from rustray.runtime_env.files import install_once, packages_folder
 
-        environment = install_once(env["packages"], folder, report)
+        lines = list(env["packages"])
+        for at, local in enumerate(map(_LOCAL_PATH.match, lines)):
+            if local:
+                path = local[1]
+                lines[at] = lines[at].replace(path, f"{env['package_copies'][path]}/{os.path.basename(path)}")
+        environment = install_once(lines, folder, report)
         installed.append(packages_folder(environment))
         os.environ["PATH"] = os.pathsep.join(
             (os.path.join(environment, "bin"), os.environ.get("PATH", os.defpath))
@@ -202,7 +247,7 @@ def _excludes(value: object) -> list[str]:
     return [plain(pattern) for pattern in value]
 
 
-def _packages(tool: str, value: object) -> dict[str, list[str]]:
+def _packages(tool: str, value: object, folder: str) -> dict[str, list[str]]:
     """Check the packages for pip or uv. Return them in Ray's form {"packages": [...]}."""
     if isinstance(value, Mapping):
         entries = (
@@ -214,13 +259,37 @@ def _packages(tool: str, value: object) -> dict[str, list[str]]:
             raise unknown_name(f"entry of runtime_env[{tool!r}]", name, entries)
         value = value.get("packages", [])
     if isinstance(value, (str, os.PathLike)):
-        with open(_path(tool, value)) as file:
-            value = [line.strip() for line in file if line.strip() and not line.startswith("#")]
+        value = [f"-r {_path(tool, value)}"]
     if not _is_list_of_strings(value):
         raise refused(
             f"runtime_env[{tool!r}]", value, "a list of packages or the path of a requirements file"
         )
-    return {"packages": list(map(plain, value))}
+    return {"packages": list(_requirements(tool, map(plain, value), folder))}
+
+
+def _requirements(tool: str, lines: Iterable[str], folder: str) -> Iterator[str]:
+    """Yield the lines with those of included files. Local packages get absolute paths, without "-e"."""
+    for line in lines:
+        line = re.sub(r"(^|\s)#.*", "", line.replace("${RAY_RUNTIME_ENV_CREATE_WORKING_DIR}", folder)).strip()
+        if included := re.fullmatch(r"(?:-r|--requirement)[ =]*((?![ =]|\w+://).+)", line):
+            with open(path := _path(tool, os.path.join(folder, included[1]))) as file:
+                yield from _requirements(tool, file, os.path.dirname(path))
+        elif option := re.fullmatch(
+            r"(?:-([cf])|--(c)onstraint|--(f)ind-links)[ =]*((?![ =]|\w+://).+)", line
+        ):
+            yield f"-{option[1] or option[2] or option[3]} {_path(tool, os.path.join(folder, option[4]))}"
+        elif local := _LOCAL_PACKAGE.fullmatch(line):
+            yield _path(tool, os.path.join(folder, local[1])) + (local[2] or "")
+        elif line:
+            yield line
+
+
+_LOCAL_PATH = re.compile(r"(?:-[cf] )?(/[^\[]*)")
+"""Finds the path in a result of `_requirements`."""
+_LOCAL_PACKAGE = re.compile(
+    r"(?:-e\s+|--editable[ =]+|[\w.-]+\s*@\s*(?=file:))?(?:file://)?"
+    r"([./][^\[;]*|\w[\w.+-]*(?:/[\w./+-]*|\.whl|\.tar\.gz))(\[.*\])?"
+)
 
 
 def _is_list_of_strings(value: object) -> TypeGuard[Sequence[str]]:
@@ -246,8 +315,6 @@ def _path(name: str, value: object) -> str:
 _CHECKS: dict[str, Callable[[object], object]] = {
     "env_vars": _env_vars,
     "excludes": _excludes,
-    "pip": partial(_packages, "pip"),
-    "uv": partial(_packages, "uv"),
     "py_modules": _py_modules,
     "working_dir": _working_dir,
 }

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import fcntl
 import os
-import re
 import shutil
 import site
 import stat
@@ -21,13 +20,19 @@ from collections.abc import Callable, Iterator, Sequence
 from hashlib import blake2b, file_digest
 
 from rustray.errors import RuntimeEnvSetupError
+from rustray.runtime_env.listing import walk
 
 MAX_BYTES = 500 * 2**20  # as in Ray
-NEVER_COPIED = (".git", "__pycache__")
 
 
 def copy_once(
-    path: str, excludes: Sequence[str], folder: str, *, keep_name: bool, max_bytes: int = MAX_BYTES
+    path: str,
+    excludes: Sequence[str],
+    folder: str,
+    *,
+    keep_name: bool,
+    extracts: bool = True,
+    max_bytes: int = MAX_BYTES,
 ) -> str:
     """Copy `path` into a subfolder of `folder`, unless there is already a copy, and return the subfolder.
 
@@ -40,8 +45,10 @@ def copy_once(
         if os.path.isdir(path):
             return _copy_folder(path, excludes, folder, keep_name, max_bytes)
         name = os.path.basename(path)
-        digest = blake2b(f"{name}\0{keep_name}\0".encode() + _file_digest(path), digest_size=16).hexdigest()
-        if path.endswith((".zip", ".whl")):
+        digest = blake2b(
+            f"{name}\0{keep_name}{extracts}\0".encode() + _file_digest(path), digest_size=16
+        ).hexdigest()
+        if extracts and path.endswith((".zip", ".whl")):
             return _extract(path, digest, folder, keep_name, max_bytes)
         return _create_once(folder, digest, lambda target: shutil.copy2(path, target))
     except OSError as error:
@@ -51,7 +58,7 @@ def copy_once(
 
 
 def _copy_folder(path: str, excludes: Sequence[str], folder: str, keep_name: bool, max_bytes: int) -> str:
-    files = list(_files(path, excludes))
+    files = [os.path.relpath(file, path) for file, _ in walk(path, excludes) if not file.endswith("/")]
     _check_size(path, ((name, os.stat(os.path.join(path, name)).st_size) for name in files), max_bytes)
     top = os.path.basename(path) if keep_name else ""
     digest = blake2b(top.encode(), digest_size=16)
@@ -101,44 +108,6 @@ def _create_once(folder: str, digest: str, create: Callable[[str], object]) -> s
         if not (isinstance(error, OSError) and os.path.isdir(target)):  # another process was faster
             raise
     return target
-
-
-def _files(top: str, excludes: Sequence[str]) -> Iterator[str]:
-    """Yield the files below `top` as relative paths, in a fixed order. Each folder is visited once, despite links."""
-    is_excluded = _matcher(excludes)
-    folders = [""]
-    visited = set()
-    while folders:
-        folder = folders.pop()
-        real = os.path.realpath(os.path.join(top, folder))
-        if real in visited:
-            continue
-        visited.add(real)
-        for entry in sorted(os.scandir(os.path.join(top, folder)), key=lambda entry: entry.name):
-            name = f"{folder}/{entry.name}" if folder else entry.name
-            is_dir = entry.is_dir()
-            if entry.name in NEVER_COPIED or is_excluded(f"{name}/" if is_dir else name):
-                continue
-            if is_dir:
-                folders.append(name)
-            elif entry.is_file():  # not a socket, a pipe or a broken link
-                yield name
-
-
-def _matcher(excludes: Sequence[str]) -> Callable[[str], bool]:
-    """Return a function that tests relative paths. The path of a folder ends with "/"."""
-    if not excludes:
-        return lambda _path: False  # workers of Ray and Dask may not have pathspec
-    from pathspec import GitIgnoreSpec
-
-    # In pathspec, "data/**" also matches the folder itself. Then "!data/keep" could not include a file again.
-    patterns = [f"{pattern}/*" if pattern.endswith("/**") else pattern for pattern in excludes]
-    try:
-        return GitIgnoreSpec.from_lines(patterns).match_file
-    except (ValueError, re.error) as error:
-        raise RuntimeEnvSetupError(
-            f"runtime_env['excludes'] needs patterns of .gitignore: {error}."
-        ) from None
 
 
 def _file_digest(path: str) -> bytes:
@@ -219,7 +188,11 @@ def _install(tool: str, requirements: Sequence[str], target: str, report: Callab
         )
     path = os.path.join(target, "requirements.txt")
     with open(path, "w") as file:
-        file.writelines(f"{line}\n" for line in requirements)
+        for number, line in enumerate(requirements):
+            if os.path.isabs(line) and os.path.isdir(source := line.partition("[")[0]):
+                # A build writes into the folder of the package.
+                line = shutil.copytree(source, f"{target}/source-{number}") + line[len(source) :]
+            file.write(f"{line}\n")
     python = os.path.join(target, "bin", "python")
     if tool == "uv":
         beside = os.path.join(os.path.dirname(sys.executable), "uv")

@@ -159,6 +159,7 @@ class ActorHost:
             self._send(ActorUnstarted(self.id))
             self._leave(0)
         except BaseException as error:
+            self.executor.session.project.explain(error)
             packed = pack_error(error, f"{self.name}.__init__", pid=os.getpid())
             self._send(ActorFailed(self.id, packed))
             self._leave(1)

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from types import GeneratorType
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from rustray import serialization
 from rustray.actor import ActorExit
@@ -57,6 +57,9 @@ from rustray.worker.metrics import RunMetrics
 from rustray.worker.output import TaskOutput
 from rustray.worker.results import Results
 from rustray.worker.time_limits import Clock, Clocks
+
+if TYPE_CHECKING:
+    from rustray.project.worker import WorkerFiles
 
 Find = Callable[[Call], Callable[..., object]]
 """Returns the function or method that a call runs."""
@@ -120,6 +123,7 @@ class Executor:
     keeps_resources: True after an actor's constructor. Calls keep their resources while they wait for lost arguments.
     retiring: True after the last call that `max_calls` allows. The process ends when its objects are no longer needed.
     clocks: None if this process runs no tasks with time limits.
+    files: None on the program's machine.
     """
 
     session: Session
@@ -131,6 +135,7 @@ class Executor:
     keeps_resources: bool = False
     retiring: bool = False
     clocks: Clocks | None = None
+    files: WorkerFiles | None = None
 
     def run(self, channel: Submitter, call: Call, task: Running, find: Find) -> tuple[TaskAnswer, float]:
         """Run a task. Return its answer, and its run time in seconds. Raise `Exit` if the task ends this process."""
@@ -176,6 +181,8 @@ class Executor:
                 isinstance(one, Failure) for one in results_of(outcome)
             )
             self.metrics.end(task.name, spent, failed, cancelled, task.channel.client, task.number)
+        if self.files is not None:
+            self.files.after_task(lambda kind, text: task.channel.log(kind, text, task.number))
         if self.output is not None:
             self.output.end_of(task)
         return TaskAnswer(
@@ -242,6 +249,8 @@ class Executor:
 
     def arguments(self, call: Call, lent: list[Entry]) -> tuple[Sequence[object], dict[str, object]]:
         """Read the arguments. Add the references in them to `lent`. The submitter holds these references."""
+        if self.files is not None:
+            self.files.before_task()  # the arguments may need the program's modules
         args = call.args
         if args is None:
             return (), {}
@@ -397,6 +406,7 @@ class Executor:
             self.session.tasks.cancel_children(task.channel.lease, number)
         if isinstance(error, RustRayError) and (is_own_timeout or not error.__traceback__):
             return Failure(error_packing.pack_system_error(error))
+        self.session.project.explain(error)
         return Failure(
             pack_error(error, name, pid=pid, task_id=ids.make_object_id(task.channel.client, number, 0))
         )

@@ -108,7 +108,9 @@ class Worker:
         hooks.handlers.on(client_node.RetireWorker, lambda _message: self._on_retire())
         hooks.handlers.on(client_node.ExitWhenIdle, lambda _message: self._on_exit_when_idle())
         self._node = NodeBackend(sock)
-        session = self._session = Session(self._node, Output(self._output.forward), hooks)
+        output = Output(self._output.forward)
+        session = self._session = Session(self._node, output, hooks)
+        output.on_written = session.project.on_written
         self._interruption = Interruption(self._inbox.lock, session.objects.lock)
         self._lending = SlotLending(
             session.send,
@@ -170,11 +172,26 @@ class Worker:
         self._output.install()
         self._session.surroundings = Surroundings()
         self._state = ProcessState(self._session.surroundings, self._session.info)
+        if self._session.info["is_elsewhere"]:
+            from rustray.project.worker import WorkerFiles
+
+            self._executor.files = WorkerFiles(self._session, self._log)
         while True:
             try:
                 self._serve()
             except KeyboardInterrupt:
                 continue  # the interrupt was meant for a task that has just ended
+
+    def _log(self, kind: str, text: str) -> None:
+        if (task := running.get() or self._main_task()) is not None:
+            task.channel.log(kind, text, task.number)
+
+    def _enter(self, changes: Changes) -> None:
+        if self._actor is not None and is_internal_code(self._actor.name):
+            self._executor.files = self._session.project.before_submit = None
+            changes = changes if not self._session.info["is_elsewhere"] else Changes()
+        files = self._executor.files
+        self._state.enter(changes if files is None else files.enter(changes))
 
     def _abandon(self) -> None:
         """Release the sockets in a child process that a task has forked. The child must not write to them."""
@@ -223,7 +240,7 @@ class Worker:
         self._function = channel.function
         self._functions.switch()
         try:
-            self._state.enter(channel.surroundings)
+            self._enter(channel.surroundings)
             self._surroundings, self._find = channel.surroundings, self._find_function
         except RuntimeEnvSetupError as error:
             self._surroundings, self._find = None, functools.partial(_refuse, str(error))
@@ -311,6 +328,8 @@ class Worker:
         for message in messages:
             match message:
                 case RunTasks():
+                    if message.project is not None:
+                        self._session.project.receive(message.project)
                     self._receive(channel, message.calls)
                 case UseFunction():
                     self._add_function(channel, message)
@@ -398,6 +417,7 @@ class Worker:
     # -- messages from the node ------------------------------------------------------------------------
 
     def _on_host(self, actor: bytes, spec: ActorSpec) -> None:
+        self._session.project.receive(spec.get("project"))
         host = ActorHost(
             actor,
             spec,
@@ -407,7 +427,7 @@ class Worker:
             OwnerChannel(self._session.send, actor, spec["name"]),
             self._leave,
             self._exit_soon,
-            lambda: self._state.enter(spec["surroundings"]),
+            lambda: self._enter(spec["surroundings"]),
         )
         self._metrics.idle_title = spec["name"]
         self._hooks.hosted_actor = OwnActor(actor, spec)

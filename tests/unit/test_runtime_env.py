@@ -196,6 +196,36 @@ def test_a_pattern_that_is_not_valid(project: Path, session: str) -> None:
         prepare(RuntimeEnv(working_dir=str(project), excludes=["!"]), session)
 
 
+def test_what_git_ignores_stays(project: Path, session: str) -> None:
+    for name in (".env", ".flake8", ".venv/pyvenv.cfg", ".ssh/id", "pkg/made.py", "pkg/a.tmp", "pkg/b.log"):
+        (project / name).parent.mkdir(exist_ok=True)
+        (project / name).touch()
+    (project / ".gitignore").write_text(".env\n*.log\ndata/\nmade.py\n!\n")
+    (project / "pkg/.gitignore").write_text("*.tmp\n!b.log\n.gitignore")
+    env = prepare(RuntimeEnv(working_dir=project, py_modules=[project / "pkg"], excludes=["!data/"]), session)
+    package = {"pkg/__init__.py", "pkg/b.log"}
+    assert names(env["cwd"]) == {".flake8", ".gitignore", "main.py", "data/big.bin", *package}
+    assert names(env["sys_path"][0]) == {"pkg/made.py", *package}
+
+
+def test_requirements_name_files_of_the_project(project: Path, session: str) -> None:
+    (project / "logs/more.txt").write_text("-e ../pkg[fast]  # ours\n-c a.log\n")
+    (project / "x-1-py3-none-any.whl").touch()
+    lines = ["emcee>=3", "-r ${RAY_RUNTIME_ENV_CREATE_WORKING_DIR}/logs/more.txt", "x-1-py3-none-any.whl"]
+    lines += ["y @ https://host/y.whl", "-r https://host/more.txt"]
+    env = RuntimeEnv(pip=lines, working_dir=project)
+    local = [f"{project}/pkg[fast]", f"-c {project}/logs/a.log", f"{project}/x-1-py3-none-any.whl"]
+    assert env["pip"]["packages"] == ["emcee>=3", *local, *lines[3:]]
+    before = prepare(env, session)
+    assert [names(copy) for copy in before["package_copies"].values()] == [
+        {"pkg/__init__.py"},
+        {"a.log"},
+        {"x-1-py3-none-any.whl"},
+    ]
+    (project / "pkg/__init__.py").write_text("edited")
+    assert prepare(env, session)["package_copies"] != before["package_copies"]
+
+
 def test_merge(project: Path, session: str) -> None:
     job = prepare(RuntimeEnv(env_vars={"A": "1", "B": "1"}, working_dir=str(project)), session)
     task = prepare(RuntimeEnv(env_vars={"B": "2"}, py_modules=[str(project / "pkg")]), session)
@@ -204,6 +234,7 @@ def test_merge(project: Path, session: str) -> None:
         "env_vars": {"A": "1", "B": "2"},
         "cwd": job["cwd"],
         "sys_path": task["sys_path"],
+        "origins": job["origins"] | task["origins"],
     }
     assert len({key(job), key(task), key(merge(job, task)), b""}) == 4
 

@@ -102,6 +102,12 @@ class StopReading(DriverQuery[None]):
     question: str
 
 
+class SendProject(DriverQuery[bytes | None]):
+    """The pickle of the `ProjectState`, or None if the job has no program. With `needs_files`, the files follow."""
+
+    needs_files: bool
+
+
 # -- answered by the node ----------------------------------------------------------------------------------
 
 
@@ -464,6 +470,22 @@ class ListNodes(HeadQuery[list[NodeRow]]):
 
     call = "nodes()"
     gateways: bool = False
+
+
+class Machine(NamedTuple):
+    """`view` is the `file_system_view` of a node. `versions` has its Python and its packages."""
+
+    node: NodeNumber
+    hostname: str
+    is_gateway: bool
+    view: str
+    versions: dict[str, str]
+
+
+class ListMachines(HeadQuery[list[Machine]]):
+    """The connected nodes, except the `known` ones."""
+
+    known: list[int]
 
 
 class ListGoneNodes(HeadQuery[list[GoneNodeRow]]):

@@ -87,7 +87,7 @@ class JobSpec(TypedDict, total=False):
 
 
 class SessionInfo(TypedDict):
-    """The facts about its node and its job that a new client receives. Only workers get the last three."""
+    """The facts about its node and its job that a new client receives. Only workers get the last four."""
 
     node: str
     folder: str
@@ -99,6 +99,7 @@ class SessionInfo(TypedDict):
     runtime_env: NotRequired[PreparedEnv | None]
     env_key: NotRequired[bytes]
     gpus: NotRequired[list[int | str]]
+    is_elsewhere: NotRequired[bool]
 
 
 class Changes(NamedTuple):
@@ -193,6 +194,7 @@ class ActorSpec(ClassSpec):
     handle: HandleSpec
     arguments: NotRequired[bytes]
     incarnation: NotRequired[Count]
+    project: NotRequired[bytes | None]  # as in `RunTasks`
 
 
 class GroupSpec(TypedDict):
@@ -222,4 +224,6 @@ class NodeSpec(TypedDict):
     pid: Count
     gateway: bool
     is_forwarded: NotRequired[bool]
+    view: NotRequired[str]  # this key and the next one are described at `queries.Machine`
+    versions: NotRequired[dict[str, str]]
     socket: NotRequired[str]

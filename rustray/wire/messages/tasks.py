@@ -167,9 +167,10 @@ class UseFunction(FromSubmitter):
 
 
 class RunTasks(FromSubmitter):
-    """Run these tasks in this order."""
+    """Run these tasks in this order. `project` is the pickle of a `client.project.ProjectState`."""
 
     calls: list[Call]
+    project: bytes | None = None
 
 
 class CancelTask(FromSubmitter):

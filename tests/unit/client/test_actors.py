@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from rustray.client.actors import ActorChannel
+from rustray.client.project import ProjectLink
 from rustray.client.records import Task
 from rustray.wire.frames import Connection, ConnectionClosed, Message
 from rustray.wire.messages.client_node import ConnectActor
@@ -44,7 +45,10 @@ class Bench:
             lock=threading.RLock(),
             reactor=self.reactor,
             send=self.sent.append,
-            tasks=SimpleNamespace(take_answer=lambda task, _answer, _worker: self.done.append(task.number)),
+            tasks=SimpleNamespace(
+                take_answer=lambda task, _answer, _worker: self.done.append(task.number),
+                project=ProjectLink(),
+            ),
             objects=SimpleNamespace(pin=lambda _entries: None, unpin=lambda _entries: None),
         )
         handle = {"name": "A", "concurrent": False, "out_of_order": False, "limits": {"": 1}, "methods": {}}

@@ -10,7 +10,8 @@ from tests.support import ROOT
 PROGRAM = """
 import atexit
 import rustray
-from rustray.engines import connect, installed
+from rustray.engines import connect
+from rustray.runtime_env.versions import installed
 
 class Engine:
     name, lend = "Test", None

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import sys
+
+import psutil
 import pytest
 
-from rustray.engines import PYTHON, differences, installed
 from rustray.errors import VersionMismatchError
+from rustray.runtime_env.versions import PYTHON, differences, installed, used
 
 
 def test_only_differences_are_shown() -> None:
@@ -25,8 +28,10 @@ def test_another_minor_version_of_python_is_refused() -> None:
         differences({PYTHON: "3.11.7"}, {PYTHON: "3.12.1"}, "Dask")
 
 
-def test_missing_packages_are_left_out() -> None:
-    assert installed(["pytest", "no-such-package"]).keys() == {PYTHON, "pytest"}
+def test_the_packages_of_global_variables_are_compared(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert installed()["pytest"] == pytest.__version__ and "psutil" not in used()
+    monkeypatch.setattr(sys.modules["__main__"], "Process", psutil.Process, raising=False)
+    assert used()["psutil"] == psutil.__version__ and PYTHON in used()
 
 
 @pytest.mark.slow

@@ -1,0 +1,223 @@
+"""The copy of a project on a node. All workers of the machine share it, and take turns with a lock.
+
+The file /home/ann/x.csv of the program is `files/home/ann/x.csv` in the copy, so relative paths keep their meaning.
+A file that was not sent is a broken link. So `glob` lists it and `open` fails, instead of a result without this file.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import pickle
+import shutil
+import socket
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from importlib.util import cache_from_source
+from pathlib import Path
+
+from rustray.project import files
+from rustray.project.files import BATCH_BYTES, File, Stamp, Written, is_inside, same
+from rustray.project.folders import IGNORED
+from rustray.project.keeper import Contents, KeeperClient, ProjectKeeper, Version
+from rustray.runtime_env.listing import never_travels
+from rustray.system.watch import FolderWatch
+
+MAX_WRITTEN_BYTES = 100 << 20
+"""A larger file that a task has written stays on its node."""
+UNUSED_S = 7 * 24 * 3600
+"""Seconds after which an unused copy is removed, except the files that exist only there."""
+
+
+@dataclass
+class _Record:
+    """What the keeper knows about the copy. A stamp is None if the path has no file."""
+
+    version: Version = field(default_factory=Version)
+    files: dict[str, tuple[File, Stamp | None]] = field(default_factory=dict)
+    written: int = 0
+
+
+class Copy:
+    """`record` is as new as the last call of this process."""
+
+    def __init__(self, name: str, keeper: KeeperClient) -> None:
+        self._folder = Path(files.projects_folder(), name)
+        self.top = str(self._folder / "files")
+        self._keeper = keeper
+        self.record = _Record()
+
+    @contextlib.contextmanager
+    def _locked(self) -> Iterator[None]:
+        for folder in (self._folder.parent, self._folder, self.top, self._folder / "unsent"):
+            os.makedirs(folder, 0o700, exist_ok=True)
+        with open(self._folder / "lock", "w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            with contextlib.suppress(FileNotFoundError):
+                self.record = pickle.loads((self._folder / "record").read_bytes())
+            try:
+                yield
+            finally:
+                files.write(str(self._folder / "record"), File(""), pickle.dumps(self.record))
+
+    def send(self, watch: FolderWatch) -> None:
+        """Send the changes of tasks to the keeper."""
+        with self._locked():
+            self._send(watch)
+
+    def update(self, watch: FolderWatch) -> list[str]:
+        """Get the keeper's newest files. Return a sentence for each large file that is missing from now on."""
+        with self._locked():
+            record = self.record
+            self._send(watch)  # first, so that no written file is replaced
+            version, changed = self._keeper.call(ProjectKeeper.changes, record.version)
+            if version.id != record.version.id:
+                # The program may lack what tasks have sent to the earlier keeper.
+                record.files = {
+                    path: known for path, known in record.files.items() if not known[0].is_written
+                }
+                self._send(watch)
+                version, changed = self._keeper.call(ProjectKeeper.changes, Version())
+                changed = dict.fromkeys(record.files) | changed
+            notes = []
+            while True:
+                changed = {path: file for path, file in changed.items() if not same(file, self.file(path))}
+                notes += self._apply(changed)
+                record.version = version
+                if not changed:
+                    return notes
+                version, changed = self._keeper.call(
+                    ProjectKeeper.changes, version
+                )  # a content may have been replaced
+
+    def file(self, path: str) -> File | None:
+        return self.record.files.get(path, (None, None))[0]
+
+    def _apply(self, changed: dict[str, File | None]) -> list[str]:
+        notes, wanted = [], dict[str, list[tuple[str, File]]]()
+        for path, file in sorted(changed.items(), key=lambda item: item[0], reverse=True):
+            if not is_inside(os.path.realpath(os.path.dirname(self.top + path.rstrip("/"))), self.top):
+                continue  # a task has created a link to another folder
+            notes += self._remove(path, is_replaced=bool(file and file.digest))
+            if file is not None and file.digest:
+                wanted.setdefault(file.digest, []).append((path, file))
+        for path, file in changed.items():
+            if file is not None and not file.digest and not os.path.lexists(self.top + path):
+                os.makedirs(os.path.dirname(self.top + path), exist_ok=True)
+                os.symlink(self._folder / "unsent" / os.urandom(8).hex(), self.top + path)
+                self.record.files[path] = file, None
+            if file is not None and file.note and file.note != IGNORED and not file.is_written:
+                notes.append(f"{path} {file.note}.")
+        while wanted and (contents := self._keeper.call(ProjectKeeper.contents, list(wanted))):
+            for digest, content in contents.items():
+                for path, file in wanted.pop(digest):
+                    files.write(self.top + path, file, content)
+                    self.record.files[path] = file, files.stamp_of(os.stat(self.top + path))
+        return notes
+
+    def _remove(self, path: str, is_replaced: bool = False) -> list[str]:
+        """Remove what the record has for a path. A file that exists only here is moved instead."""
+        target, (old, stamp) = self.top + path, self.record.files.pop(path, (None, None))
+        if old is not None and not old.digest and stamp is not None and os.path.exists(target):
+            os.renames(os.path.realpath(target), kept := f"{self._folder}/kept/{time.time_ns()}{path}")
+            return [
+                *self._remove(path),
+                f"{path} has changed elsewhere. The file of a task is now in {kept}.",
+            ]
+        with contextlib.suppress(OSError):  # it is missing, or the folder has files of tasks
+            if path.endswith(".py"):
+                Path(cache_from_source(target)).unlink(missing_ok=True)  # Python compares only seconds
+            if os.path.islink(target) and is_inside(real := os.readlink(target), f"{self._folder}/unsent"):
+                os.unlink(target)
+                os.unlink(real)
+            elif old is not None and not is_replaced:
+                os.rmdir(target) if path.endswith("/") else os.unlink(target)
+        return []
+
+    def _send(self, watch: FolderWatch) -> None:
+        known, host = self.record.files, socket.gethostname()
+        missing = {path for path, (_file, stamp) in known.items() if stamp is not None}
+        writes: list[tuple[Written, Stamp | None]] = []
+        contents: Contents = {}
+        size = 0
+        for path, status in self._walk(watch):
+            missing.discard(path)
+            (old, old_stamp), stamp = known.get(path, (None, None)), files.stamp_of(status)
+            if stamp == old_stamp or old is not None and path.endswith("/"):
+                continue
+            note = f"is too large to travel, and stays on {host} in {self.top + path}"
+            file, content = File("", status.st_mtime_ns, note=note), b""  # its time tells versions apart
+            if status.st_size <= MAX_WRITTEN_BYTES:
+                try:
+                    file, content = files.read(self.top + path)
+                except OSError:  # a running task has just removed it
+                    continue
+            if old is not None and same(file, old):
+                known[path] = old, stamp
+                continue
+            writes.append((Written(path, file._replace(is_written=True), (old,), host), stamp))
+            contents |= {file.digest: content} if file.digest else {}
+            if (size := size + len(content)) > BATCH_BYTES:
+                self._report(writes, contents)
+                writes, contents, size = [], {}, 0
+        writes += [
+            (Written(path, None, (known[path][0],), host), None) for path in sorted(missing, reverse=True)
+        ]
+        if writes:
+            self._report(writes, contents)
+
+    def _report(self, writes: list[tuple[Written, Stamp | None]], contents: Contents) -> None:
+        self.record.written = self._keeper.call(
+            ProjectKeeper.add_written, [one for one, _ in writes], contents
+        )
+        for written, stamp in writes:
+            self.record.files.pop(written.path, None)
+            if written.file is not None:
+                self.record.files[written.path] = written.file, stamp
+
+    def _walk(self, watch: FolderWatch) -> Iterator[tuple[str, os.stat_result]]:
+        """Yield the known paths, and the new files and empty folders that are not hidden."""
+        watch.add(f"{self._folder}/unsent")
+        folders, known = [self.top], self.record.files
+        parents = {
+            str(parent) for path in {*map(os.path.dirname, known)} for parent in Path(path, "-").parents
+        }
+        for folder in folders:
+            watch.add(folder)
+            with contextlib.suppress(OSError), os.scandir(folder) as entries:
+                for entry in entries:
+                    is_folder, path = entry.is_dir(follow_symlinks=False), entry.path.removeprefix(self.top)
+                    is_known = path in known or path in parents
+                    if not is_known and (entry.name[0] == "." or never_travels(entry.path, is_folder)):
+                        continue
+                    with contextlib.suppress(OSError):
+                        if is_folder:
+                            folders.append(entry.path)
+                        if is_folder and (f"{path}/" in known or not os.listdir(entry)) or entry.is_file():
+                            yield path + "/" * is_folder, entry.stat()
+
+    def remove_unused_copies(self) -> None:
+        for folder in self._folder.parent.glob("*"):
+            with contextlib.suppress(OSError):  # its keeper is running, or another worker is faster
+                if time.time() - folder.stat().st_mtime > UNUSED_S:
+                    with open(folder / "keeper.lock", "w") as claim:
+                        fcntl.flock(claim, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                        Copy(folder.name, self._keeper)._clear()
+
+    def _clear(self) -> None:
+        """Remove the files that the program has sent, and the keeper's files. Files of tasks stay."""
+        with self._locked():
+            for path, (file, stamp) in sorted(
+                self.record.files.items(), key=lambda item: item[0], reverse=True
+            ):
+                with contextlib.suppress(OSError):
+                    if stamp is None or not file.is_written and same(files.read(self.top + path)[0], file):
+                        self._remove(path)
+            self.record.version = Version()
+        (self._folder / "index").unlink(missing_ok=True)
+        shutil.rmtree(self._folder / "contents", ignore_errors=True)
+        kept = (path for name in ("files", "kept", "unsent") for path in (self._folder / name).rglob("*"))
+        if not any(path.is_file() and path.parent.name != "__pycache__" for path in kept):
+            shutil.rmtree(self._folder)

@@ -1,0 +1,319 @@
+"""The program's side: sends changed files to the keeper, and receives the files that tasks have written."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import itertools
+import os
+import socket
+import sys
+import threading
+import time
+
+from rustray.client import surroundings
+from rustray.client.project import ProjectState
+from rustray.client.session import Session
+from rustray.console import cells
+from rustray.errors import ActorNotFoundError
+from rustray.model.ids import KEEPER_PREFIX
+from rustray.project import files, folders
+from rustray.project.files import BATCH_BYTES, FOLDER, File, Stamp, Written, is_inside, same
+from rustray.project.folders import Listing, Root
+from rustray.project.keeper import Contents, KeeperClient, ProjectKeeper, Version
+from rustray.project.machines import OtherMachines
+from rustray.runtime_env import PreparedEnv
+from rustray.system.watch import FolderWatch
+from rustray.wire.messages.queries import FindActor, SendProject
+
+LEAVE_S = 10.0
+"""Seconds for which the end of the session waits for the last files."""
+_KEPT = "stays as long as it is unchanged"
+"""The note for a file that the keeper has, but that is in no root: from an earlier session, or from a task."""
+
+
+class ProgramFiles:
+    """Does nothing until the cluster has another machine. One thread talks to the keeper, so no call waits for it."""
+
+    def __init__(self, session: Session) -> None:
+        self._session, self._link = session, session.project
+        self._folder, self._id = surroundings.working_directory(), os.urandom(8).hex()
+        self._project = hashlib.sha256(
+            repr((socket.gethostname(), os.getuid(), self._folder)).encode()
+        ).hexdigest()[:16]
+        self._keeper = KeeperClient(session, self._project)
+        self._lock = threading.RLock()
+        """Guards the following attributes. Handlers of messages never take it, because a scan holds it."""
+        self._used = dict.fromkeys(folders.named_roots(session.info["runtime_env"]))
+        self._roots: list[Root] = []
+        self._path: list[str] = []
+        self._proofs: dict[str, str] = {}
+        self._seen: object = None
+        self._watch: FolderWatch | None = None  # None until files are sent
+        self._listing: Listing = {}
+        self._next_scan = 0.0
+        self._number = self._scanned = (
+            0  # of the last state, and of the state that the last exchange has begun with
+        )
+        self._progress = threading.Condition()
+        self._wanted = self._receives = self._done = 0  # numbers of exchanges
+        # Only the thread changes the rest.
+        self._version, self._kept = Version(), dict[str, File]()
+        self._read: dict[str, tuple[Stamp | None, File]] = {}
+        self._said: set[str] = set()
+        self._link.program = self
+        session.questions.on(SendProject, lambda query, answer: answer(self._on_asked(query.needs_files)))
+        self._machines = OtherMachines(session)
+        if self._machines.have_joined:
+            with contextlib.suppress(ActorNotFoundError):
+                session.requests.query(FindActor(KEEPER_PREFIX + self._project, KEEPER_PREFIX))
+                self.receive_earlier()
+
+    # -- the state for tasks ---------------------------------------------------------------------------
+
+    def prepare(self, env: PreparedEnv | None, is_detached: bool = False) -> None:
+        """Work with this environment is about to be submitted. With `is_detached`, the program may leave then."""
+        with self._lock:
+            self._used |= dict.fromkeys(folders.named_roots(env))
+            if not (env or self._session.info["runtime_env"] or {}).get("cwd"):
+                self._used |= dict.fromkeys(folders.data_roots(surroundings.working_directory()))
+            if self._link.state is not None or self._machines.exist:
+                self._refresh(must_scan=True, starts=is_detached and self._machines.is_gateway)
+
+    def receive_earlier(self) -> None:
+        """Begin to receive the files that tasks of earlier sessions have written. Their keeper may have ended."""
+        if self._machines.have_joined:
+            self.prepare(None)
+            self._refresh(starts=True)
+            self.receive()
+
+    def _on_asked(self, needs_files: bool) -> bytes | None:
+        self._machines.ask()
+        self._refresh(starts=needs_files)
+        self._request()  # a new keeper may have no files
+        return self._link.packed
+
+    def _refresh(self, must_scan: bool = False, starts: bool = False) -> None:
+        """Create a new state if something has changed. Called for each task. Only a scan sees other machines' edits."""
+        with self._lock:
+            has_changed = starts and self._watch is None
+            if has_changed:
+                self._watch = FolderWatch()
+                self._session.on_leave.append(lambda: self.wait(LEAVE_S, self._request()))
+                self._session.on_end.append(self._request)  # type: ignore[arg-type]
+                threading.Thread(target=self._run, name="rustray-files", daemon=True).start()
+            if self._seen != (
+                seen := (len(sys.modules), len(self._used), surroundings.revision, [*sys.path])
+            ):
+                self._seen, modules = seen, folders.module_roots()
+                roots = [
+                    root for root in dict.fromkeys((*self._used, *modules)) if os.path.isdir(root.folder)
+                ]
+                self._path = list(dict.fromkeys(root.folder for root in modules))
+                has_changed, self._roots = has_changed or roots != self._roots or not self._number, roots
+            if (
+                not has_changed and self._watch and self._scanned == self._number
+            ):  # otherwise a scan follows anyway
+                if self._watch.has_changed() or must_scan:
+                    # Calls in quick succession share one scan in the thread.
+                    has_changed = (
+                        time.monotonic() < self._next_scan and not must_scan or self._scan() != self._listing
+                    )
+            if has_changed:
+                for folder in {self._folder, *(root.folder for root in self._roots)} - self._proofs.keys():
+                    self._proofs[folder] = folders.prove(folder, self._id)
+                self._number += 1
+                is_sent, proofs = self._watch is not None, dict(self._proofs)
+                self._link.use(
+                    ProjectState(
+                        self._project, self._id, self._number, is_sent, 0, self._folder, self._path, proofs
+                    )
+                )
+                self._link.before_submit = self._refresh
+                self._request()
+
+    def _scan(self) -> Listing:
+        assert self._watch is not None
+        start = time.monotonic()
+        listing = folders.scan(self._roots, self._watch.add)
+        for path, file in list(self._kept.items()):
+            if path not in listing and (file.is_written or not self._is_in_root(path)):
+                with contextlib.suppress(OSError):
+                    self._watch.add(os.path.dirname(path))
+                    stamp = files.stamp_of(os.stat(path))
+                    listing[path] = None if path.endswith("/") else stamp, _KEPT
+        self._next_scan = time.monotonic() + 5 * (time.monotonic() - start)
+        return listing
+
+    def _is_in_root(self, path: str) -> bool:
+        return any(is_inside(path, os.path.join(root.folder, root.name)) for root in self._roots)
+
+    def fingerprint(self) -> list[object]:
+        """Return what the key of a cached result needs, besides the files that its code names on this machine."""
+        if not self._machines.exist:
+            return []
+        # On other machines, the folders of a `runtime_env` follow edits. And large written files exist only there.
+        named = folders.scan(folders.named_roots(self._session.info["runtime_env"]), lambda _folder: None)
+        stamps = [(path, stamp) for path, (stamp, _note) in named.items() if not path.endswith(".ipynb")]
+        return [
+            *stamps,
+            *sorted(item for item in list(self._kept.items()) if item[1].is_written and item[1].note),
+        ]
+
+    # -- the thread ------------------------------------------------------------------------------------
+
+    def receive(self) -> None:
+        """A task has written files."""
+        with self._progress:
+            self._link.is_receiving = self._watch is not None
+            self._receives = self._request()
+
+    def wait(self, timeout: float | None, exchange: int = 0) -> None:
+        with self._progress:
+            exchange = exchange or self._receives
+            self._progress.wait_for(lambda: self._done >= exchange or self._session.ended, timeout)
+
+    def _request(self) -> int:
+        with self._progress:
+            self._wanted += 1
+            self._progress.notify_all()
+            return self._wanted
+
+    def _run(self) -> None:
+        while self._session.ended is None:
+            with self._progress:
+                self._progress.wait_for(lambda: self._wanted > self._done)
+                exchange = self._wanted
+            try:
+                self._collect()
+                while not self._send():
+                    self._collect()
+            except Exception as error:  # waiting workers ask again
+                if self._session.ended is None:
+                    self._say(
+                        f"Files cannot be exchanged with other machines: {type(error).__name__}: {error}"
+                    )
+            with self._progress:
+                self._done = exchange
+                self._link.is_receiving &= exchange < self._receives
+                self._progress.notify_all()
+        with self._lock:
+            assert self._watch is not None
+            self._watch.close()
+
+    def _collect(self) -> None:
+        """Receive the written files, and learn which files the keeper has."""
+        writes: list[Written] = []
+        while True:
+            job, old = self._session.info["job"], self._version
+            writes, contents, self._version, changed = self._keeper.call(
+                ProjectKeeper.collect, job, writes, old
+            )
+            kept = (self._kept if self._version.id == old.id else {}) | changed
+            self._kept = {path: file for path, file in kept.items() if file is not None}
+            if not writes:
+                return
+            for written in writes:
+                self._deliver(written, contents)
+
+    def _send(self) -> bool:
+        """Send all differences. Return False if the keeper has written files that must be received first."""
+        with self._lock:
+            number = self._scanned = self._number
+            listing = self._listing = self._scan()
+        changed: dict[str, File | None] = {}
+        contents: Contents = {}
+        size, update, id = 0, ProjectKeeper.update, self._version.id
+        for path in listing.keys() | self._kept.keys():
+            kept, (stamp, note) = self._kept.get(path), listing.get(path, (None, None))
+            if note is None:  # a large written file exists only on its node
+                file = kept if kept and kept.is_written and kept.note else None
+            elif (
+                kept
+                and kept.digest
+                and (kept.is_written or note == _KEPT)
+                and self._is_unchanged(path, stamp, kept)
+            ):
+                continue
+            elif note == _KEPT:
+                file = kept if kept and not (kept.digest or kept.is_written) else None
+            elif note or path.endswith("/"):
+                file = File(FOLDER if path.endswith("/") else "", note=note)
+            elif self._is_unchanged(path, stamp, kept):
+                continue
+            else:
+                try:
+                    file, content = files.read(path)
+                    contents[file.digest], size = content, size + file.size
+                except OSError as error:
+                    file = File("", note=f"was not sent: {error.strerror}")
+            if not same(file, kept):
+                changed[path] = file
+            if size > BATCH_BYTES:
+                if not self._keeper.call(update, id, changed, contents, {}):
+                    return False
+                changed, contents, size = {}, {}, 0
+        return self._keeper.call(update, id, changed, contents, {self._id: number})
+
+    def _is_unchanged(self, path: str, stamp: Stamp | None, kept: File | None) -> bool:
+        if kept is None or stamp is not None and stamp[0] != kept.size:
+            return False
+        if path not in self._read or self._read[path][0] != stamp:
+            try:
+                self._read[path] = stamp, files.read(path)[0]
+            except OSError:
+                return False
+        return same(self._read[path][1], kept)
+
+    def _deliver(self, written: Written, contents: Contents) -> None:
+        path, file, host = written.path, written.file, written.host
+        if file is not None and not file.digest:
+            return self._say(f"A task has written {path}. It {file.note}.")
+        real, own = (
+            os.path.realpath(path),
+            [os.path.realpath(root.folder) for root in self._roots if not root.name],
+        )
+        parts = [os.path.relpath(real, folder).split("/") for folder in own if is_inside(real, folder)]
+        is_allowed = any(not any(part.startswith(".") and part != "." for part in one) for one in parts)
+        if path.endswith("/"):
+            with contextlib.suppress(OSError):  # a file has this name, or the folder is not empty
+                if is_allowed and file is not None:
+                    os.makedirs(real, exist_ok=True)
+                elif is_allowed and all(one is None or one.is_written for one in written.before):
+                    os.rmdir(real)
+            return None
+        stamp = files.stamp_of(os.stat(real)) if os.path.isfile(real) else None
+        known = [one for one in written.before if one and stamp and self._is_unchanged(real, stamp, one)]
+        if file is None:
+            if is_allowed and any(one.is_written for one in known):
+                os.unlink(real)
+            elif stamp:
+                self._say(f"A task on {host} has deleted its copy of {path}. Your file stays.")
+        elif not (stamp and self._is_unchanged(real, stamp, file)):
+            reason = (
+                "Your file has other content than the task has seen"
+                if is_allowed
+                else "It is outside your folder"
+            )
+            if is_allowed and (known or not os.path.lexists(real)):
+                try:
+                    return files.write(real, file, contents[file.digest])
+                except OSError as error:
+                    reason = f"It cannot be written here ({error.strerror})"
+                    is_allowed = False
+            stem, ending = os.path.splitext(
+                real if is_allowed else os.path.join(self._folder, os.path.basename(path))
+            )
+            names = (
+                f"{stem}.from-{os.path.basename(host)}-{number}{ending}" for number in itertools.count(1)
+            )
+            files.write(
+                other := next(itertools.filterfalse(os.path.lexists, names)), file, contents[file.digest]
+            )
+            self._say(f"A task on {host} has written {path}. {reason}, so the task's version is in {other}.")
+        return None
+
+    def _say(self, text: str) -> None:
+        if text not in self._said:
+            self._said.add(text)
+            cells.writer()("stderr", f"rustray: {text}\n")

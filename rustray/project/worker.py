@@ -1,0 +1,202 @@
+"""The side of a worker on another machine: finds the program's folders there, and keeps their copy up to date."""
+
+from __future__ import annotations
+
+import importlib
+import os
+import socket
+import sys
+import threading
+from collections.abc import Callable
+
+from rustray import runtime_env
+from rustray.client.project import WRITTEN, ProjectState
+from rustray.client.session import Session
+from rustray.client.surroundings import Changes
+from rustray.errors import RuntimeEnvSetupError, RustRayError, SessionError
+from rustray.project import files
+from rustray.project.copies import Copy
+from rustray.project.folders import is_shared
+from rustray.project.keeper import WAIT_S, KeeperClient, ProjectKeeper
+from rustray.runtime_env.variables import OF_MACHINE
+from rustray.system.watch import FolderWatch
+from rustray.wire.messages.client_node import SetupFailed
+from rustray.wire.messages.queries import ListJobs, SendProject
+
+MAX_NOTES = 5
+
+Log = Callable[[str, str], None]
+"""Sends output of a task, given its kind and text."""
+
+
+class WorkerFiles:
+    """`log` sends output of the running task."""
+
+    def __init__(self, session: Session, log: Log) -> None:
+        self._session, self._link, self._log = session, session.project, log
+        self._lock = threading.RLock()
+        self._is_set_up = False
+        self._entered: ProjectState | None = None
+        self._is_shared: dict[str, bool] = {}
+        self._keeper: KeeperClient | None = None
+        self._copy: Copy | None = None
+        self._announced = 0
+        self._host = socket.gethostname()
+
+    def enter(self, changes: Changes) -> Changes:
+        """Return the surroundings of a call as they are on this machine."""
+        self.before_task()
+        assert self._session.surroundings is not None
+        return changes._replace(
+            folder=changes.folder and self._place(changes.folder),
+            old_folder=self._session.surroundings.folder,
+            variables=[(name, text) for name, text in changes.variables if not OF_MACHINE.fullmatch(name)],
+        )
+
+    def before_task(self) -> None:
+        """Raises RuntimeEnvSetupError if the files of the task cannot arrive."""
+        if self._is_set_up and self._entered is self._link.state:
+            return
+        with self._lock:
+            try:
+                while self._link.state is None and not self._is_set_up and not self._ask(False):
+                    pass
+                if (state := self._link.state) is not None:
+                    state = self._update(state)
+                if not self._is_set_up:
+                    self._set_up(state)
+                self._entered = state
+            except (RustRayError, OSError) as error:
+                raise RuntimeEnvSetupError(
+                    f"A worker on {self._host} cannot prepare the program's files: {error}"
+                ) from None
+
+    def after_task(self, log: Log | None = None) -> None:
+        """Send the files that tasks have written. This also runs before a task submits another one."""
+        with self._lock:
+            if self._copy is not None and self._watch.has_changed():
+                try:
+                    self._copy.send(self._watch)
+                except (RustRayError, OSError) as error:
+                    text = (
+                        f"rustray: Written files stay on {self._host} in {self._copy.top} for now: {error}\n"
+                    )
+                    (log or self._log)("stderr", text)
+                self._announce(self._copy, log or self._log)
+
+    def _announce(self, copy: Copy, log: Log) -> None:
+        # Another worker may have sent the files of this worker's task.
+        if self._announced != copy.record.written:
+            self._announced = copy.record.written
+            self._link.on_written(str(self._announced))
+            log(WRITTEN, str(self._announced))
+
+    def _ask(self, needs_files: bool) -> bool:
+        """Ask the program for its state. Return False if it does not answer now."""
+        requests, job = self._session.requests, self._session.info["job"]
+        try:
+            self._link.receive(requests.ask_driver(WAIT_S, SendProject(needs_files)))
+        except SessionError:
+            if not any(row["id"] == job and row["end"] is None for row in requests.query(ListJobs())):
+                raise SessionError(
+                    "The program has ended before it sent them. Submit the work again."
+                ) from None
+            return False
+        return True
+
+    def _update(self, state: ProjectState) -> ProjectState:
+        """Make the folders at least as new as `state`. Return the state that they have now."""
+        for folder in state.proofs.keys() - self._is_shared.keys():
+            self._is_shared[folder] = is_shared(folder, state.proofs[folder])
+        if not all(self._is_shared.values()):
+            if not state.is_sent:
+                self._ask(True)
+                return self._update(self._link.state or state)
+            keeper = self._keeper = self._keeper or KeeperClient(self._session, state.project)
+            while (name := keeper.call(ProjectKeeper.wait_for, state.session, state.number)) is None:
+                self._ask(True)
+            if self._copy is None:
+                self._start_copy(Copy(name, keeper))
+            assert self._copy is not None
+            notes = self._copy.update(self._watch)
+            if len(notes) > MAX_NOTES:
+                notes[MAX_NOTES:] = [f"{len(notes) - MAX_NOTES} more files are missing on {self._host}."]
+            for note in notes:
+                self._log("stderr", f"rustray: {note}\n")
+            self._announce(self._copy, self._log)
+        sys.path[:0] = [path for path in map(self._place, state.path) if path not in sys.path]
+        importlib.invalidate_caches()
+        return state
+
+    def _start_copy(self, copy: Copy) -> None:
+        self._watch, self._copy = FolderWatch(), copy
+        self._link.before_submit, self._link.explain = self.after_task, self._explain
+        assert self._session.surroundings is not None
+        self._session.surroundings.copy = copy.top
+        copy.remove_unused_copies()
+        if any(os.path.isdir(folder) for folder, is_shared in self._is_shared.items() if not is_shared):
+            sys.addaudithook(self._refuse_old_copy)  # only then, because it slows some libraries down
+
+    def _place(self, path: str) -> str:
+        """Return the path on this machine for a path of the program."""
+        folder = max(
+            (folder for folder in self._is_shared if files.is_inside(path, folder)), key=len, default=None
+        )
+        return (
+            path if self._copy is None or folder is None or self._is_shared[folder] else self._copy.top + path
+        )
+
+    def _set_up(self, state: ProjectState | None) -> None:
+        """Enter the working directory, and apply the rest of the runtime environment. Its variables are set."""
+        info, start = self._session.info, self._session.surroundings
+        assert start is not None
+        if state is not None:
+            os.makedirs(self._place(state.folder), exist_ok=True)
+            os.chdir(self._place(state.folder))
+        if env := info["runtime_env"]:
+            origins = {
+                copy: self._place(origin[0]) for copy, origin in env.get("origins", {}).items() if state
+            }
+            try:
+                runtime_env.apply(
+                    runtime_env.moved(env, origins),
+                    os.path.join(info["folder"], "packages"),
+                    lambda line: self._log("stderr", line),
+                )
+            except RuntimeEnvSetupError as error:
+                self._session.send(SetupFailed(str(error)))  # so that not every task tries again
+                raise
+        start.folder, start.variables, self._is_set_up = os.getcwd(), dict(os.environ), True
+
+    def _explain(self, error: BaseException) -> None:
+        if not isinstance(error, FileNotFoundError) or self._copy is None:
+            return
+        unsent = {
+            path: file.note for path, (file, _stamp) in self._copy.record.files.items() if not file.digest
+        }
+        named = (
+            os.path.abspath(error.filename).removeprefix(self._copy.top)
+            if type(error.filename) is str
+            else ""
+        )
+        # Many libraries name the file only in the text of their error.
+        paths = [
+            path for path in unsent if (path == named if named else os.path.basename(path) in str(error))
+        ]
+        error.add_note(
+            f"This task runs on {self._host}. {paths[0]} {unsent[paths[0]]}."
+            if paths
+            else f"This task runs on {self._host}, in a copy of the program's folder. Use relative paths. "
+            "Hidden files and other folders are not there: see 'Other machines' in docs/functions.md."
+        )
+
+    def _refuse_old_copy(self, event: str, args: tuple[object, ...]) -> None:
+        """An audit hook. This machine has other files at the program's paths, such as a copy from last week."""
+        if event == "open" and type(path := args[0]) is str and self._copy is not None:
+            file = self._copy.file(path)
+            if file and file.digest and os.path.isfile(path) and self._place(path) != path:
+                if files.read(f"/.{path}")[0].digest != file.digest:  # another spelling avoids a recursion
+                    raise RuntimeEnvSetupError(
+                        f"{path} on {self._host} differs from the program's file. Use a relative path, which names the "
+                        "present version."
+                    )

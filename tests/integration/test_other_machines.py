@@ -1,0 +1,266 @@
+"""Modules, files, variables and versions on a node that does not share the program's folders."""
+
+from __future__ import annotations
+
+import importlib
+import json
+import os
+import signal
+import subprocess
+import sys
+import zipfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import rustray
+from rustray.client.session import current
+from rustray.clusters import registry
+from rustray.errors import RuntimeEnvSetupError
+from rustray.model.ids import KEEPER_PREFIX
+from rustray.project import folders
+from rustray.testing import Cluster, Host
+from rustray.wire.messages.queries import ListActorNames
+from tests.support import WAIT_S, Gate, eventually
+from tests.support.notebook import Notebook
+
+pytestmark = [pytest.mark.linux, pytest.mark.slow]
+
+
+def other_machine(laptop: Path, setup: str = "true") -> Host:
+    """Return a host with its own `laptop` folder and its own disk for copies."""
+    script = f'mount -t tmpfs none {laptop} && {setup} && export RUSTRAY_DATA_DIR={laptop}/.disk && exec "$@"'
+    return Host(within=("env", "OF_NODE=yes", "unshare", "-rm", "sh", "-c", script, "sh"))
+
+
+@pytest.fixture(scope="module")
+def laptop(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    if subprocess.run(["unshare", "-rm", "true"], capture_output=True).returncode:
+        pytest.skip("needs mount namespaces")
+    return tmp_path_factory.mktemp("laptop")
+
+
+@pytest.fixture(scope="module")
+def cluster(laptop: Path) -> Iterator[Cluster]:
+    old = f"mkdir {laptop}/old && echo old > {laptop}/old/x.csv"
+    with Cluster(nodes=0) as cluster:
+        for name in "ab":
+            cluster.add_node(resources={name: 1}, host=other_machine(laptop, old))
+        yield cluster
+
+
+@pytest.fixture
+def project(laptop: Path, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    folder = laptop / request.node.name
+    (folder / "data").mkdir(parents=True)
+    (folder / "data/x.csv").write_text("1")
+    monkeypatch.chdir(folder)
+    monkeypatch.syspath_prepend(folder)
+    # Without the registry, the program starts a gateway, as on a laptop.
+    monkeypatch.setattr("rustray.clusters.discovery.find_node", lambda _address: None)
+    yield folder
+    rustray.shutdown()
+    for name in ("helper", "local_lib"):
+        sys.modules.pop(name, None)
+
+
+def run(code: str, node: str = "a", **options: object) -> object:
+    task = rustray.remote(lambda: eval(code, {"Path": Path, "os": os}))
+    return rustray.get(task.options(resources={node: 1}, **options).remote(), timeout=WAIT_S)
+
+
+def test_files_follow_and_come_back(
+    cluster: Cluster, project: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    rustray.init(cluster.address)
+    read = rustray.remote(lambda path: Path(path).read_text()).options(resources={"b": 1})
+    actor = rustray.remote(type("Reader", (), {"read": lambda self: Path("data/x.csv").read_text()})).remote()
+    for text in "234":  # the same size, and perhaps the same time
+        Path("data/x.csv").write_text(text)
+        assert rustray.get(read.remote("data/x.csv")) == text
+        Path("data/x.csv").write_text(text * 2)
+        assert rustray.get(actor.read.remote()) == text * 2
+    write = rustray.remote(lambda: (os.mkdir("out"), Path("out/y").write_text("y")) and "out/y")
+    assert rustray.get(read.remote(write.options(resources={"a": 1}).remote())) == "y"
+    assert Path("out/y").read_text() == "y"
+    run("os.remove('out/y'), os.remove('data/x.csv'), Path('../outside').write_text('o')")
+    assert not Path("out/y").exists() and Path("data/x.csv").exists() and not Path("../outside").exists()
+    assert [path.read_text() for path in project.glob("outside.from-*")] == ["o"]
+    assert "Your file stays" in capsys.readouterr().err
+    Path("data/x.csv").rename("data/z.csv")
+    assert run("[str(path) for path in Path('data').glob('*')]") == ["data/z.csv"]
+    assert run("oct(os.stat(os.getcwd().partition('/files/')[0]).st_mode)") == "0o40700"
+
+
+def test_a_newer_local_file_is_not_replaced(cluster: Cluster, project: Path, tmp_path: Path) -> None:
+    rustray.init(cluster.address)
+    gate = Gate(tmp_path / "gate")
+    ref = rustray.remote(lambda: (gate.wait(), Path("data/x.csv").write_text("task"))).remote()
+    gate.wait_for_waiters()
+    Path("data/x.csv").write_text("mine")
+    gate.open()
+    rustray.get(ref)
+    assert [path.read_text() for path in sorted(Path("data").iterdir())] == ["mine", "task"]
+    assert [run("Path('data/x.csv').read_text()", node) for node in "ab"] == ["mine", "mine"]
+
+
+def test_what_cannot_follow_is_named(
+    cluster: Cluster, project: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    Path(".gitignore").write_text("*.log\n")
+    for name in ("a.log", ".env"):
+        Path(name).write_text("private")
+    rustray.init(cluster.address)
+    assert run("open('data/x.csv').read()") == "1"
+    monkeypatch.setattr(folders, "MAX_FILE_BYTES", 100_000)
+    Path("data/x.csv").write_bytes(bytes(100_001))
+    with pytest.raises(FileNotFoundError, match=r"x\.csv was not sent: the limits"):
+        run("[path.read_text() for path in Path('data').glob('*.csv')]")
+    eventually(lambda: "x.csv was not sent" in capsys.readouterr().err)
+    with pytest.raises(FileNotFoundError, match=r"a\.log is ignored.*rustrayignore"):
+        run("open('a.log')")
+    with pytest.raises(FileNotFoundError, match="Hidden files"):
+        run("open('.env')")
+    run("Path('a.log').write_text('task'), Path('new.log').write_text('new')")
+    assert Path("a.log").read_text() == "private" and run("open('new.log').read()", "b") == "new"
+    Path(".rustrayignore").write_text("!a.log\n")
+    assert run("open('a.log').read()") == "private"
+
+
+def test_an_old_copy_at_the_same_path_is_not_read(cluster: Cluster, laptop: Path, project: Path) -> None:
+    (laptop / "old").mkdir()
+    os.chdir(laptop / "old")
+    Path("x.csv").write_text("new")
+    rustray.init(cluster.address)
+    assert run("open('x.csv').read()") == "new"
+    with pytest.raises(RuntimeEnvSetupError, match="differs from the program's file"):
+        run(f"open('{laptop}/old/x.csv').read()")
+    os.chdir(project / "data")
+    assert run("open('x.csv').read()") == "1"
+
+
+@pytest.mark.parametrize("env", [None, {"working_dir": "."}, {"py_modules": ["helper.py"]}])
+def test_modules_follow_edits(cluster: Cluster, project: Path, env: dict[str, object] | None) -> None:
+    Path("helper.py").write_text("VALUE = 1")
+    helper = importlib.import_module("helper")
+    rustray.init(cluster.address, runtime_env=env)
+    assert run("__import__('helper').VALUE") == 1
+    Path("helper.py").write_text("VALUE = 22")
+    importlib.reload(helper)
+    Path("data/x.csv").write_text("2")
+    assert run("__import__('helper').VALUE, open('data/x.csv').read()") == (22, "2")
+
+
+def test_local_packages_and_requirements(
+    cluster: Cluster, project: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pytest.importorskip("pip")
+    site = project.with_name("site")
+    (site / "local_lib-1.dist-info").mkdir(parents=True)
+    (site / "local_lib.py").write_text("VALUE = 7")
+    (site / "local_lib-1.dist-info/RECORD").write_text("local_lib.py,,\n")
+    origin = {"url": project.as_uri(), "dir_info": {}}
+    (site / "local_lib-1.dist-info/direct_url.json").write_text(json.dumps(origin))
+    monkeypatch.syspath_prepend(site)
+    with zipfile.ZipFile("tiny-1-py3-none-any.whl", "w") as wheel:
+        wheel.writestr("tiny.py", "VALUE = 8")
+        wheel.writestr("tiny-1.dist-info/METADATA", "Metadata-Version: 2.1\nName: tiny\nVersion: 1\n")
+        wheel.writestr(
+            "tiny-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n"
+        )
+        wheel.writestr("tiny-1.dist-info/RECORD", "")
+    rustray.init(cluster.address)
+    env = {"pip": ["./tiny-1-py3-none-any.whl"]}
+    assert run("__import__('local_lib').VALUE, __import__('tiny').VALUE", runtime_env=env) == (7, 8)
+
+
+def test_secrets_stay_at_home(cluster: Cluster, project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    secret = os.urandom(8).hex()
+    monkeypatch.setenv("API_KEY", secret)
+    monkeypatch.setenv("EARLY", "early")
+    rustray.init(cluster.address, runtime_env={"env_vars": {"NAMED": "named"}})
+    monkeypatch.setenv("LATE", "late")
+    monkeypatch.setenv("HOME", "/laptop")
+    there = run("dict(os.environ)")
+    assert [there.get(name) for name in ("API_KEY", "EARLY", "NAMED", "LATE", "OF_NODE")] == [
+        *(None, "early", "named", "late", "yes")
+    ]
+    assert there["HOME"] != "/laptop"
+    (settings,) = cluster._head_settings.values()
+    journal = b"".join(path.read_bytes() for path in Path(settings.storage).rglob("*") if path.is_file())
+    assert b"EARLY" in journal and secret.encode() not in journal
+
+
+def test_a_shared_folder_is_used_itself(cluster: Cluster, project: Path, tmp_path: Path) -> None:
+    os.chdir(tmp_path)
+    sys.path.remove(str(project))
+    rustray.init(cluster.address)
+    keepers = current().requests.query(ListActorNames(KEEPER_PREFIX))
+    assert run("os.getcwd()") == str(tmp_path)
+    assert set(current().requests.query(ListActorNames(KEEPER_PREFIX))) <= set(keepers)
+
+
+def test_files_survive_the_loss_of_the_keeper(cluster: Cluster, project: Path) -> None:
+    rustray.init(cluster.address)
+    run("Path('a').write_text('a')")
+    keeper = rustray.get_actor(KEEPER_PREFIX + current().project.state.project, KEEPER_PREFIX)
+    rustray.kill(keeper)
+    with pytest.raises(rustray.errors.ActorError):
+        while True:
+            rustray.get(keeper.__ray_ready__.remote())
+    Path("data/x.csv").write_text("2")
+    assert run("open('a').read(), open('data/x.csv').read(), Path('b').write_text('b')") == ("a", "2", 1)
+    assert sorted(path.name for path in project.glob("[ab]*")) == ["a", "b"]
+
+
+def test_the_cache_sees_edits_in_a_working_dir(cluster: Cluster, project: Path) -> None:
+    rustray.init(cluster.address, runtime_env={"working_dir": "data"})
+    read = rustray.remote(cache=True)(lambda: open("x.csv").read())
+    assert rustray.get(read.remote()) == "1"
+    Path("data/x.csv").write_text("2")
+    assert rustray.get(read.remote()) == "2"
+
+
+def test_versions_of_a_node_that_joins_later(
+    laptop: Path, project: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (project / "site/polars-0.0.1.dist-info").mkdir(parents=True)
+    monkeypatch.syspath_prepend(project / "site")
+    with Cluster(nodes=0) as cluster:
+        rustray.init(cluster.address)
+        cluster.add_node(host=other_machine(laptop))
+        eventually(lambda: "0.0.1" in capsys.readouterr().out)
+        rustray.shutdown()
+
+
+def test_a_map_continues_without_the_notebook(cluster: Cluster, project: Path, tmp_path: Path) -> None:
+    Path("helper.py").write_text("def name(n):\n    return f'out{n}.txt'")
+    runtime = Path(registry.new_session_folder())
+    notebook = Notebook(
+        RUSTRAY_RUNTIME_DIR=str(runtime), RUSTRAY_TOKEN=cluster.token, JPY_SESSION_NAME="a.ipynb"
+    )
+    start = (
+        f"%load_ext rustray\nfrom tests.support import Gate\n%cd {project}\nimport helper\n"
+        f"from pathlib import Path\n%rustray init {cluster.address}"
+    )
+    try:
+        notebook.run(start)
+        notebook.run("%%remote\nPath('cell.txt').write_text(open('data/x.csv').read())")
+        assert Path("cell.txt").read_text() == "1"
+        gate = notebook.make_gate(tmp_path / "gate")
+        notebook.run(
+            "%%remote -b --map 'n in range(4)'\ngate.wait()\n"
+            f"Path(helper.name(n)).write_text(open('cell.txt').read())\nPath('{tmp_path}', f'done{{n}}').touch()"
+        )
+        gate.wait_for_waiters()
+        os.kill(int(notebook.run("import os; os.getpid()").value), signal.SIGSTOP)
+        gate.open()
+        eventually(lambda: len(list(tmp_path.glob("done*"))) == 4)
+        notebook.restart(crash=True)
+        notebook.run(start)
+        notebook.run("%rustray attach")
+        notebook.run("import rustray; rustray.get(*_.values())")
+        assert [path.read_text() for path in project.glob("out*")] == ["1"] * 4
+    finally:
+        notebook.close()
