@@ -41,7 +41,6 @@ from rustray.wire.security import (
     CA_FILE,
     CERTIFICATE_FILE,
     KEY_FILE,
-    reachable_host,
     resolves_to_loopback,
     split_address,
 )
@@ -83,8 +82,9 @@ def scale(
     Raises OptionError for wrong arguments, and ClusterStartError if a node cannot be started.
     """
     folder = _folder(_id(name, group))
-    with _locked(name), reach(name) as contact:
+    with _locked(name), reach(name) as contact, contextlib.ExitStack() as on_failure:
         settings = _read_wanted(folder)
+        is_first = not settings
         previous = settings[on].arguments if on in settings else None
         arguments = list(arguments or previous or ())
         launcher = create(name, group, on, arguments)
@@ -94,7 +94,14 @@ def scale(
         }
         for other in _replaced(launcher.hosts, others, settings):
             del settings[other]
+        # No launcher process knows a new place, so none would remove its secrets. The hosts may share this home folder.
+        if is_first:
+            on_failure.callback(_remove_secrets, _id(name, group))
+        else:
+            on_failure.callback(_write_secrets, _id(name, group), group)
         _write_secrets(_id(name, group), group)
+        if is_first or on not in settings and launcher.hosts:
+            on_failure.callback(_attempt, launcher.close)
         os.makedirs(folder, mode=0o700, exist_ok=True)
         nodes = launcher.nodes(_joined(contact, launcher.kind))
         present = [node.id for node in nodes]
@@ -113,6 +120,7 @@ def scale(
         _write(folder, "settings.json", settings)
         _write(folder, "state.json", {**_read_states(folder), on: _PlaceState(nodes)})
         _start_process(name, folder, group)
+        on_failure.pop_all()
 
 
 def _replaced(hosts: Set[str], others: Mapping[str, Set[str]], settings: Mapping[str, _Wanted]) -> list[str]:
@@ -132,7 +140,7 @@ def create(name: str, group: Sequence[Process], on: str, arguments: Sequence[str
     """Return the launcher for a place. Raises OptionError, or ClusterStartError if no other machine can connect."""
     target = LaunchTarget.read(on, arguments)
     head = next(process for process in group if process.role == "head")
-    _check_reachable(name, head)
+    _check_reachable(name, head, target)
     cluster_id = _id(name, group)
     kind = {"slurm": Slurm, "kubernetes": Kubernetes}.get(target.on, Ssh)
     return kind(target, ClusterAccess(cluster_id, head.heads, _secrets(cluster_id), bool(head.tls_folder)))
@@ -171,9 +179,9 @@ def _id(name: str, group: Sequence[Process]) -> str:
     return f"{name}-{hashlib.sha256(group[0].token.encode()).hexdigest()[:8]}"
 
 
-def _check_reachable(name: str, head: Process) -> None:
+def _check_reachable(name: str, head: Process, target: LaunchTarget) -> None:
     if all(resolves_to_loopback(split_address(address)[0]) for address in head.heads):
-        host = reachable_host("192.0.2.1:9")
+        host = target.own_host()
         tls = "~/.rustray/certificates"
         raise ClusterStartError(
             f"Other machines cannot connect to the cluster {name!r}, because its address is {','.join(head.heads)}. "
@@ -384,14 +392,14 @@ class _ScaledPlace:
 
     def step(self, joined: Callable[[], Mapping[str, NodeRow]], waiting: Sequence[SlotDemand]) -> None:
         now = time.monotonic()
-        if now >= self.autoscaler.retry_at:
-            self.problem = ""
         try:
             self.nodes = self.launcher.nodes(joined())
+            if now >= self.autoscaler.retry_at and all(node.leases is not None for node in self.nodes):
+                self.problem = "" if len(self.nodes) >= self.autoscaler.minimum else self.problem
             changes = self.autoscaler.step(now, self.nodes, waiting)
             if changes.failed:
                 ended = f"{counted(changes.failed, 'node')} ended before joining the cluster"
-                self._report(f"{ended}. See {self.launcher.output}" if self.launcher.output else ended)
+                self._report(". ".join([ended, *self.launcher.explain_failure()]))
             if changes.start:
                 log.info("starting %d nodes", changes.start)
                 try:

@@ -7,10 +7,13 @@ are sent through standard input. So they are never in a job script, an argument 
 
 from __future__ import annotations
 
+import contextlib
+import glob
 import io
 import os
 import re
 import shlex
+import socket
 import subprocess
 import sys
 import tarfile
@@ -26,7 +29,7 @@ from rustray.clusters.registry import LABEL
 from rustray.errors import ClusterStartError, OptionError
 from rustray.model.option_checks import unknown_name
 from rustray.model.rows import NodeRow
-from rustray.wire.security import TOKEN_VARIABLE
+from rustray.wire.security import TOKEN_VARIABLE, is_loopback, join_address, reachable_host, split_address
 
 T = TypeVar("T")
 
@@ -100,6 +103,19 @@ class LaunchTarget:
             raise unknown_name("launcher", on, ("slurm", "ssh:HOST,...", "kubernetes", *settings))
         return replace(target, arguments=(*target.arguments, *arguments))
 
+    def own_host(self) -> str:
+        """Return the address of this machine in the network of these nodes. A login node has a second, outer one."""
+        hosts = self.on.removeprefix("ssh:").split(",") if self.on.startswith("ssh:") else []
+        if self.on == "slurm":
+            with contextlib.suppress(ClusterStartError):
+                hosts = run(["sinfo", "--noheader", "--Node", "--format=%o"]).split()
+        for host in hosts[:3]:
+            with contextlib.suppress(OSError):
+                address = socket.gethostbyname(host.rpartition("@")[2])
+                if not is_loopback(address):
+                    return reachable_host(join_address(address, 9))
+        return reachable_host("192.0.2.1:9")
+
 
 def label(text: str) -> str:
     """Return `text` as a valid name of a job, pod or label. Other characters are replaced by "-"."""
@@ -142,6 +158,10 @@ class Launcher:
 
     def close(self) -> None:
         """Remove the secrets that `start` has copied to other places. Raises ClusterStartError."""
+
+    def explain_failure(self) -> list[str]:
+        """Return sentences on why nodes have ended before they joined the cluster."""
+        return [f"See {self.output}"] if self.output else []
 
     @property
     def output(self) -> str:
@@ -233,6 +253,16 @@ def reason_text(state: str, reason: str, start: str) -> str:
     return f"{text}; expected start {start.replace('T', ' ')}" if start[:1].isdigit() else text
 
 
+def _last_line(path: str) -> str:
+    """Return the last line of a log, or "" if there is none."""
+    try:
+        with open(path, "rb") as file:
+            file.seek(max(0, os.path.getsize(path) - 1000))
+            return file.read().decode(errors="replace").strip().rpartition("\n")[2]
+    except OSError:
+        return ""
+
+
 class Slurm(Launcher):
     """Submits one job for each node."""
 
@@ -273,8 +303,19 @@ class Slurm(Launcher):
                 nodes.append(joined_node(job, joined[job]))
             else:
                 size = {"CPU": float(cpus)} if cpus.isdigit() else {}
-                nodes.append(LaunchedNode(job, size, reason=reason_text(state, reason, start)))
+                texts = reason_text(state, reason, start), _last_line(self.output.replace("*", job))
+                nodes.append(LaunchedNode(job, size, reason=": ".join(filter(None, texts))))
         return sorted(nodes, key=lambda node: int(node.id))
+
+    def explain_failure(self) -> list[str]:
+        line = _last_line(max(glob.glob(self.output), key=os.path.getmtime, default=""))
+        texts = [f"The last job printed: {line.rstrip('.')}"] if line else []
+        host, heads = self._target.own_host(), self._membership.heads
+        if any(head in line for head in heads) and host not in (split_address(head)[0] for head in heads):
+            texts.append(
+                f"This machine has the address {host} in the network of the jobs. Start the head with --host {host}"
+            )
+        return [*texts, *super().explain_failure()]
 
     @property
     def output(self) -> str:

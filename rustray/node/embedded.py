@@ -156,12 +156,19 @@ class Server(Daemon[ServerSettings]):
             if not self.stopping:
                 self.update_registry(alone=True)
 
+    _last_busy = 0.0
+
     def _check_idle(self, since: float) -> None:
         if self.has_own_driver():
             self._alone_since = None
             self.update_registry(alone=False)
             return
-        busy = any(worker.leases and worker.actor is None for worker in self.node.pool.workers.values())
+        workers = self.node.pool.workers.values()
+        busy = any(worker.leases and worker.actor is None for worker in workers)
+        if busy:
+            self._last_busy = self.loop.time()
+        elif self.loop.time() < max(since, self._last_busy) + self.settings.linger_s + SAVE_S:
+            busy = any(worker.is_internal for worker in workers)  # a cell server saves its results and ends
         is_needed = self.node.jobs.has_detached_actors or self.head.state.versions.has_values
         if must_end(self.loop.time() - since, self.settings.linger_s, is_needed, busy):
             self.stop()
@@ -177,6 +184,10 @@ class Server(Daemon[ServerSettings]):
             logging.exception("the gRPC service did not stop")  # continue, because the workers must end
         await self._host.end_workers()
         self._host.close()
+
+
+SAVE_S = 120.0
+"""How much longer a server without drivers waits for its cell servers, in seconds."""
 
 
 def must_end(idle_s: float, linger_s: float, is_needed: bool, is_busy: bool) -> bool:

@@ -5,6 +5,8 @@ direction. The receiver only answers on the channel that it has accepted.
 
 - The sender keeps each message until the receiver acknowledges it. After a reconnection the receiver reports how many
   messages it has received, and the sender sends the later messages again.
+- If a node cannot be reached, its channels go through one of the oldest nodes. That node only passes the messages on.
+- A channel without messages is closed after some time, so a large cluster does not keep a connection for each pair.
 - A number belongs to one node process and is never used again. The first message on a channel names the expected
   receiver, because another process may use the same address later.
 - When the head reports that a node is down, all later messages from and to that node are discarded.
@@ -14,18 +16,20 @@ direction. The receiver only answers on the channel that it has accepted.
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
 from collections import deque
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Protocol
+from functools import partial
+from typing import TYPE_CHECKING, Protocol, cast
 
 from rustray.errors import RustRayError
 from rustray.model.ids import NodeNumber
 from rustray.wire.messages import Dispatcher, Message
 from rustray.wire.messages.directions import NodeToNode
 from rustray.wire.messages.node_head import Ack, Epoch, Ping, Pong
-from rustray.wire.messages.node_node import Accepted, NeighbourHello, PullHello
+from rustray.wire.messages.node_node import Accepted, NeighbourHello, ObjectChunk, PullHello, ViaHello
 
 if TYPE_CHECKING:
     from rustray.wire.channels import Channel
@@ -35,6 +39,10 @@ log = logging.getLogger(__name__)
 RETRY_S = (0.05, 0.1, 0.2, 0.5, 1.0)
 UNREACHABLE_S = 10.0
 """Seconds without an acknowledgement after which another node counts as unreachable."""
+IDLE_S = 60.0
+"""Seconds without a message after which a channel is closed."""
+VIA_NODES = 2
+"""How many of the oldest nodes are asked to pass on a channel."""
 ACK_EVERY = 32
 """After this number of messages, the receiver acknowledges them without waiting for the next tick."""
 
@@ -54,6 +62,9 @@ class _Neighbour:
     connected: bool = False  # the other node has accepted the channel
     dialing: asyncio.Task[None] | None = None
     tries: int = 0  # number of dials since the last accepted channel
+    via: NodeNumber | None = None  # the node that passes on the channels
+    was_direct: bool = False  # a direct channel has worked before
+    last_sent: float = 0.0
     outbox: deque[NodeToNode] = field(default_factory=deque)  # messages without an acknowledgement
     outbox_start: int = 0  # the number of messages that the other node has acknowledged
     last_answer: float = 0.0  # time of the last answer, or of the first message that waits for an answer
@@ -100,6 +111,7 @@ class Neighbours:
         self.gateways: set[NodeNumber] = set()
         self.away: set[NodeNumber] = set()
         """The gateways that do not answer the head. Their messages wait."""
+        self._passing: set[asyncio.Task[None]] = set()
         self._closed = False
 
     def serve(self, on_down: Callable[[NodeNumber], None]) -> None:
@@ -178,7 +190,7 @@ class Neighbours:
             return
         node = self._node(number)
         if not node.outbox:
-            node.last_answer = self._loop.time()
+            node.last_answer = node.last_sent = self._loop.time()
         node.outbox += messages
         if node.connected and node.channel is not None:
             node.channel.send(*messages)
@@ -186,28 +198,36 @@ class Neighbours:
             self._dial(node)
 
     async def open_bulk(self, number: NodeNumber, hello: PullHello) -> Channel:
+        return await self._open_to(self._nodes.get(number) or _Neighbour(number), hello)
+
+    async def _open_to(self, node: _Neighbour, hello: NeighbourHello | PullHello) -> Channel:
         assert self._open is not None
-        node = self._nodes.get(number)
-        return await self._open(node.address if node is not None else "", hello, bulk=True)
+        bulk = isinstance(hello, PullHello)
+        if node.via is not None and node.via in self._nodes:
+            return await self._open(self._nodes[node.via].address, ViaHello(node.number, hello), bulk=bulk)
+        return await self._open(node.address, hello, bulk=bulk)
+
+    def _try_next_way(self, node: _Neighbour) -> None:
+        others = sorted(self._nodes.keys() - self.gateways - {node.number})
+        ways = [None, *others[:VIA_NODES]]
+        node.via = ways[(ways.index(node.via) + 1) % len(ways)] if node.via in ways else None
 
     def _dial(self, node: _Neighbour) -> None:
         if node.dialing is None and node.channel is None:
             node.dialing = self._loop.create_task(self._dial_until_open(node))
 
     async def _dial_until_open(self, node: _Neighbour) -> None:
-        assert self._open is not None
         try:
             while not self._closed and node.number not in self._down:
                 if node.tries:
                     await asyncio.sleep(RETRY_S[min(node.tries, len(RETRY_S)) - 1])
                 node.tries += 1
                 try:
-                    channel = await self._open(
-                        node.address, NeighbourHello(self.number, self.epoch, node.number)
-                    )
+                    channel = await self._open_to(node, NeighbourHello(self.number, self.epoch, node.number))
                 except RustRayError as error:
                     if node.tries <= len(RETRY_S):
                         log.info("cannot reach node %d at %s: %s", node.number, node.address, error)
+                    self._try_next_way(node)
                     continue
                 self._on_open(node, channel)
                 return
@@ -228,6 +248,7 @@ class Neighbours:
                 case Accepted():
                     node.connected = True
                     node.tries = 0
+                    node.was_direct |= node.via is None
                     node.on_acknowledged(message.received)
                     if node.outbox:
                         channel.send(*node.outbox)
@@ -240,10 +261,38 @@ class Neighbours:
         if node.channel is not channel:
             return
         log.info("the channel to node %d ended: %s", node.number, reason)
-        node.channel = None
-        node.connected = False
+        if not node.connected:
+            self._try_next_way(node)
+        self._forget_channel(node)
         if not self._closed and node.number not in self._down:
             self._dial(node)
+
+    def _forget_channel(self, node: _Neighbour) -> None:
+        if node.connected and node.was_direct:
+            node.via = None
+        node.channel = None
+        node.connected = False
+
+    # -- channels between two other nodes --------------------------------------------------------------
+
+    def pass_on(self, channel: Channel, hello: ViaHello) -> None:
+        task = self._loop.create_task(self._connect_ends(channel, hello, early := list[Message]()))
+        channel.on_messages = early.extend
+        self._passing.add(task)
+        task.add_done_callback(self._passing.discard)
+
+    async def _connect_ends(self, near: Channel, hello: ViaHello, early: list[Message]) -> None:
+        target = self._nodes.get(hello.target) or _Neighbour(hello.target)
+        try:
+            far = await self._open_to(_Neighbour(target.number, target.address), hello.hello)
+        except RustRayError as error:
+            near.close(f"node {self.number} cannot reach node {hello.target} either: {error}")
+            return
+        for source, sink in ((near, far), (far, near)):
+            source.on_messages, source.on_closed, source.feeds = partial(_forward, sink), sink.close, sink
+        _forward(far, early)
+        if near.closed:
+            far.close()
 
     # -- receiving -------------------------------------------------------------------------------------
 
@@ -296,8 +345,13 @@ class Neighbours:
             node.incoming.send(Ack(node.received))
 
     def tick(self) -> None:
+        limit = self._loop.time() - IDLE_S
         for node in self._nodes.values():
             self._acknowledge(node)
+            is_idle = node.connected and not node.outbox and node.last_sent < limit
+            if is_idle and node.channel is not None and not self.may_be_away(node.number):
+                node.channel.close()
+                self._forget_channel(node)
 
     def ping(self) -> None:
         now = self._loop.time()
@@ -329,6 +383,17 @@ class Neighbours:
 
     def close(self) -> None:
         self._closed = True
+        for task in self._passing:
+            task.cancel()
         for node in self._nodes.values():
             self._disconnect(node)
         self._nodes.clear()
+
+
+def _forward(channel: Channel, messages: list[Message]) -> None:
+    for is_chunk, group in itertools.groupby(messages, lambda message: isinstance(message, ObjectChunk)):
+        if is_chunk:
+            for chunk in cast(Iterable[ObjectChunk], group):
+                channel.send_chunk(chunk.number, chunk.data)
+        else:
+            channel.send(*group)

@@ -49,7 +49,7 @@ from rustray.wire.messages.node_head import (
     NodeReport,
     StopNode,
 )
-from rustray.wire.messages.node_node import NeighbourHello, PullHello
+from rustray.wire.messages.node_node import NeighbourHello, PullHello, ViaHello
 from rustray.wire.messages.specs import NodeSpec
 
 if TYPE_CHECKING:
@@ -254,6 +254,8 @@ class NodeProcess(Daemon[NodeSettings]):
             channel.close("this node has not joined its cluster yet")
         elif isinstance(hello, NeighbourHello):
             agent.neighbours.on_channel(channel, hello)
+        elif isinstance(hello, ViaHello):
+            agent.neighbours.pass_on(channel, hello)
         elif isinstance(hello, PullHello):
             agent.store.on_channel(channel, hello.number)
         else:

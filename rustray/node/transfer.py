@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from rustray.errors import RustRayError
+from rustray.node.neighbours import IDLE_S
 from rustray.store.shared_memory import SegmentFile
 from rustray.wire.messages import Message
 from rustray.wire.messages.node_node import ChunksFailed, GetChunks, ObjectChunk
@@ -98,6 +99,7 @@ class Puller:
     """Attempts in a row that have received no byte."""
     _channel: Channel | None = field(default=None, init=False)
     _dialing: asyncio.Task[None] | None = field(default=None, init=False)
+    _idle_timer: asyncio.TimerHandle | None = field(default=None, init=False)
 
     def pull(self, oid: bytes, place: Place) -> None:
         self._numbers += 1
@@ -161,6 +163,15 @@ class Puller:
 
     def _end(self, number: int, error: str | None) -> None:
         self._finished(self._pulls.pop(number).oid, error)
+        if self._idle_timer is None:
+            self._idle_timer = self._loop.call_later(IDLE_S, self._close_if_idle, self._numbers)
+
+    def _close_if_idle(self, numbers: int) -> None:
+        self._idle_timer = None
+        if not self._pulls and numbers == self._numbers:
+            self.abandon()
+        elif self._channel is not None:
+            self._idle_timer = self._loop.call_later(IDLE_S, self._close_if_idle, self._numbers)
 
     def _end_all(self, reason: str) -> None:
         for number in list(self._pulls):

@@ -86,7 +86,8 @@ def attach() -> Attached:
     if (program := notebook_session().project.program) is not None:
         program.receive_earlier()
         program.wait(None)
-    found.sort(key=lambda item: item[1].started)
+    # A cell appears twice if this kernel has arrived while its cell server saved it.
+    found = sorted({item[1].cell: item for item in found}.values(), key=lambda item: item[1].started)
     names = labels([state.name for _client, state in found])
     attached = {name: _attached(*item, name) for name, item in zip(names, found, strict=True)}
     if (shell := kernel_shell()) is not None:

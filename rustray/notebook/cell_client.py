@@ -27,7 +27,7 @@ from rustray.integrations.ipykernel import is_restarting, kernel_shell
 from rustray.maps.records import Item
 from rustray.model import ids
 from rustray.model.ids import CELL_SERVER_PREFIX, is_internal_name
-from rustray.notebook import connect
+from rustray.notebook import connect, saved_cells
 from rustray.notebook.cell_card import LEFT, LOST, STOPPED, CellCard, CellState
 from rustray.notebook.cell_server import CellOutcome, CellServer
 from rustray.notebook.cell_task import CellRequest
@@ -210,7 +210,7 @@ def _new_client(session: Session) -> CellClient:
 
         server = local_actor.start(session, CellServer, math.inf)
     else:
-        server = core.remote(**options)(CellServer).remote(connect.grace_s())
+        server = core.remote(**options)(CellServer).remote(connect.grace_s(), connect.notebook_path())
     client = CellClient(session, server)
     session.on_leave.append(lambda: _leave(client))
     return client
@@ -252,6 +252,11 @@ def earlier_clients(session: Session) -> list[CellClient]:
                 client = by_server.get(server) or CellClient(session, server)
                 if client is not _own:
                     clients.append(client)
+    if saved := saved_cells.names(connect.notebook_path()):
+        clients.append(_new_client(session))
+        result_of(clients[-1].server.restore.remote(saved))
+        for name in saved:
+            saved_cells.delete(name)
     _earlier[:] = clients
     return clients
 

@@ -30,12 +30,14 @@ class Record(ABC):
     Attributes
     ----------
     end_reason: STOPPED or TIMED_OUT if the server has stopped it, else "".
+    is_seen: whether a later kernel has asked for its results after its end. Then they are not saved.
     """
 
     def __init__(self, id: str, loop: asyncio.AbstractEventLoop) -> None:
         self.id = id
         self.end_reason = ""
         self.has_results = True
+        self.is_seen = False
         self.timer: asyncio.TimerHandle | None = None
         self.ended = asyncio.Event()
         self._ended_at: float | None = None

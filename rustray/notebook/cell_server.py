@@ -6,7 +6,8 @@ the actor by its name. The actor never unpickles variables or results.
 - A call that runs or follows a cell receives the output of the cell as its own output.
 - Results are kept until the kernel has received them. Results of background cells are kept until newer ones replace
   them.
-- The actor ends if no cell is running and no kernel has sent a query for some time.
+- The actor ends if no cell is running and no kernel has been connected for some time. A kernel that is away is still
+  connected. Before its end, the actor saves the remaining results (`saved_cells`). If that fails, it does not end.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import contextvars
+import logging
 import time
 from collections import deque
 from collections.abc import Iterable, Sequence
@@ -21,6 +23,7 @@ from typing import NamedTuple
 
 from rustray.actor import exit_actor
 from rustray.api.progress import RunTimeQuery
+from rustray.cache import Uncacheable
 from rustray.client.cancellation import Stopped
 from rustray.client.objects import ObjectRef
 from rustray.client.records import ERROR
@@ -33,11 +36,17 @@ from rustray.maps.job import MapJob
 from rustray.maps.records import Chunk, Item, Layout, MapRequest, Report, decode, refs_in
 from rustray.maps.sent_variables import Sent, value_or_ref
 from rustray.model import ids
+from rustray.notebook import saved_cells
 from rustray.notebook.cell_card import STOPPED, TIMED_OUT, CellState
 from rustray.notebook.cell_records import CellRecord, MapRecord, Record
 from rustray.notebook.cell_task import CellRequest
+from rustray.notebook.saved_cells import EndedMap, SavedRecord
 from rustray.runtime_context import get_runtime_context
 from rustray.serialization import Packed
+from rustray.wire.messages.queries import GetIdleState
+from rustray.worker.channel import Channel, running
+
+log = logging.getLogger(__name__)
 
 MAX_FINISHED = 100
 """Maximum number of finished cells that are kept."""
@@ -62,7 +71,10 @@ class CellOutcome(NamedTuple):
 class CellServer:
     """The actor. It ends after `grace_s` seconds without a kernel, if no cell is running."""
 
-    def __init__(self, grace_s: float) -> None:
+    def __init__(self, grace_s: float, notebook: str = "") -> None:
+        self._notebook = notebook
+        self._kernel: object = None
+        """The channel of the last query."""
         self._session = session = current()
         self._grace_s = grace_s
         self._loop = asyncio.get_event_loop()
@@ -141,9 +153,9 @@ class CellServer:
         self._remove_old()
         self._cells[request.id] = contextvars.Context().run(MapRecord, self._session, request, self._loop)
 
-    def _job(self, cell: str) -> MapJob:
+    def _job(self, cell: str) -> MapJob | EndedMap:
         record = self._cells.get(cell)
-        if not isinstance(record, MapRecord) or not record.has_results:
+        if not isinstance(record, MapRecord | SavedRecord) or not record.has_results or record.job is None:
             raise RustRayError("The results of this map are no longer available. Run it again.")
         return record.job
 
@@ -153,7 +165,8 @@ class CellServer:
             self._session.sharing.hold_now(
                 refs_in([*known, *([] if chunk.is_plain else chunk.items), *chunk.labels])
             )
-        self._job(cell).add(chunk)
+        if isinstance(job := self._job(cell), MapJob):
+            job.add(chunk)
 
     async def report(self, cell: str, received: int, timeout: float) -> Report:
         self._last_query = time.monotonic()
@@ -162,7 +175,9 @@ class CellServer:
     async def take_over(self, cell: str) -> tuple[Layout, list[Sequence[object]]]:
         """Return the layout and the labels of a map whose kernel has ended."""
         job = self._job(cell)
-        job.abandon()
+        self._cells[cell].is_seen = self._cells[cell].ended.is_set()
+        if isinstance(job, MapJob):
+            job.abandon()
         return job.layout, job.labels
 
     # -- stopping cells --------------------------------------------------------------------------------
@@ -202,6 +217,7 @@ class CellServer:
         The query also shows that the kernel is running.
         """
         self._last_query = time.monotonic()
+        self._kernel = call.channel if (call := running.get()) else None
         names = list(self._cells) if cells is None else cells
         records = {name: self._cells[name] for name in names if name in self._cells}
         keys = [
@@ -213,7 +229,16 @@ class CellServer:
     async def results(self, cell: str) -> list[ObjectRef]:
         """Return the refs of a cell, or [] if they are no longer available."""
         record = self._cells.get(cell)
-        return record.refs if isinstance(record, CellRecord) else []
+        if not isinstance(record, CellRecord | SavedRecord):
+            return []
+        record.is_seen = record.ended.is_set()
+        return record.refs
+
+    async def restore(self, names: list[str]) -> None:
+        """Take over the cells that earlier cell servers have saved."""
+        for name in names:
+            for saved in await self._loop.run_in_executor(self._threads, saved_cells.load, name):
+                self._cells[saved.state.cell] = SavedRecord(self._session, saved, self._loop)
 
     async def delivered(self, cell: str) -> None:
         """Drop the results of a cell, because the kernel has received them."""
@@ -238,11 +263,40 @@ class CellServer:
             cell.drop_results()
 
     async def _end_when_idle(self) -> None:
+        if self._session.is_worker:
+            idle = await self._loop.run_in_executor(
+                self._threads, self._session.requests.query, GetIdleState()
+            )
+            self._grace_s = min(self._grace_s, idle.limit_s or self._grace_s)
         while True:
             await asyncio.sleep(min(10.0, self._grace_s / 4))
-            if time.monotonic() - self._last_query > self._grace_s and not self._running():
+            if isinstance(self._kernel, Channel) and not self._kernel.connection.closed:
+                self._last_query = time.monotonic()
+            if (
+                time.monotonic() - self._last_query > self._grace_s
+                and not self._running()
+                and await self._save()
+            ):
                 get_runtime_context().current_actor.end.remote()
                 return
+
+    async def _save(self) -> bool:
+        """Save the results that no kernel has received. Return whether the actor may end."""
+        last_query = self._last_query
+        records = [cell for cell in self._cells.values() if cell.has_results and not cell.is_seen]
+        for record in records:
+            if isinstance(record, MapRecord):
+                record.job.abandon()
+            await record.ended.wait()
+        try:
+            if records:
+                await self._loop.run_in_executor(
+                    self._threads, saved_cells.save, self._session, self._notebook, records
+                )
+        except (RustRayError, Uncacheable) as error:
+            log.warning("The results of cells stay in memory, because they cannot be saved: %s", error)
+            self._last_query = time.monotonic()
+        return self._last_query == last_query
 
     async def end(self) -> None:
         exit_actor()

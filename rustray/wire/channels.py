@@ -65,6 +65,7 @@ class Channel:
     on_drained: called after each batch if the backlog is below LOW_WATER.
     backlog: bytes that wait for gRPC. gRPC accepts only slightly more bytes than the other end can buffer.
     closed: whether the channel discards new messages.
+    feeds: the channel on which the received messages are sent on. This channel reads only as fast as that one writes.
     """
 
     def __init__(self, peer: str, accepts: type[Message]) -> None:
@@ -74,6 +75,7 @@ class Channel:
         self.sent = 0
         self.closed = False
         self.close_reason = ""
+        self.feeds: Channel | None = None
         self.on_messages: Callable[[list[Message]], None] = lambda _messages: None
         self.on_closed: Callable[[str], None] = lambda _reason: None
         self.on_drained: Callable[[], None] = lambda: None
@@ -161,6 +163,8 @@ class Channel:
                     # A defect of RustRay. If the channel stayed open, the other end could wait forever.
                     log.exception("closed the channel to %s: handling its message failed", self.peer)
                     return f"handling a message of {self.peer} failed: {type(error).__name__}: {error}"
+            while self.feeds is not None and self.feeds.backlog > 4 * LOW_WATER and not self.closed:
+                await asyncio.sleep(0.002)
         return f"{self.peer} closed the connection"
 
     async def _write_all(self, write: Write) -> str:

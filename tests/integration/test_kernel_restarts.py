@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import contextlib
 import re
+import subprocess
+import sys
 from pathlib import Path
 
 import psutil
 import pytest
 
 import rustray.clusters
-from tests.support import eventually, is_running, ticks
+from tests.support import WAIT_S, eventually, is_running, ticks
 from tests.support.notebook import OPEN, STOPPED, Notebook
 
 
@@ -286,3 +288,43 @@ def test_cells_without_a_kernel_end_after_the_grace_period() -> None:
         wait_for_end(server)
     finally:
         notebook.close()
+
+
+@pytest.mark.slow
+def test_an_idle_cluster_saves_the_results_and_the_next_cluster_brings_them(runtime_folder: Path) -> None:
+    def start(*options: str) -> None:
+        command = [sys.executable, "-m", "rustray", "start", "--head", "--name", "lid", "--num-cpus", "2"]
+        subprocess.run([*command, *options], check=True, capture_output=True, timeout=WAIT_S)
+
+    opening = OPEN.replace("--num-cpus 4", "lid")
+    notebook = Notebook()
+    try:
+        notebook.run("import numpy as np\n%load_ext rustray")
+        start("--idle", "3s")
+        notebook.run(opening)
+        server = server_of(notebook)
+        notebook.run("%%remote\n'delivered'")
+        notebook.run("%%remote -b --name fit -o model\nprint('fitted')\nmodel = np.ones(100_000)\n42")
+        notebook.run("%%remote -b --name broken\n1 / 0")
+        notebook.run("%%remote -b --map 'n in range(3)' -o parts\nnp.full(100_000, n)")
+        notebook.run(
+            "rustray.get(parts), rustray.wait([rustray_cells['fit'], rustray_cells['broken']], num_returns=2)"
+        )
+        notebook.restart(True)
+        wait_for_end(server)
+        start()
+        notebook.run(opening)
+        notebook.run("%rustray attach")
+        shown = notebook.run(
+            "rustray.get(rustray_cells['fit']), int(model.sum()), [int(one[0]) for one in parts]"
+        )
+        assert shown.value == "(42, 100000, [0, 1, 2])"
+        assert "fitted" in notebook.run("%rustray logs fit").text["stdout"]
+        notebook.run(
+            "try:\n    rustray.get(rustray_cells['broken'])\nexcept ZeroDivisionError:\n    failed = 1"
+        )
+        assert notebook.run("failed, rustray.names(namespace='rustray-cells')").value == "(1, [])"
+    finally:
+        notebook.close()
+        for cluster in rustray.clusters.list():
+            cluster.stop()

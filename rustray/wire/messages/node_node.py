@@ -101,6 +101,13 @@ class ObjectChunk(NodeToNode):
     data: bytes = b""
 
 
+class ViaHello(NodeToNode):
+    """The first message of a channel that the receiver passes on to the node `target`, beginning with `hello`."""
+
+    target: NodeNumber
+    hello: NeighbourHello | PullHello
+
+
 class ChunksFailed(NodeToNode):
     """The object cannot be sent."""
 

@@ -162,3 +162,15 @@ def test_all_links_are_interrupted_for_a_second(network):
         assert {node.name: node.number for node in cluster.nodes} == before
         assert writer.gap_after(cut) < BOUND_S and calls_after < BOUND_S
         rustray.shutdown()
+
+
+def test_nodes_that_cannot_reach_each_other_use_a_third_node(network):
+    network.cut([4], [5])
+    with Cluster(heads=1, nodes=1, num_cpus=0, hosts=[network.hosts[0], network.hosts[3]]) as cluster:
+        one, other = (cluster.add_node(2, host=network.hosts[index]) for index in (4, 5))
+        rustray.init(one.folder)
+        total = rustray.remote(lambda x: (x.sum(), x * 2)).options(max_retries=0, **on(other))
+        first, doubled = rustray.get(total.remote(rustray.put(np.ones(5_000_000))), timeout=20)
+        assert (first, doubled.sum()) == (5_000_000, 10_000_000)
+        assert rustray.get(Counter.options(**on(other)).remote().where.remote(), timeout=20) == other.name
+        assert len(alive()) == 3

@@ -1,0 +1,143 @@
+"""Keeps the results that no kernel has received in the durable store, until `%rustray attach` brings them.
+
+A cell server saves all its cells as one named value before it ends. Nothing is unpickled for this.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import time
+import uuid
+from collections.abc import Sequence
+from typing import NamedTuple, cast
+
+from rustray.api import named_values
+from rustray.api.progress import RunTimes
+from rustray.cache import LIVE_VALUES, Uncacheable
+from rustray.client.cancellation import Stopped
+from rustray.client.objects import ObjectRef
+from rustray.client.records import ERROR, VALUE
+from rustray.client.session import Session
+from rustray.console.output import TaskLog
+from rustray.errors import ObjectNotFoundError
+from rustray.maps.records import Item, Layout, Report, decode
+from rustray.notebook.cell_card import CellState
+from rustray.notebook.cell_records import CellRecord, MapRecord, Record
+from rustray.serialization import Packed
+
+NAMESPACE = "rustray-cells"
+KEEP_S = 30 * 86400.0
+"""Older results are deleted when newer ones are saved."""
+_LIVE = [name.encode() for name in LIVE_VALUES if name.startswith("_")]
+
+
+class EndedMap(NamedTuple):
+    """What a new kernel needs of a `MapJob`."""
+
+    layout: Layout
+    labels: list[Sequence[object]]
+    state: Report
+
+    def report(self, received: int, _timeout: float) -> Report:
+        return dataclasses.replace(self.state, pieces=self.state.pieces[received:])
+
+
+class SavedCell(NamedTuple):
+    """`values` has the pickled results of a cell, or their packed errors. A map has `job` instead."""
+
+    state: CellState
+    log: TaskLog
+    values: list[Item | bytes]
+    job: EndedMap | None
+
+
+class SavedRecord(Record):
+    """A cell or a map from the disk."""
+
+    def __init__(self, session: Session, saved: SavedCell, loop: asyncio.AbstractEventLoop) -> None:
+        super().__init__(saved.state.cell, loop)
+        self._state, self._log, self.job = saved.state, saved.log, saved.job
+        self.refs = [_restored(session, value) for value in saved.values]
+        self.ended.set()
+
+    def state(self, run_times: RunTimes) -> CellState:
+        return dataclasses.replace(self._state, has_results=self.has_results)
+
+    def stop(self, began: float) -> Stopped:
+        return Stopped()
+
+    def drop_results(self) -> None:
+        self.refs, self.job, self.has_results = [], None, False
+
+    def log(self) -> TaskLog:
+        return self._log
+
+
+def _restored(session: Session, value: Item | bytes) -> ObjectRef:
+    if isinstance(value, Item):
+        return session.writer.put_pickled(Packed(value.pickle, value.buffers, []))
+    ref = session.objects.add_value(value)
+    ref._entry.state = ERROR
+    return ref
+
+
+def save(session: Session, notebook: str, records: Sequence[Record]) -> None:
+    """Write ended cells to the disk. Raises RustRayError, or Uncacheable if a result needs this cluster."""
+    cells = [_saved(session, record) for record in records]
+    named_values.put(cells, f"{notebook}/{time.time():.0f}-{uuid.uuid4().hex[:8]}", NAMESPACE, durable=True)
+    for name in named_values.names(namespace=NAMESPACE):
+        if float(name.rpartition("/")[2].partition("-")[0]) < time.time() - KEEP_S:
+            delete(name)
+
+
+def _saved(session: Session, record: Record) -> SavedCell:
+    job = record.job if isinstance(record, MapRecord | SavedRecord) else None
+    if job is None:
+        assert isinstance(record, CellRecord | SavedRecord)
+        return SavedCell(record.state({}), record.log(), [_raw(session, ref) for ref in record.refs], None)
+    report = job.report(0, 0.0)
+    pieces = [piece._replace(outcome=decode(piece.outcome)) for piece in report.pieces]
+    for value in (value for piece in pieces for value in decode(piece.outcome).values):
+        if isinstance(value, Item):
+            _check(value)
+    # Large inputs are left out.
+    labels: list[Sequence[object]] = [
+        [None if isinstance(one, ObjectRef) or isinstance(one, Item) and one.refs else one for one in chunk]
+        for chunk in job.labels
+    ]
+    ended = EndedMap(job.layout, labels, dataclasses.replace(report, pieces=pieces))
+    return SavedCell(record.state({}), record.log(), [], ended)
+
+
+def _raw(session: Session, ref: ObjectRef) -> Item | bytes:
+    entry = ref._entry
+    session.reader.wait_for([entry], None)
+    if entry.state == ERROR:
+        return bytes(entry.payload)
+    if entry.state == VALUE:
+        parts = entry.payload if type(entry.payload) is tuple else (entry.payload, [])
+    elif (parts := session.reader.block_parts(entry)) is None:
+        raise Uncacheable("the object store has no room for a result")
+    return _check(Item(bytes(parts[0]), parts[1], []))
+
+
+def _check(item: Item) -> Item:
+    if any(name in item.pickle for name in _LIVE):
+        raise Uncacheable("a result contains an ObjectRef or an actor handle")
+    return item
+
+
+def names(notebook: str) -> list[str]:
+    """Return the names of the saved cells of a notebook, the oldest first."""
+    return named_values.names(f"{notebook}/", namespace=NAMESPACE)
+
+
+def load(name: str) -> list[SavedCell]:
+    return cast(list[SavedCell], named_values.get(name, namespace=NAMESPACE))
+
+
+def delete(name: str) -> None:
+    with contextlib.suppress(ObjectNotFoundError):
+        named_values.delete(name, namespace=NAMESPACE)
