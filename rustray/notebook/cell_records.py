@@ -21,6 +21,7 @@ from rustray.maps.records import MapRequest, Status
 from rustray.model import ids
 from rustray.notebook.cell_card import DONE, FAILED, RUNNING, STOPPED, CellState
 from rustray.notebook.cell_task import CellRequest, submit_cell
+from rustray.notebook.worker_cell import SAME
 from rustray.worker.channel import running
 
 
@@ -118,16 +119,27 @@ class CellRecord(Record):
         super().__init__(request.cell, loop)
         self._session, self._request = session, request.without_values()
         self._status, self._failure = RUNNING, ""
-        self.refs = submit_cell(session, request, self.show)
+        self._firsts: list[int] = []
+        self.refs = submit_cell(session, request, self._on_output)
         entry = self.refs[0]._entry
         self.task, self.number = entry.task, ids.number_of(entry.id)
         session.objects.when_ready(entry, self._on_end)
+
+    def _on_output(self, kind: str, text: str, name: str, pid: int, task: Task | None) -> None:
+        if kind == SAME:
+            self._firsts = [int(first) for first in text.split()]
+        else:
+            self.show(kind, text, name, pid, task)
 
     def _end(self) -> None:
         entry, self.task, self._status = self.refs[0]._entry, None, DONE
         if entry.state == ERROR:
             error = read_summary(entry.payload)
             self._status, self._failure = STOPPED if error.cancelled else FAILED, error_line(error)
+        elif self._firsts:
+            self.refs = [
+                self.refs[first] for first in self._firsts
+            ]  # so the kernel fetches a large result once
         super()._end()
 
     def stop(self, began: float) -> Stopped:

@@ -26,6 +26,8 @@ ELEMENTS_NAME = "__cell_elements__"
 FINISHED_NAME = "__cell_finished__"
 GLOBALS_NAME = "__cell_globals__"
 """The variable with a function. The cell uses the global variables of this function."""
+SAME = "same-results"
+"""The kind of a task's output that lists, for each result, the first result that is the same object."""
 
 
 def task(
@@ -66,7 +68,13 @@ def task(
         del space[name]
     if waited_for and is_drawing:
         value = None
-    return (value, *(variables[name] for name in wanted)) if wanted else value
+    if not wanted:
+        return value
+    results = value, *(variables[name] for name in wanted)
+    if (call := running.get()) is not None:
+        firsts = (next(at for at, other in enumerate(results) if other is one) for one in results)
+        call.channel.log(SAME, " ".join(map(str, firsts)), call.number)
+    return results
 
 
 class MappedCell:

@@ -265,7 +265,7 @@ class _FailOnLoggedError(logging.Handler):
     def __enter__(self) -> None:
         from rustray.client.task_queue import SchedulingClass
         from rustray.head import connections
-        from rustray.node import monitor, server
+        from rustray.node import monitor, neighbours, server
         from rustray.node import server as node_process
         from rustray.wire import channels
 
@@ -275,6 +275,7 @@ class _FailOnLoggedError(logging.Handler):
             mock.patch.object(connections, "time", time),
             mock.patch.object(connections, "refuses_connections", self._cluster._refuses_connections),
             mock.patch.object(node_head, "AWAY_S", AWAY_S),
+            mock.patch.object(neighbours, "IDLE_S", 1.0),
             mock.patch.object(node_process, "os", SimpleNamespace(getpid=lambda: 1, urandom=bytes)),
             mock.patch.object(monitor, "Monitor", _Monitor),
             mock.patch.object(server, "NodeHost", VirtualHost),

@@ -40,6 +40,9 @@ class Queue:
             raise ClusterStartError("squeue failed")
         return [LaunchedNode(job, {"CPU": 1.0}, reason="waiting") for job in self.jobs]
 
+    def close(self) -> None:
+        pass
+
     def stop(self, nodes: Sequence[LaunchedNode], drain: bool) -> None:
         self.jobs = [job for job in self.jobs if job not in {node.id for node in nodes}]
 

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from rustray.clusters import launchers
 from rustray.clusters.launchers import ClusterAccess, LaunchTarget, Slurm, Ssh, reason_text, run
 from rustray.errors import ClusterStartError, OptionError
 
@@ -92,3 +93,16 @@ def test_programs_that_hang_or_fail_are_errors() -> None:
     pid, text = run(["sh", "-c", "sleep 600 & echo $!; cat"], timeout=60, data=b"text").split()
     os.kill(int(pid), signal.SIGKILL)
     assert text == "text"
+
+
+def test_failed_jobs_are_explained_with_the_address_in_their_network(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answers = {"sinfo": "10.1.0.7\n", "squeue": "8|RUNNING|1|N/A|None\n"}
+    monkeypatch.setattr(launchers, "run", lambda command: answers[command[0]])
+    monkeypatch.setattr(launchers, "reachable_host", {"10.1.0.7:9": "10.1.0.1"}.get)
+    (tmp_path / "slurm-8.log").write_text("loading\nNo head answers at 198.51.100.1:6380.\n")
+    slurm = Slurm(LaunchTarget("slurm"), ClusterAccess("id", ["198.51.100.1:6380"], str(tmp_path), True))
+    assert slurm.nodes({})[0].reason == "starting: No head answers at 198.51.100.1:6380."
+    printed, advice, _log = slurm.explain_failure()
+    assert "No head answers" in printed and advice.endswith("--host 10.1.0.1")

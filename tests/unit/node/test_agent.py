@@ -145,11 +145,12 @@ def test_each_declared_message_has_a_handler(agent: NodeAgent, neighbours: Conne
     assert not unhandled(StoreToStore, agent.store.ledger.federation._handle)
     # The channels handle the messages about themselves.
     of_links = {"Epoch", "Ping", "Ack"}
-    assert unhandled(HeadToNode, agent.head_handlers) == of_links | {"Joined", "JoinRefused"}
+    assert unhandled(HeadToNode, agent.head_handlers) == of_links | {"Joined", "JoinRefused", "StopNode"}
     of_pulls = {"PullHello", "GetChunks", "ObjectChunk", "ChunksFailed"}
     assert unhandled(NodeToNode, neighbours.handlers) == of_links | of_pulls | {
         "Pong",
         "NeighbourHello",
+        "ViaHello",
         "Accepted",
     }
 

@@ -247,6 +247,9 @@ class FakeNeighbours:
         self._queue: deque[tuple[int, Message]] = deque()
         others[number] = self
 
+    def may_be_away(self, _number: int) -> bool:
+        return False
+
     def is_down(self, node: int) -> bool:
         return node not in self._others
 
@@ -422,3 +425,11 @@ def test_cancelled_dial_closes_its_connection_after_its_puller_is_gone(
     answer.set_result(None)
     loop.run_until_complete(asyncio.sleep(0))
     assert errors == [] and not asyncio.all_tasks(loop)
+
+
+def test_an_idle_channel_is_closed(way: Way, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(transfer, "IDLE_S", 0.0)
+    assert way.pull() is None
+    way.loop.run_until_complete(asyncio.sleep(0.001))
+    way.done = way.loop.create_future()
+    assert way.pull() is None and way.dials == 2
