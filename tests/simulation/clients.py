@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from rustray.client.actors import ActorChannel, Actors
 from rustray.client.functions import Code
 from rustray.client.leases import LeaseManager
+from rustray.client.project import ProjectLink
 from rustray.client.records import FAILED, FINISHED, Entry, Task, WorkerHooks
 from rustray.errors import RustRayError, SessionError, error_packing
 from rustray.wire.frames import ConnectionClosed
@@ -99,6 +100,7 @@ class _Tasks:
         self._cluster = cluster
         self._session = session
         self.waiting: dict[int, tuple[Task, Done]] = {}
+        self.project = ProjectLink()
 
     def take_answer(self, task: Task, answer: TaskAnswer, _worker: int) -> None:
         if isinstance(answer.outcome, Failure):
