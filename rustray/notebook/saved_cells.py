@@ -86,9 +86,9 @@ def _restored(session: Session, value: Item | bytes) -> ObjectRef:
 def save(session: Session, notebook: str, records: Sequence[Record]) -> None:
     """Write ended cells to the disk. Raises RustRayError, or Uncacheable if a result needs this cluster."""
     cells = [_saved(session, record) for record in records]
-    named_values.put(cells, f"{notebook}/{time.time():.0f}-{uuid.uuid4().hex[:8]}", NAMESPACE, durable=True)
+    named_values.put(cells, f"{notebook}#{time.time():.0f}-{uuid.uuid4().hex[:8]}", NAMESPACE, durable=True)
     for name in named_values.names(namespace=NAMESPACE):
-        if float(name.rpartition("/")[2].partition("-")[0]) < time.time() - KEEP_S:
+        if float(name.rpartition("#")[2].partition("-")[0]) < time.time() - KEEP_S:
             delete(name)
 
 
@@ -116,9 +116,8 @@ def _raw(session: Session, ref: ObjectRef) -> Item | bytes:
     session.reader.wait_for([entry], None)
     if entry.state == ERROR:
         return bytes(entry.payload)
-    if entry.state == VALUE:
-        parts = entry.payload if type(entry.payload) is tuple else (entry.payload, [])
-    elif (parts := session.reader.block_parts(entry)) is None:
+    inline = entry.payload if type(entry.payload) is tuple else (entry.payload, [])
+    if (parts := inline if entry.state == VALUE else session.reader.block_parts(entry)) is None:
         raise Uncacheable("the object store has no room for a result")
     return _check(Item(bytes(parts[0]), parts[1], []))
 
@@ -131,7 +130,7 @@ def _check(item: Item) -> Item:
 
 def names(notebook: str) -> list[str]:
     """Return the names of the saved cells of a notebook, the oldest first."""
-    return named_values.names(f"{notebook}/", namespace=NAMESPACE)
+    return named_values.names(f"{notebook}#", namespace=NAMESPACE)
 
 
 def load(name: str) -> list[SavedCell]:
