@@ -46,6 +46,7 @@ from rustray.api.named_values import (
     watch,
 )
 from rustray.api.progress import progress
+from rustray.api.report import report
 from rustray.api.status import status, timeline
 from rustray.client.objects import ObjectRef
 from rustray.client.streams import DynamicObjectRefGenerator, ObjectRefGenerator
@@ -103,6 +104,7 @@ __all__ = [
     "put",
     "ref",
     "remote",
+    "report",
     "shutdown",
     "snapshot",
     "status",

@@ -29,7 +29,7 @@ from rustray.wire.frames import Connection, ConnectionClosed
 _READ, _WRITE = selectors.EVENT_READ, selectors.EVENT_WRITE
 _CHECK_TURN_S = 0.003
 _IDLE_AFTER_CHECKS = 10
-_TICK_S = 0.1
+TICK_S = 0.1
 NEVER = float("inf")
 _SPIN_S = 0.0001
 """Seconds for which a thread polls without sleeping, if its last wait was short."""
@@ -79,7 +79,7 @@ class Reactor:
         self._on_background = on_background
         self.shield = Shield(self.wake)
         self._next_tick = 0.0
-        self._poll_s = _TICK_S  # longer during a rest
+        self._poll_s = TICK_S  # longer during a rest
         self._on_rest_end: Callable[[], None] | None = None
         self.had_events = False  # set by each event
         self.alarm = NEVER  # set by the thread that has the turn
@@ -261,7 +261,7 @@ class Reactor:
                 left = deadline - time.monotonic()
                 if left <= 0:
                     return
-                poll(min(left, _TICK_S))
+                poll(min(left, TICK_S))
         self._spins = time.monotonic() - started < _SHORT_WAIT_S
 
     def _sleep_for(self, awaited: Awaited, deadline: float | None) -> None:
@@ -273,8 +273,8 @@ class Reactor:
                 self.wake()
             if not awaited.ready and self._turn.locked():
                 # The timeout is needed because a postponed signal cannot wake this thread.
-                left = _TICK_S if deadline is None else deadline - time.monotonic()
-                event.wait(max(0.0, min(left, _TICK_S)))
+                left = TICK_S if deadline is None else deadline - time.monotonic()
+                event.wait(max(0.0, min(left, TICK_S)))
         finally:
             self._sleepers.remove(event)
             awaited.remove_waiter(event.set)
@@ -293,7 +293,7 @@ class Reactor:
             self.alarm = NEVER
             self._call_handler(self._on_alarm, now)
         if now >= self._next_tick:
-            self._next_tick = now + _TICK_S
+            self._next_tick = now + TICK_S
             for _ in range(len(self._short)):
                 connection = self._short.popleft()
                 connection.flush()
@@ -305,7 +305,7 @@ class Reactor:
         self._poll_s, self._on_rest_end = seconds, on_end
 
     def end_rest(self) -> None:
-        on_end, self._poll_s, self._on_rest_end = self._on_rest_end, _TICK_S, None
+        on_end, self._poll_s, self._on_rest_end = self._on_rest_end, TICK_S, None
         if on_end is not None:
             on_end()
 

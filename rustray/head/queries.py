@@ -97,6 +97,7 @@ class Queries(Part):
             queries.ListFunctionMetrics,
             lambda query, answer: answer(metrics.functions.rows(query.histograms)),
         )
+        on(queries.FindRun, lambda query, answer: answer(metrics.last_run(query.job)))
         on(queries.ListSeries, lambda _, answer: answer(metrics.custom.rows()))
         on(queries.ListTaskEvents, lambda query, answer: answer(self.task_events(query.cursor)))
 
@@ -144,7 +145,7 @@ class Queries(Part):
                 }
                 if node.is_gateway:
                     row["gateway"], row["away"] = True, node.name in self._nodes.away
-                rows.append({**info, **row} if info else row)
+                rows.append(cast(NodeRow, {**(info or {}), **row}))
                 cast("dict[str, object]", rows[-1]).pop(
                     "versions", None
                 )  # they are long, and only for `machines`

@@ -358,6 +358,7 @@ def _run(
     is_large = sum(map(_size, variables.values())) >= LARGE_BYTES
     if is_large:
         card.display()
+    began = time.monotonic()
     try:
         request = CellRequest(
             cell=card.state.cell,
@@ -372,6 +373,7 @@ def _run(
             settings=_library_settings(session),
             environment=environment,
             surroundings=changed_surroundings(session),
+            packing_s=time.monotonic() - began,
         )
     except BaseException:  # a value that cannot be pickled, or the stop button
         card.update(replace(card.state, status=FAILED, ended=time.time()))

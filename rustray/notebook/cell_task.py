@@ -36,6 +36,7 @@ class CellRequest:
     settings: the notebook's settings of libraries, or None for the defaults.
     environment: its runtime environment, with the edited modules of the notebook.
     surroundings: the working directory and the environment variables of the notebook.
+    packing_s: the time in which the kernel has pickled the variables.
     """
 
     cell: str
@@ -50,6 +51,7 @@ class CellRequest:
     settings: PickledValue | None = None
     environment: ClassEnvironment = (None, b"")
     surroundings: Changes = UNCHANGED
+    packing_s: float = 0.0
 
     def without_values(self) -> CellRequest:
         """Return a copy that does not keep the variables in memory."""
@@ -72,6 +74,7 @@ def submit_cell(session: Session, request: CellRequest, output: Sink) -> list[Ob
     target = scheduling_class(
         session, code, request.name, options, content, request.environment, request.surroundings
     )
+    session.runs.begin("cell", target, request.packing_s)
     returns = 1 + len(request.wanted)
     result = session.tasks.submit(
         target, "", (request.names,), {}, returns, options.max_retries, False, body, output

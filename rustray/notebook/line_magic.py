@@ -14,6 +14,7 @@ from IPython.core.magic import Magics, line_magic, magics_class
 from rustray.api import core
 from rustray.api.actors import ActorHandle
 from rustray.api.connect import is_initialized
+from rustray.api.report import add_options
 from rustray.api.status import TIMELINE_FILE, status
 from rustray.cache import results
 from rustray.console.tracebacks import format_frames, name_cell, render_called, running_shell
@@ -167,6 +168,12 @@ explain.add_argument(
     "what",
     metavar="REF|ACTOR|TASK",
     help="a ref, an actor or an id; for a list of refs, the first unfinished task is explained",
+)
+
+add_options(
+    RUSTRAY.add_command(
+        "report", commands.report, "Show where the time of the last run went.", python="rustray.report()"
+    )
 )
 
 timeline = RUSTRAY.add_command(

@@ -35,6 +35,7 @@ from rustray.errors import (
     error_packing,
 )
 from rustray.errors.error_packing import pack_error
+from rustray.metrics.runs import NOTABLE_BYTES
 from rustray.model import ids
 from rustray.model.option_checks import type_text
 from rustray.system.programs import START_S
@@ -43,7 +44,6 @@ from rustray.wire.messages.tasks import (
     Call,
     Failure,
     Outcome,
-    Pickled,
     Plain,
     Selected,
     Stored,
@@ -185,9 +185,10 @@ class Executor:
             self.files.after_task(lambda kind, text: task.channel.log(kind, text, task.number))
         if self.output is not None:
             self.output.end_of(task)
-        return TaskAnswer(
-            task.number, outcome, tuple(self.session.sharing.borrowed(lent)) if lent else ()
-        ), spent
+        answer = TaskAnswer(task.number, outcome, tuple(self.session.sharing.borrowed(lent)) if lent else ())
+        if task.stopwatch is not None:
+            answer.costs = task.stopwatch.total(spent)
+        return answer, spent
 
     def _attempt(
         self, channel: Submitter, call: Call, task: Running, find: Find, lent: list[Entry]
@@ -274,11 +275,15 @@ class Executor:
         return positional, kwargs
 
     def _read(self, value: Value) -> Any:
-        if isinstance(value, bytes):
+        if isinstance(value, bytes) and len(value) < NOTABLE_BYTES:
             return serialization.deserialize(value)
-        if isinstance(value, Pickled):
-            return serialization.deserialize(value.pickle, value.buffers)
         session = self.session
+        if not isinstance(value, Stored):
+            data, buffers = (value, ()) if isinstance(value, bytes) else (value.pickle, value.buffers)
+            began = time.monotonic()
+            loaded = serialization.deserialize(data, buffers)
+            session.runs.spend("unpickling", began)
+            return loaded
         with session.objects.lock:
             entry = session.sharing.entry_of(value.id)
             session.objects.pin((entry,))

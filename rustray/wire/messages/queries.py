@@ -16,6 +16,7 @@ from typing import (
     get_args,
 )
 
+from rustray.metrics.runs import Run
 from rustray.metrics.series import Series
 from rustray.metrics.task_events import EventPage
 from rustray.model.descriptions import DemandFacts, Description
@@ -600,6 +601,12 @@ class ListFunctionMetrics(HeadQuery[list[FunctionRow]]):
     """The metrics of each function."""
 
     histograms: bool = True
+
+
+class FindRun(HeadQuery[Run | None]):
+    """The latest run of a job, or of all jobs."""
+
+    job: Int | None = None
 
 
 class ListSeries(HeadQuery[list[Series]]):

@@ -150,7 +150,9 @@ def test_a_notebooks_cluster_is_named_after_the_notebook(notebook: str, name: st
 # -- what needs a cluster ------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("command", ["status", "dashboard", "nodes", "tasks", "jobs", "timeline", "cancel x"])
+@pytest.mark.parametrize(
+    "command", ["status", "dashboard", "nodes", "tasks", "jobs", "report", "timeline", "cancel x"]
+)
 def test_commands_that_need_a_cluster(magics: ConsoleMagics, command: str) -> None:
     with pytest.raises(UsageError, match="not connected to a cluster. Run %rustray init first"):
         magics.rustray(command)
