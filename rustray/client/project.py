@@ -18,6 +18,7 @@ class ProjectState(NamedTuple):
 
     project: str
     """Names the machine and the folder of `init`. The next kernel of a notebook has the same name."""
+    job: int
     session: str
     number: int
     """Increases with each change."""

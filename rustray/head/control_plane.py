@@ -128,6 +128,7 @@ class Head:
         on(node_head.Draining, self._on_draining)
         on(node_head.WorkersDelayed, members.on_workers_delayed)
         on(node_head.Unreachable, members.on_unreachable)
+        on(node_head.PackagesChanged, members.on_packages_changed)
         on(node_head.UsageSample, metrics.on_sample)
         on(node_head.TaskReport, metrics.on_task_report)
         on(client_node.RunMeasured, metrics.on_run)

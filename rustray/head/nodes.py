@@ -26,7 +26,15 @@ from rustray.model.resources import NODE_ID, Resources
 from rustray.scheduler import events
 from rustray.text import short_duration
 from rustray.wire.messages import node_head
-from rustray.wire.messages.node_head import EndJob, NodeDown, NodeReport, NodeUp, Unreachable, WorkersDelayed
+from rustray.wire.messages.node_head import (
+    EndJob,
+    NodeDown,
+    NodeReport,
+    NodeUp,
+    PackagesChanged,
+    Unreachable,
+    WorkersDelayed,
+)
 from rustray.wire.messages.specs import NodeSpec
 from rustray.wire.security import split_address
 
@@ -198,6 +206,9 @@ class NodeMembership(Part):
     def _remove_client(self, client: ClientNumber) -> None:
         self._step(events.ClientGone(client))
         self._actors.on_client_gone(client)
+
+    def on_packages_changed(self, message: PackagesChanged, node: str) -> None:
+        self._nodes.by_name[node].info["versions"] = message.versions
 
     def on_unreachable(self, message: Unreachable, node: str) -> None:
         self._unreachable.add(self._now(), self._nodes.by_name[node].number, message.nodes)

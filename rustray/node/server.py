@@ -47,6 +47,7 @@ from rustray.wire.messages.node_head import (
     Joined,
     Leaving,
     NodeReport,
+    PackagesChanged,
     StopNode,
 )
 from rustray.wire.messages.node_node import NeighbourHello, PullHello, ViaHello
@@ -62,6 +63,8 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 DIAL_S = 3.0
+VERSIONS_S = 2.0
+"""Seconds between two looks at the installed packages."""
 REASON_S = 2.0
 """Seconds between two reports to clients about an outage."""
 LONELY_S = 30.0
@@ -93,6 +96,7 @@ class NodeProcess(Daemon[NodeSettings]):
 
         self._name = f"node-{os.urandom(4).hex()}"
         self._gateway = settings.gateway
+        self._versions, self._next_versions = {} if self._gateway else installed(), 0.0
         self._address = self._own_address = ""
         """Where other nodes connect, and where this process listens. They differ if another process forwards."""
         self._draining = False
@@ -154,7 +158,7 @@ class NodeProcess(Daemon[NodeSettings]):
             "pid": os.getpid(),
             "gateway": self._gateway,
             "view": file_system_view(),
-            "versions": {} if self._gateway else installed(),
+            "versions": self._versions,
             "is_forwarded": self._address != self._own_address,
         }
         report = NodeReport()
@@ -281,6 +285,10 @@ class NodeProcess(Daemon[NodeSettings]):
                 self.on_head_lost(self._link.session.trouble)
             if self._gateway:
                 self._check_absence(agent.outage.seconds)
+            elif now >= self._next_versions:
+                self._next_versions, before, self._versions = now + VERSIONS_S, self._versions, installed()
+                if self._versions != before:
+                    agent.head(PackagesChanged(self._versions))
 
     def _check_absence(self, searched_s: float) -> None:
         """End a gateway whose job the cluster no longer keeps. The cluster itself may have stopped since then."""

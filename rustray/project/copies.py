@@ -97,9 +97,12 @@ class Copy:
 
     def _apply(self, changed: dict[str, File | None]) -> list[str]:
         notes, wanted = [], dict[str, list[tuple[str, File]]]()
+        changed = {  # a task may have created a link to another folder
+            path: file
+            for path, file in changed.items()
+            if is_inside(os.path.realpath(os.path.dirname(self.top + path.rstrip("/"))), self.top)
+        }
         for path, file in sorted(changed.items(), key=lambda item: item[0], reverse=True):
-            if not is_inside(os.path.realpath(os.path.dirname(self.top + path.rstrip("/"))), self.top):
-                continue  # a task has created a link to another folder
             notes += self._remove(path, is_replaced=bool(file and file.digest))
             if file is not None and file.digest:
                 wanted.setdefault(file.digest, []).append((path, file))
@@ -121,7 +124,8 @@ class Copy:
         """Remove what the record has for a path. A file that exists only here is moved instead."""
         target, (old, stamp) = self.top + path, self.record.files.pop(path, (None, None))
         if old is not None and not old.digest and stamp is not None and os.path.exists(target):
-            os.renames(os.path.realpath(target), kept := f"{self._folder}/kept/{time.time_ns()}{path}")
+            os.makedirs(os.path.dirname(kept := f"{self._folder}/kept/{time.time_ns()}{path}"))
+            os.rename(os.path.realpath(target), kept)
             return [
                 *self._remove(path),
                 f"{path} has changed elsewhere. The file of a task is now in {kept}.",
@@ -132,7 +136,9 @@ class Copy:
             if os.path.islink(target) and is_inside(real := os.readlink(target), f"{self._folder}/unsent"):
                 os.unlink(target)
                 os.unlink(real)
-            elif old is not None and not is_replaced:
+            elif old is not None and is_replaced:
+                self.record.files[path] = old, stamp  # until the new content has arrived
+            elif old is not None:
                 os.rmdir(target) if path.endswith("/") else os.unlink(target)
         return []
 

@@ -46,6 +46,16 @@ class Version(NamedTuple):
     number: int = 0
 
 
+class Collected(NamedTuple):
+    """Written files, whether more of them wait, and the result of `ProjectKeeper.changes`."""
+
+    writes: list[Written]
+    contents: Contents
+    has_more: bool
+    version: Version
+    changed: dict[str, File | None]
+
+
 @dataclass
 class _Index:
     id: str = field(default_factory=lambda: os.urandom(8).hex())
@@ -108,10 +118,16 @@ class ProjectKeeper:
         return contents
 
     def update(
-        self, id: str, files: dict[str, File | None], contents: Contents, done: dict[str, int]
+        self,
+        id: str,
+        delivered: list[Written],
+        files: dict[str, File | None],
+        contents: Contents,
+        done: dict[str, int],
     ) -> bool:
         """Take files of the program. Return False if it must first `collect` again. `done` is for `wait_for`."""
         with self._lock:
+            self._forget(delivered)
             index = self._index
             waiting = files.keys() & {written.path for written in index.undelivered}
             if id != index.id:
@@ -144,21 +160,23 @@ class ProjectKeeper:
             self._called = time.monotonic()
             return time.time_ns()
 
-    def collect(
-        self, job: int, delivered: list[Written], since: Version
-    ) -> tuple[list[Written], Contents, Version, dict[str, File | None]]:
-        """Forget the writes that the program has. Return the next ones, their contents, and the `changes`."""
+    def collect(self, job: int, delivered: list[Written], since: Version) -> Collected:
+        """Forget the writes that the program has, and return the next ones."""
         with self._lock:
             self._jobs.add(job)
-            index, known = self._index, set(delivered)
-            index.undelivered = [written for written in index.undelivered if written not in known]
-            self._remove_unused(written.file.digest for written in delivered if written.file)
-            contents = self.contents(written.file.digest for written in index.undelivered if written.file)
-            writes = itertools.takewhile(
-                lambda one: not (one.file and one.file.digest) or one.file.digest in contents,
-                index.undelivered,
+            self._forget(delivered)
+            waiting = self._index.undelivered
+            contents = self.contents(written.file.digest for written in waiting if written.file)
+            has_content = (
+                not (one.file and one.file.digest) or one.file.digest in contents for one in waiting
             )
-            return list(writes), contents, *self.changes(since)
+            writes = waiting[: sum(itertools.takewhile(bool, has_content))]
+            return Collected(writes, contents, len(writes) < len(waiting), *self.changes(since))
+
+    def _forget(self, delivered: list[Written]) -> None:
+        known = set(delivered)
+        self._index.undelivered = [written for written in self._index.undelivered if written not in known]
+        self._remove_unused(written.file.digest for written in delivered if written.file)
 
     def _set(self, path: str, file: File | None) -> File | None:
         index = self._index

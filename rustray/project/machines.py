@@ -24,6 +24,7 @@ class OtherMachines:
     def __init__(self, session: Session) -> None:
         self._session = session
         self.is_gateway = False
+        self._installed = versions.installed()
         self._known: list[int] = []
         self._others: list[Machine] = []
         self._shown: set[tuple[str, str, str | None]] = set()
@@ -64,7 +65,8 @@ class OtherMachines:
                 self._show_differences()
 
     def _show_differences(self) -> None:
-        used = versions.used()
+        # The nodes may have got a later installation too, but their versions are not read again.
+        used = dict(item for item in versions.used().items() if item in self._installed.items())
         for machine in self._others:
             there = machine.versions
             new = {

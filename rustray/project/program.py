@@ -8,6 +8,7 @@ import itertools
 import os
 import socket
 import sys
+import tempfile
 import threading
 import time
 
@@ -126,7 +127,15 @@ class ProgramFiles:
                 is_sent, proofs = self._watch is not None, dict(self._proofs)
                 self._link.use(
                     ProjectState(
-                        self._project, self._id, self._number, is_sent, 0, self._folder, self._path, proofs
+                        self._project,
+                        self._session.info["job"],
+                        self._id,
+                        self._number,
+                        is_sent,
+                        0,
+                        self._folder,
+                        self._path,
+                        proofs,
                     )
                 )
                 self._link.before_submit = self._refresh
@@ -185,9 +194,8 @@ class ProgramFiles:
                 self._progress.wait_for(lambda: self._wanted > self._done)
                 exchange = self._wanted
             try:
-                self._collect()
-                while not self._send():
-                    self._collect()
+                while not self._send(self._collect()):
+                    pass
             except Exception as error:  # waiting workers ask again
                 if self._session.ended is None:
                     self._say(
@@ -201,26 +209,24 @@ class ProgramFiles:
             assert self._watch is not None
             self._watch.close()
 
-    def _collect(self) -> None:
-        """Receive the written files, and learn which files the keeper has."""
+    def _collect(self) -> list[Written]:
+        """Receive the written files, and learn which files the keeper has. Return the last writes, to confirm them."""
         writes: list[Written] = []
         while True:
-            job, old = self._session.info["job"], self._version
-            writes, contents, self._version, changed = self._keeper.call(
-                ProjectKeeper.collect, job, writes, old
-            )
-            kept = (self._kept if self._version.id == old.id else {}) | changed
-            self._kept = {path: file for path, file in kept.items() if file is not None}
-            if not writes:
-                return
-            for written in writes:
-                self._deliver(written, contents)
+            reply = self._keeper.call(ProjectKeeper.collect, self._session.info["job"], writes, self._version)
+            kept = (self._kept if reply.version.id == self._version.id else {}) | reply.changed
+            self._version, self._kept = reply.version, {path: file for path, file in kept.items() if file}
+            for written in (writes := reply.writes):
+                self._deliver(written, reply.contents)
+            if not reply.has_more:
+                return writes
 
-    def _send(self) -> bool:
+    def _send(self, delivered: list[Written]) -> bool:
         """Send all differences. Return False if the keeper has written files that must be received first."""
         with self._lock:
-            number = self._scanned = self._number
-            listing = self._listing = self._scan()
+            number, listing = self._number, self._scan()
+            if number != self._scanned:  # workers learn of later changes only through a new number
+                self._scanned, self._listing = number, listing
         changed: dict[str, File | None] = {}
         contents: Contents = {}
         size, update, id = 0, ProjectKeeper.update, self._version.id
@@ -250,10 +256,10 @@ class ProgramFiles:
             if not same(file, kept):
                 changed[path] = file
             if size > BATCH_BYTES:
-                if not self._keeper.call(update, id, changed, contents, {}):
+                if not self._keeper.call(update, id, delivered, changed, contents, {}):
                     return False
                 changed, contents, size = {}, {}, 0
-        return self._keeper.call(update, id, changed, contents, {self._id: number})
+        return self._keeper.call(update, id, delivered, changed, contents, {self._id: number})
 
     def _is_unchanged(self, path: str, stamp: Stamp | None, kept: File | None) -> bool:
         if kept is None or stamp is not None and stamp[0] != kept.size:
@@ -301,15 +307,15 @@ class ProgramFiles:
                 except OSError as error:
                     reason = f"It cannot be written here ({error.strerror})"
                     is_allowed = False
-            stem, ending = os.path.splitext(
-                real if is_allowed else os.path.join(self._folder, os.path.basename(path))
-            )
-            names = (
-                f"{stem}.from-{os.path.basename(host)}-{number}{ending}" for number in itertools.count(1)
-            )
-            files.write(
-                other := next(itertools.filterfalse(os.path.lexists, names)), file, contents[file.digest]
-            )
+            if not is_allowed:
+                folder = self._folder if os.access(self._folder, os.W_OK) else tempfile.mkdtemp()
+                real = os.path.join(folder, os.path.basename(path))
+            stem, ending = os.path.splitext(real)
+            for number in itertools.count(1):
+                other = f"{stem}.from-{os.path.basename(host)}-{number}{ending}"
+                if not os.path.lexists(other) or os.path.isfile(other) and same(files.read(other)[0], file):
+                    break
+            files.write(other, file, contents[file.digest])
             self._say(f"A task on {host} has written {path}. {reason}, so the task's version is in {other}.")
         return None
 

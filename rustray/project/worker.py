@@ -93,7 +93,10 @@ class WorkerFiles:
 
     def _ask(self, needs_files: bool) -> bool:
         """Ask the program for its state. Return False if it does not answer now."""
-        requests, job = self._session.requests, self._session.info["job"]
+        requests, state = self._session.requests, self._link.state
+        job = (
+            self._session.info["job"] if state is None else state.job
+        )  # a later kernel may have sent the state
         try:
             self._link.receive(requests.ask_driver(WAIT_S, SendProject(needs_files)))
         except SessionError:
@@ -110,7 +113,8 @@ class WorkerFiles:
             self._is_shared[folder] = is_shared(folder, state.proofs[folder])
         if not all(self._is_shared.values()):
             if not state.is_sent:
-                self._ask(True)
+                while not self._ask(True):
+                    pass
                 return self._update(self._link.state or state)
             keeper = self._keeper = self._keeper or KeeperClient(self._session, state.project)
             while (name := keeper.call(ProjectKeeper.wait_for, state.session, state.number)) is None:

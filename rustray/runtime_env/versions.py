@@ -60,14 +60,16 @@ def modules_of(package: Package) -> set[str]:
 @functools.cache
 def is_local(package: Package) -> bool:
     """Return whether a package was installed from a folder of this machine. No index has it, so its files travel."""
-    origin = json.loads(_read(package, "direct_url.json").strip() or "{}")
-    is_folder = "dir_info" in origin and os.path.isdir(unquote(origin["url"].removeprefix("file://")))
-    return is_folder and "conda" not in _read(package, "INSTALLER")
+    with suppress(ValueError, KeyError):  # most packages have no such file
+        origin = json.loads(_read(package, "direct_url.json"))
+        is_folder = "dir_info" in origin and os.path.isdir(unquote(origin["url"].removeprefix("file://")))
+        return is_folder and "conda" not in _read(package, "INSTALLER")
+    return False
 
 
 def _read(package: Package, *names: str) -> str:
     paths = (Path(package.metadata, name) for name in names)
-    return "".join(f"{path.read_text(errors='replace')}\n" for path in paths if path.is_file())
+    return "".join(f"{path.read_text(errors='replace')}\n" for path in paths if os.access(path, os.R_OK))
 
 
 def installed() -> dict[str, str]:

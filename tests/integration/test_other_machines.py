@@ -128,6 +128,33 @@ def test_what_cannot_follow_is_named(
     assert run("open('a.log').read()") == "private"
 
 
+def test_a_large_written_file_stays_on_its_node(cluster: Cluster, project: Path) -> None:
+    rustray.init(cluster.address)
+    run("open('large', 'w').truncate(101 << 20)")
+    Path("data/x.csv").write_text("2")
+    assert run("os.path.getsize('large')") == 101 << 20 and not Path("large").exists()
+    with pytest.raises(FileNotFoundError, match="too large to travel, and stays on"):
+        run("open('large')", "b")
+    Path("large").write_text("small")
+    assert run("open('large').read()") == "small"
+
+
+def test_an_edit_is_not_lost_when_written_files_arrive(
+    cluster: Cluster, project: Path, tmp_path: Path
+) -> None:
+    rustray.init(cluster.address)
+    gate = Gate(tmp_path / "gate")
+    reader = rustray.remote(type("Reader", (), {"read": lambda self: Path("data/x.csv").read_text()}))
+    actor = reader.options(resources={"b": 1}).remote()
+    ref = rustray.remote(lambda: (gate.wait(), Path("y").touch())).options(resources={"a": 1}).remote()
+    gate.wait_for_waiters()
+    assert rustray.get(actor.read.remote()) == "1"
+    Path("data/x.csv").write_text("2")
+    gate.open()
+    rustray.get(ref)
+    assert rustray.get(actor.read.remote()) == "2"
+
+
 def test_an_old_copy_at_the_same_path_is_not_read(cluster: Cluster, laptop: Path, project: Path) -> None:
     (laptop / "old").mkdir()
     os.chdir(laptop / "old")

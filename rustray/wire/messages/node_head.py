@@ -141,6 +141,12 @@ class Draining(Reported):
     """The node accepts no new tasks."""
 
 
+class PackagesChanged(Reported):
+    """Packages were installed or removed: see `queries.Machine`."""
+
+    versions: dict[str, str]
+
+
 class Unreachable(Reported):
     """The node cannot reach these nodes."""
 
