@@ -14,6 +14,7 @@ from typing import NamedTuple
 import cloudpickle
 
 from rustray.client.functions import is_installed, root_of
+from rustray.client.surroundings import working_directory
 from rustray.project.files import Stamp, is_inside, projects_folder, stamp_of
 from rustray.runtime_env import PreparedEnv, versions
 from rustray.runtime_env.files import MAX_BYTES
@@ -65,13 +66,13 @@ def named_roots(env: PreparedEnv | None) -> list[Root]:
 
 def module_roots() -> list[Root]:
     """Return the roots for the program's own modules, in the order in which `import` finds their folders."""
-    folders = [os.path.abspath(entry) for entry in module_path() if os.path.isdir(entry or ".")]
-    roots = [Root(folder, "*") for folder in folders if not is_installed("", f"{folder}/")]
+    entries = [os.path.join(working_directory(), entry, "") for entry in module_path()]
+    roots = [Root(os.path.normpath(entry), "*") for entry in entries if not is_installed("", entry)]
     by_value = cloudpickle.list_registry_pickle_by_value()
     for name, module in list(sys.modules.items()):
         file = getattr(getattr(module, "__dict__", {}).get("__spec__"), "origin", None) or ""
         if os.path.isabs(file) and not (is_installed(name, file) or name in by_value or name == "__main__"):
-            folder = root_of(name, file)
+            folder = os.path.normpath(root_of(name, file))
             roots.append(Root(folder, os.path.relpath(file, folder)))  # even if it is ignored
             roots.append(Root(folder, roots[-1].name.partition("/")[0], (*CODE, *PRIVATE)))
     for package in (package for name, package in versions.packages().items() if name != "rustray"):
