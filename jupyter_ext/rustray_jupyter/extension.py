@@ -20,6 +20,7 @@ from rustray_jupyter.clusters import QUERIES, ClusterManager, Contacts, connect
 from rustray_jupyter.handlers import (
     ClusterHandler,
     ClustersHandler,
+    DetailsHandler,
     LogsHandler,
     MetricsHandler,
     PageHandler,
@@ -71,6 +72,7 @@ class RustRayExtension(ExtensionApp):
                 (rf"{api}/{NAME}", ClusterHandler, clusters),
                 (rf"{api}/{NAME}/scale", ScaleHandler, clusters),
                 (rf"{api}/{NAME}/logs", LogsHandler, clusters),
+                (rf"{api}/{NAME}/details", DetailsHandler, clusters),
                 (rf"{api}/{NAME}/live", LiveHandler, {**clusters, "live": self.live}),
                 (rf"{api}/{NAME}/(?P<what>{'|'.join(QUERIES)})", QueryHandler, clusters),
                 (r"/rustray/metrics", MetricsHandler, clusters),

@@ -26,6 +26,7 @@ from tornado import web
 import rustray.dashboard
 from rustray.clusters.registry import NameTakenError, preferred_name
 from rustray.dashboard import PANELS, prometheus
+from rustray.dashboard.diagnosis_tables import details_html
 from rustray.errors import ClusterStartError, OptionError, RustRayError, SessionError
 from rustray.model.option_checks import unknown_name
 from rustray_jupyter.clusters import LOG_LINES, ClusterManager, NoSuchClusterError
@@ -168,6 +169,16 @@ class LogsHandler(ClusterAPIHandler):
         process, lines = self.get_argument("process", None), self.number("lines", LOG_LINES)
         text = await self.clusters.logs(name, process, lines)
         self.finish({"text": text})
+
+
+class DetailsHandler(ClusterAPIHandler):
+    """Return the details for a click on `target` in a panel, as {"html"}."""
+
+    @web.authenticated
+    @authorized
+    async def get(self, name: str) -> None:
+        target = self.get_argument("target")
+        self.finish({"html": await self.clusters.render(name, lambda query: details_html(query, target))})
 
 
 class MetricsHandler(ClusterAPIHandler):

@@ -8,7 +8,12 @@ const REQUEST_TIMEOUT_MS = 10000;
 const STALE_MS = 5000;
 const CLUSTER_STOPPED = 4404; // WebSocket close code
 
-const panels = await Panels.show(Bokeh, config.items, document.querySelector("main"));
+const headers = { "X-XSRFToken": config.xsrf };
+let clusterUrl = "";
+const panels = await Panels.show(Bokeh, config.items, document.querySelector("main"), {
+  details: (target) => fetchDetails(clusterUrl, target, headers),
+  fillsWindow: config.panels.length === 1,
+});
 let visible = false;
 let onVisible = () => {};
 let socket = null;
@@ -23,7 +28,7 @@ watchVisibility(panels.element, (now) => {
 // server's preferred cluster, else the newest.
 async function findCluster() {
   const response = await fetch(`${config.root}/api/clusters`, {
-    headers: { "X-XSRFToken": config.xsrf },
+    headers,
     signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS),
   }).catch(() => {
     throw new Error("it does not respond");
@@ -51,7 +56,8 @@ async function receive() {
     panels.setState("ended", notRunning());
     return false;
   }
-  const url = new URL(`${config.root}/api/clusters/${encodeURIComponent(name)}/live`, document.baseURI);
+  clusterUrl = `${config.root}/api/clusters/${encodeURIComponent(name)}`;
+  const url = new URL(`${clusterUrl}/live`, document.baseURI);
   url.protocol = url.protocol.replace("http", "ws");
   url.search = new URLSearchParams({ panels: config.panels.join(",") });
   socket = new WebSocket(url);

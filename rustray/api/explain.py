@@ -1,150 +1,95 @@
-"""`rustray.explain(ref)`: where a task is, what it is waiting for, and when it will start."""
+"""`rustray.explain`: where a task is, what it is doing or waiting for, and when it will start."""
 
 from __future__ import annotations
 
+import contextlib
 import time
+from collections import Counter
 from collections.abc import Sequence
-from html import escape
+from itertools import dropwhile
+from typing import Protocol, runtime_checkable
 
 from rustray.api.actors import ActorHandle
+from rustray.api.explanation import Explanation
+from rustray.client.cancellation import unfinished_tasks
 from rustray.client.objects import ObjectRef
 from rustray.client.records import PENDING
 from rustray.client.session import Session, current
 from rustray.client.streams import ObjectRefGenerator
 from rustray.errors import OptionError, SessionError
-from rustray.model.descriptions import Description, Holder
-from rustray.model.ids import node_of
-from rustray.model.option_checks import type_text
-from rustray.text import amounts, byte_size, duration, holder_text, state_of, text_of
+from rustray.model.descriptions import Description
+from rustray.model.ids import is_id, is_internal_code, node_of, task_id
+from rustray.model.option_checks import suggestion, type_text
+from rustray.text import short_duration
 from rustray.util.placement_group import PlacementGroup
-from rustray.wire.messages.queries import CompleteDescription, ExplainTask, ListGroups
+from rustray.wire.messages.queries import (
+    CompleteDescription,
+    CountTasks,
+    ExplainTask,
+    InspectWorker,
+    ListCodeNames,
+    ListErrors,
+    ListGroups,
+    ListWorkerLoads,
+    Querier,
+)
+
+TASK_ID_DIGITS = 28
+MAX_RELATED = 8
+"""Maximum number of further tasks in one explanation."""
+SHOWN = 3
+"""Maximum number of tasks of one function, and of tasks that one task is waiting for."""
 
 
-class Explanation:
-    """The state of one task, actor or placement group at one moment, as text or as a table in a notebook.
+@runtime_checkable
+class Map(Protocol):
+    """`MapResults`."""
 
-    Attributes
-    ----------
-    state: for a task, one of these:
-
-        - "waiting for arguments" or "waiting for its actor".
-        - "waiting for a lease": it has no worker yet.
-        - "waiting for a process": its node cannot start a worker process now.
-        - "infeasible": no node can run it.
-        - "queued": all workers of its function are busy.
-        - "sent": its worker runs other tasks first.
-        - "running", or "suspended" while a more urgent task uses its slot.
-        - "done", "failed" or "cancelled".
-        - "ended": its results have no references left.
-        - "pending": another process creates the value.
-        - "unknown".
-
-        An actor is "pending", "alive" or "dead". A placement group is "pending", "created", "rescheduling" or
-        "removed".
-    text: the state and its reason in one or two sentences.
-    task: the id of the task, as `ref.task_id()` returns it; "" for an actor.
-    function: the name of the function.
-    node, pid: where the task runs or was sent; "" and 0 if it has no worker.
-    since_s: seconds since the submitting process learned that the task is running.
-    behind: number of tasks that the worker or actor runs first.
-    position, queued: place in the queue of this process, counted from 1, and the length of the queue.
-    waits_for: ids of the objects that the task is waiting for, as `ref.hex()` returns them.
-    missing: {resource: amount} that even the most suitable node lacks.
-    holders: the functions and actors that hold these resources: rows of "class", "job", "pinned" (True for an actor)
-        and "leases".
-    level: scheduling level of the function, where 0 is most urgent; None if it is unknown.
-    ahead: number of other requests for workers that the scheduler serves before this task.
-    predicted_start_s: estimated seconds until the task starts, or None.
-    predicted_run_s: mean run time of the function in seconds, or None.
-    facts: all details, as plain values.
-    """
-
-    def __init__(self, facts: Description) -> None:
-        """`facts` come from `head.queries`."""
-        lease = facts.get("lease", {})
-        self.facts = facts.copy()
-        self.state = state_of(facts)
-        self.text = text_of(facts)
-        if facts.get("without_head"):
-            self.text += f" Details from the head are missing: {facts['without_head']}."
-        self.task: str = facts.get("task", "")
-        self.function: str = facts.get("function", "") or facts.get("actor_name", "")
-        self.node: str = facts.get("node", "")
-        self.pid: int = facts.get("pid", 0)
-        self.since_s: float = facts.get("since_s", 0.0)
-        self.behind: int = facts.get("behind", 0)
-        self.position: int = facts.get("position", 0)
-        self.queued: int = facts.get("queued", 0)
-        self.waits_for: tuple[str, ...] = tuple(facts.get("missing", ()) or facts.get("blocked_by", ()))
-        self.missing: dict[str, float] = dict(lease.get("missing", {}))
-        self.holders: tuple[Holder, ...] = tuple(lease.get("holders", ()))
-        self.level: int | None = lease.get("level")
-        self.ahead: int = lease.get("ahead", 0)
-        self.predicted_start_s: float | None = facts.get("predicted_start", lease.get("predicted_start"))
-        self.predicted_run_s: float | None = facts.get("estimate", {}).get("run_s")
-
-    def details(self) -> list[tuple[str, str]]:
-        estimate = self.facts.get("estimate") or {}
-        rows = [
-            ("task", self.task),
-            ("node", self.node),
-            ("process", str(self.pid or "")),
-            ("needs", amounts(self.facts.get("resources", {}))),
-            ("level", "" if self.level is None else str(self.level)),
-            ("missing", amounts(self.missing)),
-            ("held by", ", ".join(map(holder_text, self.holders))),
-        ]
-        if self.ahead:
-            first = dict.fromkeys(str(other["class"]) for other in self.facts["lease"].get("first_ahead", ()))
-            rows.append(("ahead", f"{self.ahead}: {', '.join(first)}"))
-        if self.predicted_start_s is not None:
-            rows.append(("starts in", f"about {duration(self.predicted_start_s)}"))
-        if self.predicted_run_s is not None:
-            rows.append(("takes", f"about {duration(self.predicted_run_s)}"))
-        if estimate.get("memory"):
-            rows.append(("memory", f"about {byte_size(estimate['memory'])}"))
-        return [(name, value) for name, value in rows if value]
-
-    def plain(self) -> dict[str, object]:
-        values = {name: value for name, value in vars(self).items() if name != "facts"}
-        return values | {"details": dict(self.details())}
-
-    def __repr__(self) -> str:
-        return "\n".join([self.text, *(f"  {name:<10}{value}" for name, value in self.details())])
-
-    def _repr_html_(self) -> str:
-        rows = "".join(
-            f"<tr><th>{escape(name)}</th><td>{escape(value)}</td></tr>" for name, value in self.details()
-        )
-        table = f"<table>{rows}</table>" if rows else ""
-        return f"<div><b>{escape(self.state)}</b> · {escape(self.text)}</div>{table}"
+    def _explain(self, explainer: Explainer) -> Explanation: ...
 
 
 def explain(
-    task: ObjectRef | ObjectRefGenerator | ActorHandle | PlacementGroup | str | Sequence[ObjectRef],
+    task: ObjectRef
+    | ObjectRefGenerator
+    | ActorHandle
+    | PlacementGroup
+    | Map
+    | str
+    | Sequence[ObjectRef] = "",
 ) -> Explanation:
-    """Explain why a task has not ended: where it is, what it is waiting for, and when it will probably start.
+    """Explain where a task stands, without disturbing it.
+
+    For a running task, show its input, running time and memory, whether it computes or waits, and its stack. Also show
+    the tasks that it is waiting for, and name a deadlock. For a task that has not started, show the reason, and when it
+    will probably start.
 
     Parameters
     ----------
-    task: the ref or generator that a task returned, an actor handle, a placement group, or an id in hexadecimal from
-        `ref.hex()` or `ref.task_id()`. An id may belong to a task of another process. For a list of refs, the first
-        unfinished task is explained.
+    task: the ref or generator that a task returned, the results of a map, an actor handle or a placement group. For a
+        list of refs, the first unfinished task is explained. A text is the name of a function, actor class, map or
+        cell, or an id from `ref.hex()` or `ref.task_id()`. Without an argument, the longest running tasks of the
+        cluster are explained.
 
     Raises
     ------
+    OptionError: nothing in the cluster has this name.
     SessionError: the process that has submitted the task has ended, or it did not answer within 2 s.
 
     Example
     -------
-    rustray.explain(ref)  # "train() is number 1 of 1 in the queue. It is waiting for 1 GPU, ..."
+    rustray.explain(ref)  # "train() has been running for 9 min in worker process 4711, at model.py:88 in step()."
     """
     session = current()
     session.check_open()
+    explainer = Explainer(session.requests.query)
+    if isinstance(task, Map):
+        return task._explain(explainer)
     if isinstance(task, list | tuple):
         return _explain_first(task)
     if isinstance(task, str):
-        return Explanation(session.requests.query(ExplainTask(str(task))))
+        return (
+            explainer.of_id(str(task)) if is_id(task) else explainer.of_name(task, _own_tasks(session, task))
+        )
     if isinstance(task, ActorHandle):
         details: Description = {"state": "actor", "actor": task._channel.key}
     elif isinstance(task, PlacementGroup):
@@ -159,15 +104,122 @@ def explain(
             raise SessionError.shut_down("explain()")
         entry = task._entry
         if entry.state == PENDING and not entry.owned:
-            return Explanation(session.requests.query(ExplainTask(task.hex())))
+            return explainer.of_id(task.hex())
         details = session.describer.of_entry(entry)
     else:
         raise OptionError(
-            f"explain() takes an ObjectRef, a task id, an actor handle or a placement group, not {type_text(task)}."
+            f"explain() takes an ObjectRef, a map, a name, a task id, an actor handle or a placement group, "
+            f"not {type_text(task)}."
         )
     if session.head.lost_since is not None and "task" in details:
         return Explanation(details | _without_head(session, details))
-    return Explanation(session.requests.query(CompleteDescription(details)))
+    return explainer.of_facts(session.requests.query(CompleteDescription(details)))
+
+
+def _own_tasks(session: Session, name: str) -> list[str]:
+    """Return the id of the oldest unfinished task of each function or actor with this name."""
+    oldest: dict[object, int] = {}
+    for task in unfinished_tasks(session):
+        if not task.target.is_internal and _matches(task.target.name_of(task), name):
+            oldest[task.target] = min(task.number, oldest.get(task.target, task.number))
+    return [task_id(session.client, number) for number in oldest.values()]
+
+
+def _matches(function: str, name: str) -> bool:
+    """Return whether `name` is empty, or is the function, the method or its class."""
+    return not name or f".{name}." in f".{function}."
+
+
+class Explainer:
+    """Collects one explanation with the queries of any client. No task appears twice in it."""
+
+    def __init__(self, query: Querier) -> None:
+        self._query = query
+        self._seen: set[str] = set()
+        self._deadlock = ""
+
+    def of_id(self, id: str) -> Explanation:
+        return self.of_facts(self._query(ExplainTask(id)))
+
+    def of_facts(self, facts: Description) -> Explanation:
+        explanation = self._follow(facts, {})
+        explanation.text += self._deadlock
+        self._deadlock = ""
+        return explanation
+
+    def of_ids(self, ids: Sequence[str]) -> list[Explanation]:
+        """Explain the tasks that still have an owner, and that are not part of the explanation yet."""
+        explanations = []
+        for id in ids:
+            if id not in self._seen and len(self._seen) < MAX_RELATED:
+                with contextlib.suppress(SessionError):
+                    explanations.append(self.of_id(id))
+        return explanations
+
+    def of_name(self, name: str, own: Sequence[str] = ()) -> Explanation:
+        """Explain the longest running tasks of a function, or of all functions. `own` are the ids of further tasks."""
+        loads = self._query(ListWorkerLoads())
+        running = sorted(
+            (task for load in loads for task in load["running"] if _matches(task[1], name)),
+            key=lambda task: -task[2],
+        )
+        counts = Counter[str]()
+        for row in self._query(CountTasks()):
+            if _matches(row["function"], name) and not is_internal_code(row["function"]):
+                counts[f"{row['function']}() {row['state']}"] += row["count"]
+        shown, ids = Counter[str](), []
+        for id, function, _seconds in running:
+            shown[function] += 1
+            ids += [id] * (shown[function] <= SHOWN)
+        actors = [
+            load["actor"]
+            for load in loads
+            if load["actor"] and name == load["function"] and not load["running"]
+        ]
+        related = self.of_ids([*ids, *own, *actors[:SHOWN]])
+        if related or counts:
+            text = ", ".join(f"{count:,} × {what}" for what, count in counts.items())
+            return Explanation.of_several(
+                "running", f"Unfinished tasks: {text}." if text else f"{name or 'The cluster'}:", related
+            )
+        errors = [group for group in self._query(ListErrors()) if _matches(group.function, name)]
+        names = self._query(ListCodeNames())
+        if name and not errors and not any(_matches(known, name) for known in names):
+            raise OptionError(
+                f"No running job has a function, actor class or task id named {name!r}.{suggestion(name, names)}"
+            )
+        text = f"No task{name and f' of {name}'} is running or waiting."
+        text += f" The last error was {short_duration(errors[0].age_s)} ago:" if errors else ""
+        return Explanation.of_several("done", text, [Explanation(group.examples[0]) for group in errors[:1]])
+
+    def _follow(self, facts: Description, path: dict[str, str]) -> Explanation:
+        """Explain a task and the tasks that block it. The tasks in `path` cannot continue before this one has ended."""
+        explanation = Explanation(facts)
+        self._seen.add(explanation.task)
+        blockers, needs_all = list(explanation.waits_for), True
+        worker = facts.get("actor_worker") or facts.get("pid") and facts.get("worker")
+        if worker and not blockers and (inspection := self._query(InspectWorker(worker))) is not None:
+            if facts["state"] in ("running", "actor"):
+                explanation.add_inspection(inspection)
+            if (view := inspection.view_of(explanation.task)) is not None and facts["state"] == "running":
+                blockers, needs_all = view.awaits, view.needs_all
+            elif facts["state"] != "running":
+                blockers, needs_all = (
+                    [view.task for view in inspection.tasks] or list(inspection.running_s),
+                    False,
+                )
+        is_blocked = facts["state"] != "actor" and (needs_all or len(blockers) == 1)
+        path = path | {explanation.task: f"{explanation.function}()"} if is_blocked else {}
+        for id in dict.fromkeys(id[:TASK_ID_DIGITS] for id in blockers[:SHOWN]):
+            if id in path and (id != explanation.task or facts["state"] == "running"):
+                names = [path[one] for one in dropwhile(id.__ne__, path)]
+                self._deadlock = (
+                    f" Deadlock: {', which waits for '.join([*names, names[0]]).replace(', which', '', 1)}."
+                )
+            elif id not in self._seen and len(self._seen) < MAX_RELATED:
+                with contextlib.suppress(SessionError):  # its owner has ended, or is in compiled code
+                    explanation.related.append(self._follow(self._query(ExplainTask(id)), path))
+        return explanation
 
 
 def _without_head(session: Session, details: Description) -> Description:

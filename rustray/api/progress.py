@@ -10,8 +10,9 @@ from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple, TypeVar
 
 from rustray.api.core import wait
+from rustray.client.inputs import input_of
 from rustray.client.objects import ObjectRef
-from rustray.client.records import ERROR
+from rustray.client.records import ERROR, Task
 from rustray.client.session import Session, current
 from rustray.console import bars, cells, output
 from rustray.console.bars import Bar
@@ -19,12 +20,14 @@ from rustray.errors import OptionError
 from rustray.errors.error_packing import read_summary
 from rustray.integrations.ipykernel import kernel_shell
 from rustray.model.option_checks import type_text
-from rustray.text import rate_text, short_duration, time_left
+from rustray.text import duration, pace_left, rate_text, short_duration, time_left
 from rustray.wire.messages.queries import ExpectedRunTimes
 
 COUNT_EVERY_S = 0.25
 SHARE = 10
 """Counting takes at most 1/SHARE of the time."""
+SLOW_S, SLOW_FACTOR = 3.0, 5.0
+"""A running task is named if it has run for this many seconds, and this many times as long as usual."""
 
 Refs = TypeVar("Refs")
 
@@ -85,6 +88,8 @@ class _ProgressDisplay:
         self._desc = desc
         self._started = time.monotonic()
         self._before: int | None = None
+        self._ended, self._ended_at = 0, self._started
+        self._run_times = RunTimeQuery(session)
         self._screen = Screen(session)
         session.objects.want(ref._entry for ref in refs if not ref._entry.ready)
 
@@ -108,17 +113,35 @@ class _ProgressDisplay:
         count = self._counter.count()
         if self._before is None:
             self._before = count.ended
-        self._screen.show(bar(self._desc, count, now - self._started, self._before))
+        if count.ended != self._ended:
+            self._ended, self._ended_at = count.ended, now
+        shown = bar(self._desc, count, now - self._started, self._before, now - self._ended_at)
+        self._screen.show(shown._replace(details=(*shown.details, *self._straggler(now))))
         self._pause = max(COUNT_EVERY_S, SHARE * (time.monotonic() - now))
         return not count.left
 
+    def _straggler(self, now: float) -> list[str]:
+        """Describe the oldest running task, if it takes much longer than the mean of its function."""
+        seconds, task = self._counter.oldest
+        if task is None or seconds < SLOW_S:
+            return []
+        mean = self._run_times.get(now, [task.target.key]).get(task.target.key)
+        if mean is None or seconds < SLOW_FACTOR * mean:
+            return []
+        place = self._session.describer.place_of(task)
+        text = f"{task.target.name}({input_of(task)}) has run for {short_duration(seconds)} (mean {duration(mean)})"
+        return [text + (place and f", at {place}")]
 
-def bar(desc: str, count: Count, seconds: float, before: int = 0) -> Bar:
-    """Return the bar for tasks that were observed for `seconds`. `before`: how many had ended before that."""
+
+def bar(desc: str, count: Count, seconds: float, before: int = 0, quiet_s: float = 0.0) -> Bar:
+    """Return the bar for tasks that were observed for `seconds`.
+
+    `before` tasks had ended before that. No task has ended in the last `quiet_s` seconds.
+    """
     ended = count.ended - before
     details = [rate_text(ended / seconds)] if ended and seconds > 0 else []
     if count.left:
-        details.append(time_left(seconds_left(count, seconds, before)))
+        details.append(time_left(seconds_left(count, seconds, before, quiet_s)))
     elif ended:
         details.insert(0, f"in {short_duration(seconds)}")
     shown = tuple(filter(None, details))
@@ -151,22 +174,26 @@ class Count(NamedTuple):
         return self.total - self.ended
 
 
-def seconds_left(count: Count, seconds: float, before: int) -> float | None:
+def seconds_left(count: Count, seconds: float, before: int, quiet_s: float = 0.0) -> float | None:
     """Estimate the seconds until all tasks have ended, from their pace. None if it is unknown.
 
     The parameters are the same as for `bar`.
     """
     ended = count.ended - before
-    return count.left * seconds / ended if ended >= PACE_AFTER else None
+    return pace_left(count.left, ended / seconds, quiet_s) if ended >= PACE_AFTER else None
 
 
 class TaskCounter:
-    """Counts the tasks of some refs, by state. `pending` has the refs whose tasks have not ended."""
+    """Counts the tasks of some refs, by state. `pending` has the refs whose tasks have not ended.
+
+    `oldest` has the running time of the oldest running task, and this task.
+    """
 
     def __init__(self, session: Session, refs: Iterable[ObjectRef]) -> None:
         self._lock = session.objects.lock
         self.pending = list(refs)
         self._total = len(self.pending)
+        self.oldest: tuple[float, Task | None] = 0.0, None
         self._failed = 0
         self._cancelled = 0
 
@@ -182,11 +209,15 @@ class TaskCounter:
                     self._failed += 1
         self.pending = pending
         with self._lock:
-            running = sum(
-                task.is_running for task in {ref._entry.task for ref in pending} if task is not None
-            )
+            sent = {task: task.sent_to for ref in pending if (task := ref._entry.task) and task.sent_to}
+            running = [
+                (seconds, task)
+                for task, runner in sent.items()
+                if (seconds := runner.run_s(task)) is not None
+            ]
+        self.oldest = max(running, key=lambda pair: pair[0], default=(0.0, None))
         done = self._total - len(pending) - self._failed - self._cancelled
-        return Count(self._total, done, self._failed, running, self._cancelled)
+        return Count(self._total, done, self._failed, len(running), self._cancelled)
 
 
 class RunTimeQuery:

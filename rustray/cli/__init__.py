@@ -8,7 +8,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 
-from rustray.cli import clusters, start, status
+from rustray.cli import clusters, start, status, top
 from rustray.errors import OptionError, RustRayError
 from rustray.text.command_line import Parser
 
@@ -23,7 +23,7 @@ def shell_parser() -> Parser:
         "Manage your RustRay clusters on this machine.",
         "To begin, run 'rustray start --head'. Then call rustray.init(\"auto\") in Python.",
     )
-    for module in (start, clusters, status):
+    for module in (start, clusters, status, top):
         module.add_commands(parser)
     return parser
 

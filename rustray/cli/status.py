@@ -15,7 +15,7 @@ from collections.abc import Collection, Sequence
 from typing import Any, cast
 
 import rustray.clusters
-from rustray.api.explain import Explanation
+from rustray.api.explain import Explainer
 from rustray.api.report import Report, add_options, export
 from rustray.api.status import TIMELINE_FILE, task_events, write
 from rustray.cache import results
@@ -75,11 +75,15 @@ def add_commands(parser: Parser) -> None:
     add_address(status)
     status.add_argument("--json", action="store_true", help="print JSON")
 
-    explain = parser.add_command("explain", run_explain, "Explain why tasks or an actor are waiting.")
+    explain = parser.add_command(
+        "explain", run_explain, "Show what tasks or an actor are doing, or why they are waiting."
+    )
     explain.add_argument(
         "task",
+        nargs="?",
+        default="",
         metavar="TASK",
-        help="the name of a function, or the id of a task, object or actor (ref.task_id(), ref.hex())",
+        help="the name of a function or cell, or the id of a task, object or actor (default: the longest tasks)",
     )
     explain.add_argument("--json", action="store_true", help="print JSON")
     add_address(explain)
@@ -211,7 +215,7 @@ def _print(status: Row, tasks: list[TaskCountRow]) -> None:
         age = short_duration(time.time() - row["removed"])
         print(f"Removed {age} ago: {row['name']}, no. {row['number']}{where}: {row['cause']}")
     if status["heads"]:  # an embedded cluster has none
-        print(f"Heads: {', '.join(map(_head, status['heads']))}; epoch {status['epoch']}")
+        print(f"Heads: {', '.join(map(_head, status['heads']))}")
     if total := status["memory"]["total_bytes"]:
         print(
             f"Memory in use on all machines: {byte_size(status['memory']['used_bytes'])} of {byte_size(total)}"
@@ -278,10 +282,11 @@ def _head(head: Row) -> str:
 
 
 def run_explain(options: argparse.Namespace) -> int:
-    """Explain one task by its id, or all waiting tasks of a function. Return 1 if no such task is waiting."""
+    """Explain one task by its id, or the tasks of a function. Return 1 if it has no unfinished task."""
     with connected(options.address) as (query, _process):
-        if ids.is_id(options.task):
-            explanation = Explanation(query(queries.ExplainTask(options.task)))
+        explainer = Explainer(query)
+        if ids.is_id(options.task) or not options.task:
+            explanation = explainer.of_id(options.task) if options.task else explainer.of_name("")
             print(json.dumps(explanation.plain(), indent=2) if options.json else explanation)
             return 0
         counts = {
@@ -300,18 +305,20 @@ def run_explain(options: argparse.Namespace) -> int:
             if row["class"] == options.task
         ]
         names = query(queries.ListCodeNames())
+        running = explainer.of_name(options.task).related if options.task in names else []
+    running = [task for task in running if task.state != "failed"]
     for row in rows:
         del row["key"]
     if options.json:
-        print(json.dumps(rows, indent=2))
+        print(json.dumps([*rows, *(task.plain() for task in running)], indent=2))
     else:
-        print("\n".join(map(describe, rows)) or not_waiting(options.task, names))
-    return 0 if rows else 1
+        print("\n".join([*map(describe, rows), *map(repr, running)]) or not_waiting(options.task, names))
+    return 0 if rows or running else 1
 
 
 def not_waiting(name: str, names: Collection[str]) -> str:
     if name in names:
-        return f"No task of {name!r} is waiting. All its tasks are running or finished."
+        return f"No task of {name!r} is waiting or running."
     return f"No running job has a function or an actor named {name!r}.{suggestion(name, names)}"
 
 

@@ -1,10 +1,10 @@
 """Describes where a task of this process is, in plain values. `rustray.text` turns a description into a sentence.
 
 A description is a dict with "task" (the id in hexadecimal), "state" and details of the state. An unfinished task also
-has "function".
+has "function" and "input".
 
 done                   no details
-failed                 "error_type", "error", and "function" if the user's code raised the error
+failed                 "error_type", "error", "traceback", and "function" if the user's code raised the error
 cancelled              no details
 ended                  the task has ended, and its results have no references left
 waiting for arguments  "missing": ids of the objects that the task is waiting for, in hexadecimal
@@ -20,6 +20,7 @@ With the fields "class" and "client" of a task, or "actor" of a call, the head a
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from collections import Counter
@@ -29,24 +30,40 @@ from itertools import chain, islice
 
 from rustray.client.actors import ActorChannel
 from rustray.client.functions import call_name
+from rustray.client.inputs import input_of
 from rustray.client.leases import LeaseManager
 from rustray.client.node_link import NodeLink, Requests
 from rustray.client.objects import ObjectTable
-from rustray.client.records import ERROR, PENDING, WAITING, Entry, Target, Task
+from rustray.client.records import (
+    ERROR,
+    PENDING,
+    WAITING,
+    Entry,
+    OutputReceiver,
+    Target,
+    Task,
+    failed_argument,
+)
 from rustray.client.task_queue import SchedulingClass
 from rustray.client.tasks import Tasks
 from rustray.errors import RustRayError
-from rustray.errors.error_packing import read_summary
+from rustray.errors.error_packing import error_text, read_summary
+from rustray.metrics.errors import MAX_GROUPS, ErrorGroup
 from rustray.metrics.functions import Owned
 from rustray.metrics.runs import Run
 from rustray.model import ids
 from rustray.model.descriptions import Description
 from rustray.model.ids import NodeNumber
+from rustray.model.inspection import Inspection
 from rustray.text import text_of
+from rustray.text.code import Kind, kind_of, place_of
 from rustray.wire.messages.client_node import TaskDescribed, TasksOwned
-from rustray.wire.messages.queries import CompleteDescription
+from rustray.wire.messages.queries import CompleteDescription, InspectWorker, ReportErrors
 
-ERROR_CHARACTERS = 1000
+ERROR_CHARACTERS, OUTPUT_CHARACTERS, TRACEBACK_CHARACTERS = 1000, 1000, 4000
+EXAMPLES = 5
+"""Maximum number of failed tasks of one group that are described in a report."""
+PLACE_EVERY_S = 3.0
 HEAD_ANSWERS_S = 0.25
 """Seconds that a `GetTimeoutError` waits for the reason from the head."""
 ASK_HEAD_FROM_S = 0.5
@@ -63,6 +80,9 @@ class TaskDescriber:
     _tasks: Tasks
     _targets: Callable[[], Sequence[Target]]
     _without_worker: Callable[[], list[Task]]
+    _output: OutputReceiver
+    _places: dict[Task, tuple[float, str]] = field(default_factory=dict)
+    """For each task of `place_of`, the time of the last query, and the last answer."""
 
     def unfinished(self) -> list[Task]:
         """Return all tasks that have not ended. The caller has the lock."""
@@ -76,7 +96,7 @@ class TaskDescriber:
         with self._objects.lock:
             details: Description = {"task": ids.task_of(entry.id).hex()}
             if entry.state != PENDING:
-                return details | _settled(entry)
+                return details | _settled(entry) | self._output_of(ids.number_of(entry.id))
             if entry.task is None:
                 return details | {"state": "pending"}
             return self.of_task(entry.task)
@@ -90,9 +110,13 @@ class TaskDescriber:
             oid = ids.make_object_id(self._link.client, number, 0)
             entry = self._objects.entries.get(oid)
             if entry is not None and entry.state != PENDING:
-                return {"task": ids.task_of(oid).hex(), **_settled(entry)}
+                return self.of_entry(entry)
             ended = number < self._link.next_number()
-            return {"task": ids.task_of(oid).hex(), "state": "ended" if ended else "unknown"}
+            return {
+                "task": ids.task_of(oid).hex(),
+                "state": "ended" if ended else "unknown",
+                **self._output_of(number),
+            }
 
     def of_task(self, task: Task) -> Description:
         """Describe a task that has not ended. The caller has the lock of the objects."""
@@ -106,7 +130,57 @@ class TaskDescriber:
                 details |= {"state": "queued", "max_concurrency": task.limit.count}
         if task.cancelled:
             details["cancelled"] = True
-        return details
+        if details["state"] == "running" and task.target.is_actor:
+            details["sent_s"] = time.monotonic() - task.submitted
+        if text := input_of(task):
+            details["input"] = text
+        return details | self._output_of(task.number)
+
+    def _output_of(self, number: int) -> Description:
+        text = self._output.text_of(number)
+        return {"output": text[-OUTPUT_CHARACTERS:]} if text else {}
+
+    def place_of(self, task: Task) -> str:
+        """Return the line that a task was running recently, or "". Ask its worker again, without waiting."""
+
+        def on_answer(inspection: Inspection | None) -> None:
+            view = inspection and inspection.view_of(ids.task_id(self._link.client, task.number))
+            self._places[task] = now, place_of([line[:3] for line in view.stack]) if view else ""
+
+        now, (asked, place) = time.monotonic(), self._places.get(task, (-math.inf, ""))
+        if now - asked >= PLACE_EVERY_S:
+            self._places[task] = now, place
+            with self._objects.lock:
+                details = {} if task.ended else task.target.describe(task)
+            if "worker" in details and not details.get("suspended"):
+                self._requests.query_soon(InspectWorker(details["worker"]), on_answer)
+        return place
+
+    def report_failures(self) -> None:
+        """Send the new errors to the head, for the dashboard. Called in each tick."""
+        for task in [task for task in list(self._places) if task.ended] if self._places else ():
+            self._places.pop(task, None)
+        groups: dict[tuple[str, str, str], ErrorGroup] = {}
+        failures, last, kind = self._tasks.failures, b"", Kind("", "")
+        while failures:
+            try:
+                task, error, element = failures.popleft()
+            except IndexError:
+                break  # the thread that ends the session has taken it
+            if task.target.is_internal or failed_argument(task.deps) is not None:
+                continue
+            last, kind = error, kind if error is last else kind_of(error)
+            key = task.target.name_of(task), *kind
+            group = groups.get(key) or ErrorGroup(*key, 0, [])
+            groups[key] = group._replace(tasks=group.tasks + 1)
+            if len(group.examples) < EXAMPLES:
+                details: Description = (
+                    {"task": ids.task_id(self._link.client, task.number)} if element is None else {}
+                )
+                details |= {"function": key[0], "input": element or input_of(task)}
+                group.examples.append(_failed(error) | details | self._output_of(task.number))
+        if groups and self._requests.head.lost_since is None:
+            self._requests.notify_head(ReportErrors(list(groups.values())[-MAX_GROUPS:]))
 
     def why_not_started(self, entries: Iterable[Entry], waited_s: float) -> str:
         """Return why the first task without a worker has not started, or "" if all have started.
@@ -134,15 +208,18 @@ class TaskDescriber:
 
 
 def _settled(entry: Entry) -> Description:
-    if entry.state != ERROR:
-        return {"state": "done"}
-    error = read_summary(entry.payload)
+    return _failed(entry.payload) if entry.state == ERROR else {"state": "done"}
+
+
+def _failed(packed: bytes) -> Description:
+    error = read_summary(packed)
     if error.cancelled:
         return {"state": "cancelled"}
     details: Description = {
         "state": "failed",
         "error_type": error.type_name,
         "error": error.message[:ERROR_CHARACTERS],
+        "traceback": error_text(packed)[-TRACEBACK_CHARACTERS:],
     }
     return details | {"function": error.function_name} if error.function_name else details
 

@@ -93,7 +93,7 @@ class Reactor:
         os.set_blocking(self._wake_reader, False)
         os.set_blocking(self._wake_writer, False)
         self._selector.register(self._wake_reader, _READ, self._drain_wake)
-        self._background = threading.Thread(target=self._run, name="rustray-io", daemon=True)
+        self.thread = threading.Thread(target=self._run, name="rustray-io", daemon=True)
         self._begin = threading.Event()
         self._has_thread_turn = False
 
@@ -103,11 +103,11 @@ class Reactor:
 
     def reserve_thread(self) -> None:
         """Create the background thread, which `start` activates. Raises RuntimeError if the system allows no thread."""
-        self._background.start()
+        self.thread.start()
 
     def start(self) -> None:
         """Let the background thread poll the connections while no other thread does."""
-        if not self._background.is_alive():
+        if not self.thread.is_alive():
             self.reserve_thread()
         self._begin.set()
 
@@ -382,8 +382,8 @@ class Reactor:
             self._is_asleep = False
             if self._parked.locked():
                 self._parked.release()
-        if self._background.is_alive() and threading.current_thread() is not self._background:
-            self._background.join(timeout=2.0)
+        if self.thread.is_alive() and threading.current_thread() is not self.thread:
+            self.thread.join(timeout=2.0)
         if self._turn.acquire(timeout=2.0):
             self._selector.close()
             os.close(self._wake_reader)

@@ -212,6 +212,7 @@ class Task:
     is_follower: bool = (
         False  # whether it was ever sent before its arguments were ready: see `client.followers`
     )
+    input: str | None = None  # what users see as the input of a cell or a batch, instead of the arguments
 
     def move(self, state: TaskState, sent_to: Runner | None = None) -> None:
         """Change the state. Raises RuntimeError if `TRANSITIONS` does not allow it."""
@@ -444,6 +445,9 @@ class OutputReceiver(Protocol):
         `name` is the name of the function if the task is unknown.
         """
 
+    def text_of(self, number: int) -> str:
+        """Return the output that was kept for a task."""
+
     def tick(self) -> None:
         """Called about ten times a second."""
 
@@ -479,6 +483,7 @@ class Running(Struct, eq=False):
     name: str
     clock: TaskClock | None = None  # only with a time limit, or in a batch of elements
     stopwatch: Stopwatch | None = None  # only after a slow step
+    input: str | None = None  # see `Task.input`
 
 
 class OwnActor(NamedTuple):

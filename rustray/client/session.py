@@ -39,6 +39,8 @@ from rustray.wire.messages.queries import MainValue, SendProject
 class _NoOutput:
     def take(self, *_output: object, **_more: object) -> None: ...
     def tick(self) -> None: ...
+    def text_of(self, number: int) -> str:
+        return ""
 
 
 class Session:
@@ -103,7 +105,10 @@ class Session:
         self.actors = Actors(
             link.send, objects, sharing, tasks, reactor, self.output.take, hooks, backend.actor
         )
-        self.describer = TaskDescriber(link, requests, objects, tasks, self.targets, backend.without_worker)
+        self.describer = TaskDescriber(
+            link, requests, objects, tasks, self.targets, backend.without_worker, self.output
+        )
+        self.on_leave.append(self.describer.report_failures)
         self.reader = Reader(
             objects, sharing, self.store, waits, self.describer.why_not_started, self.runs.spend
         )
@@ -170,6 +175,7 @@ class Session:
         self.reader.tick(now)
         self.backend.tick(now)
         self.tasks.tick()
+        self.describer.report_failures()
         self._call_all(self.on_tick)
 
     def _call_all(self, calls: list[Callable[[], None]]) -> None:

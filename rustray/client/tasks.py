@@ -106,6 +106,8 @@ class Tasks:
         """Streams whose generators were garbage-collected."""
         self.finished = 0  # since the start, without RustRay's own tasks
         self.failed = 0
+        self.failures: deque[tuple[Task, bytes, str | None]] = deque()
+        """The errors that `TaskDescriber` has not reported yet, each with its input if only one element has failed."""
         self._counted = (0, 0, 0.0)
         self._to_retract: list[bytes] = []
         self._retract_next: list[bytes] = []
@@ -221,7 +223,7 @@ class Tasks:
         elif self._retry_on(task, error):
             return
         else:
-            self._mark_failed(task)
+            self._mark_failed(task, error)
         for entry, result in zip(task.entries, results, strict=True):
             self._objects.settle(entry, *self._received(entry, result, worker))
         if task.stream is not None:
@@ -264,7 +266,7 @@ class Tasks:
         with self._objects.lock:
             if task.ended:
                 return
-            self._mark_failed(task)
+            self._mark_failed(task, error)
             self.arguments.waiting.pop(task.number, None)
             for entry in task.entries:
                 if entry.state == PENDING:
@@ -273,7 +275,7 @@ class Tasks:
                 task.stream.fail(error)
             self._finish(task, False)
 
-    def _mark_failed(self, task: Task) -> None:
+    def _mark_failed(self, task: Task, error: bytes) -> None:
         task.move(CANCELLED if task.cancelled else FAILED)
         metrics = task.target.metrics_of(task)
         if task.cancelled:
@@ -281,6 +283,7 @@ class Tasks:
         else:
             self.failed += not task.target.is_internal
             metrics.failed += 1
+            self.failures.append((task, error, None))
 
     def _finish(self, task: Task, in_store: bool) -> None:
         if task.parent:

@@ -378,7 +378,9 @@ class Writer:
         with table.lock:
             if key in self._code:
                 return table.new_ref(self._code[key])
-        entry = self.put_packed(code, self._sharing.share(code.refs) if code.refs else (), "code")
+        entry = self.put_packed(
+            code, self._sharing.share(code.refs) if code.refs else (), "variables of a function"
+        )
         with table.lock:
             ref = table.new_ref(entry)
             table.on_forgotten[entry.id] = partial(self._forget_code, key)

@@ -38,17 +38,20 @@ class Output:
         self.on_written: Callable[[str], bool] = lambda _text: True
         self.logs = TaskLogs()
         self.bars = bars.OpenBars()
-        self._has_logs = has_logs
+        self.has_logs = has_logs
 
     def take(self, task: Task | None, kind: str, text: str, pid: int, name: str | None = None) -> None:
         """Receive output. `name` is the function's name if the task is not known, and "" for lines of RustRay."""
         if kind == WRITTEN and self.on_written(text):
             return
-        if task is not None and self._has_logs:
+        if task is not None and self.has_logs:
             self.logs.add(task.number, kind, text, pid)
         if task is not None and (bar := bars.read_bar(kind, text)) is not None:
             self.bars.take(bar, task)
         self._show(task, kind, text, pid, name)
+
+    def text_of(self, number: int) -> str:
+        return str(self.logs.of(number))
 
     def tick(self) -> None:
         """Close the progress bars of tasks that ended without closing them."""

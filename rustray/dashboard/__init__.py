@@ -12,7 +12,7 @@ import sys
 from types import ModuleType
 from typing import TYPE_CHECKING
 
-from rustray.dashboard.feed import DEFAULT, PANELS, check_panels
+from rustray.dashboard.feed import PANELS, check_panels
 from rustray.errors import SessionError
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ def show(*panels: str) -> Dashboard:
 
     Parameters
     ----------
-    panels: names from PANELS, in display order. Default: resources, progress and tasks.
+    panels: names from PANELS, in display order. Default: resources, progress and tasks, and gpus if there are any.
 
     Raises
     ------
@@ -41,7 +41,7 @@ def show(*panels: str) -> Dashboard:
             f"The dashboard needs the package {error.name}. "
             "Run pip install '.[jupyter]' in RustRay's folder, then restart the kernel."
         ) from error
-    return widget.show(list(dict.fromkeys(panels or DEFAULT)))
+    return widget.show(list(dict.fromkeys(panels)))
 
 
 class _Callable(ModuleType):

@@ -23,6 +23,7 @@ from rustray.dashboard.columns import (
     note,
     number,
     plot_rows,
+    ranked_bars,
     rate,
     short_node,
     shown_of,
@@ -58,7 +59,7 @@ def cluster_table(answers: Answers, now: float) -> PanelTable:
         ),
         "head_rows": columns(
             ("y", "name", "details"),
-            ((y, row["address"] or "embedded head", _head_details(row)) for y, row in enumerate(heads)),
+            ((y, row["address"] or "built-in head", _head_details(row)) for y, row in enumerate(heads)),
         ),
         "slowest_parts": {
             "y": [*range(len(slowest))],
@@ -75,7 +76,7 @@ def cluster_table(answers: Answers, now: float) -> PanelTable:
             or [(0, "None", "")],
         ),
         "values": values(
-            ("leader", "Leader", (leader["address"] or "embedded") if leader else "none", "", None),
+            ("leader", "Leader", (leader["address"] or "built-in") if leader else "none", "", None),
             (
                 "heads",
                 "Heads",
@@ -115,10 +116,8 @@ def _log_bar(y: int, row: HeadRow, leader: HeadRow | None) -> list[tuple[object,
 
 def _head_details(row: HeadRow) -> str:
     details = [row["state"]]
-    if row["term"] is not None:
-        details.append(f"term {row['term']}")
     if row["lag"]:
-        details.append(f"lag {number(row['lag'])}")
+        details.append(f"{number(row['lag'])} behind")
     return " · ".join(details)
 
 
@@ -265,12 +264,13 @@ def resources_table(answers: Answers, now: float) -> PanelTable:
 
 
 def summary_table(answers: Answers, now: float) -> PanelTable:
-    """Return the data of JupyterLab's sidebar from "metrics" and "resources"."""
+    """Return the data of JupyterLab's sidebar from "metrics", "resources" and "jobs"."""
     samples = cluster_columns(answers["metrics"], now, ("cpu", "memory", "memory_total", "tasks_per_s"))
     total = answers["resources"][0]
     return {
         "samples": {**samples, "tasks": samples["tasks_per_s"]},
-        "cluster": {"cpus": [total.get("CPU", 0.0)]},
+        "cluster": {"cpus": [total.get("CPU", 0.0)], "gpus": [total.get("GPU", 0.0)]},
+        "jobs": {"namespace": [job["namespace"] for job in answers["jobs"] if job["end"] is None]},
     }
 
 
@@ -306,6 +306,25 @@ def _resource_values(sample: Sample | None) -> Columns:
     )
 
 
+def gpus_table(answers: Answers, now: float) -> PanelTable:
+    """Return the table of the panel from "node_metrics"."""
+    nodes = sorted(answers["node_metrics"].items())
+    gpus = [(short_node(node, 18), gpu) for node, samples in nodes for gpu in samples[-1]["gpus"]]
+    rows = []
+    for node, gpu in gpus[:GPUS_SHOWN]:
+        name, share = f"{node} GPU {gpu['index']}", gpu["memory"] / max(1, gpu["memory_total"])
+        memory = f"{byte_size(gpu['memory'])} of {byte_size(gpu['memory_total'])}"
+        rows.append((gpu["utilisation"] / 100, BLUE, name, f"{gpu['utilisation']:.0f} % busy", ""))
+        rows.append((share, ORANGE if share > FULL else GREEN, f"{name} memory", memory, ""))
+    return {
+        **ranked_bars("", rows, 1.0),
+        "values": values(count_value("gpus", "GPUs", len(gpus), shown_of(len(rows) // 2, len(gpus)))),
+        "note": note("" if gpus else "No node has measured a GPU"),
+        "set": plot_rows("bars", len(rows), title_px=4),
+    }
+
+
+GPUS_SHOWN = 16
 STORES_SHOWN = 12
 OBJECTS_SHOWN = 8
 

@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from rustray.model.rows import Sample, numbers
 from rustray.text import byte_size
-from rustray.text.colours import FUNCTIONS, GREY, Colours
+from rustray.text.colours import FUNCTIONS, GREY, TRACK, Colours
 
 Columns = Mapping[str, Sequence[object]]
 Properties = dict[str, dict[str, object]]
@@ -74,11 +74,32 @@ def stacked_bar(
     return bar
 
 
-def plot_rows(plot: str, count: int, title_px: int = TITLE_PX) -> Properties:
+def ranked_bars(
+    prefix: str, rows: Sequence[tuple[float, str, str, str, str]], full: float = 0.0
+) -> PanelTable:
+    """Return the sources for `plots.bar_rows` from rows of (amount, colour, name, details, target of a click).
+
+    The amount `full` fills a bar, by default the largest amount.
+    """
+    full = full or max((row[0] for row in rows), default=0.0) or 1.0
+    parts = (((row[0], row[1]), (full - row[0], TRACK)) for row in rows)
+    return {
+        f"{prefix}parts": columns(
+            ("y", "left", "right", "color"),
+            (part for y, bar in enumerate(parts) for part in stacked_bar(y, full, bar)),
+        ),
+        f"{prefix}rows": columns(
+            ("y", "name", "whole_name", "details", "target"),
+            ((y, row[2], *row[2:]) for y, row in enumerate(rows)),
+        ),
+    }
+
+
+def plot_rows(plot: str, count: int, title_px: int = TITLE_PX, row_px: int = ROW_PX) -> Properties:
     """Return the entries of "set" that make room for `count` rows in a plot from `plots.bar_rows`."""
     count = max(1, count)
     return {
-        plot: {"height": count * ROW_PX + title_px},
+        plot: {"height": count * row_px + title_px},
         f"{plot}_y": {"start": count - 0.5, "end": -0.5},
     }
 

@@ -1,7 +1,8 @@
 // Draws panels in a web page or notebook, and updates them with the tables of `rustray.dashboard`.
 //
 // A message is {panel: {source: columns}}. "values", "legend", "note" and "set" are not sources of the plot: see
-// `columns.py`. Tests and scripts can use these attributes:
+// `columns.py`. A click on a row of a source with the column "target" shows its details. Tests and scripts can use these
+// attributes:
 //
 // - data-rustray-panel: the name of a panel
 // - data-rustray-value: the key of a value above a plot. data-rustray-number is the value as a plain number.
@@ -25,6 +26,12 @@ const STYLE = `
 .rustray-legend i { display: inline-block; width: 9px; height: 9px; border-radius: 2px; margin-right: 4px; }
 .rustray-note { margin: 20px 0; text-align: center; opacity: .7; }
 .rustray-note:empty { display: none; }
+.rustray-panels button { font: inherit; color: inherit; background: none; border: 1px solid #8f959b80; border-radius: 4px;
+  padding: 0 8px; cursor: pointer; }
+.rustray-panels header button { position: absolute; top: 0; right: 0; }
+.rustray-details { margin-top: 8px; padding: 8px 10px; border: 1px solid #8f959b80; border-radius: 4px; overflow: auto; }
+.rustray-details:empty { display: none; }
+.rustray-details button { float: right; margin: 0 0 4px 6px; }
 .rustray-panels section[data-rustray-empty] :is(.rustray-figure, .rustray-legend) { height: 0; margin: 0; overflow: hidden; visibility: hidden; }
 `;
 
@@ -35,6 +42,10 @@ function make(kind, attributes = {}, ...children) {
   return element;
 }
 
+function button(text, onclick) {
+  return Object.assign(make("button", {}, text), { onclick });
+}
+
 const canvas = document.createElement("canvas").getContext("2d");
 canvas.font = "12px system-ui, sans-serif";
 
@@ -42,23 +53,27 @@ function textWidth(text) {
   return canvas.measureText(text).width;
 }
 
-// Removes leading characters until the name fits, but keeps at least the last four.
-function shorten(name, width) {
+// Removes leading or trailing characters until the name fits, but keeps at least four.
+function shorten(name, width, cutsEnd = false) {
   if (textWidth(name) <= width) return name;
-  let start = 1;
-  while (start < name.length - 4 && textWidth(`…${name.slice(start)}`) > width) start++;
-  return `…${name.slice(start)}`;
+  const without = (count) => (cutsEnd ? `${name.slice(0, -count)}…` : `…${name.slice(count)}`);
+  let count = 1;
+  while (count < name.length - 4 && textWidth(without(count)) > width) count++;
+  return without(count);
 }
 
 class Panel {
-  constructor(item) {
+  constructor(item, options) {
     this.item = item;
+    this.options = options;
+    this.details = make("div", { class: "rustray-details", role: "region", "aria-label": "Details" });
     this.values = make("span", { class: "rustray-values", style: "display: contents" });
     this.legend = make("p", { class: "rustray-legend" });
     this.note = make("p", { class: "rustray-note" });
     this.figure = make("div", { class: "rustray-figure" });
-    const header = make("header", {}, make("h2", {}, item.title), this.values);
-    this.element = make("section", { "data-rustray-panel": item.name }, header, this.legend, this.figure, this.note);
+    this.header = make("header", {}, make("h2", {}, item.title), this.values);
+    const parts = [this.header, this.legend, this.figure, this.note, this.details];
+    this.element = make("section", { "data-rustray-panel": item.name }, ...parts);
   }
 
   async draw(Bokeh) {
@@ -69,6 +84,48 @@ class Panel {
     this.rowPlots = tagged("rows");
     this.resizeObserver = new ResizeObserver(() => this.columns && this.setColumns(this.columns));
     if (this.tilePlot || this.rowPlots.length) this.resizeObserver.observe(this.figure);
+    for (const source of this.document.all_models) {
+      if (!source.data?.target) continue;
+      source.selected.properties.indices.change.connect(() => {
+        const target = source.data.target[source.selected.indices[0]];
+        if (source.selected.indices.length) source.selected.indices = [];
+        if (target) this.showDetails(target);
+      });
+    }
+    [this.stream] = tagged("span");
+    if (!this.stream) return;
+    this.pause = this.header.appendChild(button("Pause", () => this.setPaused(!this.isPaused)));
+    // Zooming pauses the stream, because the tasks would leave the chosen time.
+    this.stream.x_range.change.connect(() => this.isResetting || this.isPaused || this.setPaused(true));
+  }
+
+  setPaused(isPaused) {
+    this.isPaused = isPaused;
+    this.pause.textContent = isPaused ? "Resume" : "Pause";
+    if (isPaused) return;
+    this.isResetting = true;
+    this.stream.x_range.setv({ start: -this.stream.tags[0].span, end: 0 });
+    this.isResetting = false;
+  }
+
+  async showDetails(target) {
+    const text = make("div", {}, "Loading …");
+    const close = button("Close", () => this.details.replaceChildren());
+    this.details.replaceChildren(close, button("Refresh", () => this.showDetails(target)), text);
+    try {
+      text.innerHTML = await this.options.details(target);
+    } catch (error) {
+      text.textContent = `No details: ${error.message}`;
+    }
+    this.fillWindow();
+    this.details.scrollIntoView({ block: "nearest" });
+  }
+
+  // Gives the task stream all room that the details leave.
+  fillWindow() {
+    if (!this.stream || !this.options.fillsWindow) return;
+    const room = innerHeight - this.figure.getBoundingClientRect().top - scrollY - 24;
+    this.stream.height = Math.floor(Math.max(this.leastHeight ?? 0, room / 3, room - this.details.offsetHeight));
   }
 
   setTextColor(color, secondaryColor) {
@@ -80,12 +137,18 @@ class Panel {
   }
 
   update(table) {
+    if (this.isPaused) return this.fillWindow();
     const { values, legend, note, set, ...columns } = table;
     this.setValues(values);
     this.setLegend(legend);
     this.note.textContent = note?.text[0] ?? "";
     this.element.toggleAttribute("data-rustray-empty", Boolean(note?.text.length));
-    for (const [name, properties] of Object.entries(set ?? {})) this.document.get_model_by_name(name)?.setv(properties);
+    for (const [name, properties] of Object.entries(set ?? {})) {
+      const model = this.document.get_model_by_name(name);
+      if (model && model === this.stream && this.options.fillsWindow) this.leastHeight = properties.height;
+      else model?.setv(properties);
+    }
+    this.fillWindow();
     this.columns = columns;
     this.setColumns(columns);
   }
@@ -98,11 +161,16 @@ class Panel {
     }
   }
 
-  // The details at the right of a row have priority over the name at the left.
+  // The details at the right of a row have priority over the name at the left. A name in a box has the width of the box.
   shortenNames(source, data) {
     const width = this.rowPlots.find((plot) => plot.tags[0].rows === source)?.inner_width;
     if (!width) return data;
-    return { ...data, name: data.name.map((name, row) => shorten(name, width - textWidth(data.details[row]) - 12)) };
+    const fit = (name, row) => {
+      if (data.details) return shorten(name, width - textWidth(data.details[row]) - 12, Boolean(data.whole_name));
+      const room = width * (data.right[row] - data.left[row]) - 8;
+      return room < 40 ? "" : shorten(name, room, true);
+    };
+    return { ...data, name: data.name.map(fit) };
   }
 
   // Moves the tiles from the origin into a grid with as many columns as fit.
@@ -155,12 +223,13 @@ class Panel {
 
 class Panels {
   // `items`: [{name, title, figure}] from `rustray.dashboard.plots.items`.
-  static async show(Bokeh, items, root) {
+  // `options.details(target)` resolves to the HTML for a click. `options.fillsWindow`: the page has nothing else.
+  static async show(Bokeh, items, root, options) {
     const tree = root.getRootNode(); // marimo puts a widget into a shadow tree, where styles of the page do not apply
     if (!tree.querySelector("#rustray-style")) (tree.head ?? tree).append(make("style", { id: "rustray-style" }, STYLE));
     const panels = new Panels();
     panels.status = make("div", { class: "rustray-status", role: "status" });
-    panels.all = new Map(items.map((item) => [item.name, new Panel(item)]));
+    panels.all = new Map(items.map((item) => [item.name, new Panel(item, options)]));
     const sections = [...panels.all.values()].map((panel) => panel.element);
     panels.element = make("div", { class: "rustray-panels" }, panels.status, ...sections);
     root.append(panels.element);
@@ -184,6 +253,7 @@ class Panels {
       const { canvas } = panel.views.roots[0].export("png");
       figures[index].replaceChildren(make("img", { src: canvas.toDataURL("image/webp"), style: "max-width: 100%" }));
     });
+    for (const element of copy.querySelectorAll("button")) element.remove();
     delete copy.dataset.rustrayState;
     return `<style>${STYLE}</style>${copy.outerHTML}`;
   }
@@ -234,4 +304,12 @@ function watchVisibility(element, onChange) {
     observer.disconnect();
     document.removeEventListener("visibilitychange", check);
   };
+}
+
+// Asks the Jupyter server for the HTML of a target. `cluster` is the URL of the cluster in the REST API.
+async function fetchDetails(cluster, target, headers) {
+  const response = await fetch(`${cluster}/details?${new URLSearchParams({ target })}`, { headers });
+  const answer = await response.json();
+  if (!response.ok) throw new Error(answer.message);
+  return answer.html;
 }

@@ -11,19 +11,21 @@ from threading import Lock
 
 from rustray.dashboard.cluster_tables import (
     cluster_table,
+    gpus_table,
     nodes_table,
     resources_table,
     store_table,
     summary_table,
 )
 from rustray.dashboard.columns import SPAN_S, PanelTable
+from rustray.dashboard.diagnosis_tables import errors_table, profile_table, workers_table
 from rustray.dashboard.readers import (
     AnswerReader,
     Answers,
     Latest,
     NodeHistory,
     Progress,
-    SampleHistory,
+    SmoothedHistory,
     TaskTimeline,
 )
 from rustray.dashboard.task_tables import progress_table, queues_table, tasks_table
@@ -33,14 +35,18 @@ from rustray.text.colours import Colours
 from rustray.wire.messages.queries import (
     ClusterSamples,
     GetResources,
+    LastProfile,
+    ListErrors,
     ListFunctionMetrics,
     ListGoneNodes,
     ListHeads,
+    ListJobs,
     ListLevels,
     ListLinks,
     ListNodes,
     ListObjects,
     ListTaskEvents,
+    ListWorkerLoads,
     NodeSamples,
     Querier,
     Query,
@@ -58,17 +64,24 @@ QUERIES: dict[str, Callable[..., Query[object]]] = {
     "heads": ListHeads,
     "network": ListLinks,
     "resources": GetResources,
+    "jobs": ListJobs,
+    "errors": ListErrors,
+    "workers": ListWorkerLoads,
+    "profile": LastProfile,
+    "peaks": lambda: ListFunctionMetrics(False),
 }
 """The queries by the names under which panels find their answers."""
 
-INTERVALS_S = {"objects": 2.0, "nodes": 1.0, "gone_nodes": 1.0, "network": 1.0, "resources": 1.0}
+INTERVALS_S = {"objects": 2.0, "profile": 2.0} | dict.fromkeys(
+    ("nodes", "gone_nodes", "network", "resources", "jobs", "errors", "workers", "peaks"), 1.0
+)
 """Minimum time between two runs of a query whose answer is expensive or changes slowly. Others run at each update."""
 
 
 def new_readers() -> dict[str, AnswerReader]:
     """Return the readers of the queries whose answers accumulate. `Latest` reads all other answers."""
     return {
-        "metrics": SampleHistory(SPAN_S),
+        "metrics": SmoothedHistory(SPAN_S),
         "node_metrics": NodeHistory(SPAN_S),
         "task_events": TaskTimeline(),
         "function_metrics": Progress(),
@@ -136,6 +149,10 @@ PANELS = {
         Panel("resources", "Resources", ("metrics", "node_metrics"), resources_table),
         Panel("tasks", "Tasks", ("task_events", "function_metrics", "metrics"), tasks_table),
         Panel("progress", "Progress", ("function_metrics",), progress_table),
+        Panel("errors", "Errors", ("errors",), errors_table),
+        Panel("workers", "Workers", ("workers", "peaks"), workers_table),
+        Panel("profile", "Profile", ("profile",), profile_table),
+        Panel("gpus", "GPUs", ("node_metrics",), gpus_table),
         Panel("queues", "Queues", ("metrics", "levels"), queues_table),
         Panel("nodes", "Nodes", ("nodes", "node_metrics", "gone_nodes"), nodes_table),
         Panel("store", "Object store", ("metrics", "objects"), store_table),
@@ -144,7 +161,7 @@ PANELS = {
 }
 
 
-SUMMARY = Panel("summary", "", ("metrics", "resources"), summary_table)
+SUMMARY = Panel("summary", "", ("metrics", "resources", "jobs"), summary_table)
 """The data of JupyterLab's sidebar. It has no plot."""
 
 

@@ -5,7 +5,7 @@ The page sets the colour of texts, because only the page knows whether it is lig
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Literal, TypeVar
 
@@ -13,6 +13,8 @@ from bokeh.core.properties import value
 from bokeh.core.property.vectorization import Field, Value
 from bokeh.embed import json_item
 from bokeh.models import (
+    BasicTicker,
+    BoxZoomTool,
     ColumnDataSource,
     FactorRange,
     FixedTicker,
@@ -21,7 +23,9 @@ from bokeh.models import (
     LayoutDOM,
     Line,
     NumeralTickFormatter,
+    PrintfTickFormatter,
     Range1d,
+    TapTool,
 )
 from bokeh.models.annotations import Title
 from bokeh.models.glyph import Glyph
@@ -133,11 +137,12 @@ def add_tooltip(
     plot.add_tools(HoverTool(renderers=[renderer], tooltips=list(tooltip), mode=mode))
 
 
-def bar_rows(title: str, name: str, sources: Sources, prefix: str, tooltip: Tooltip) -> figure:
+def bar_rows(title: str, name: str, sources: Sources, prefix: str, tooltip: Tooltip = ()) -> figure:
     """Return a plot with one thin horizontal bar per row, a name above it at the left, and details at the right.
 
     `columns.plot_rows` sets the height of the plot `name`. The source "PREFIX_parts" has the columns "y", "left" and
     "right" (from 0 to 1), "color", and the tooltip's columns. "PREFIX_rows" has "y", "name" and "details".
+    The rows of `columns.ranked_bars` can be clicked.
     """
     parts, texts = (sources[f"{prefix}_{kind}".lstrip("_")] for kind in ("parts", "rows"))
     plot = bare_plot(
@@ -160,7 +165,14 @@ def bar_rows(title: str, name: str, sources: Sources, prefix: str, tooltip: Tool
     )
     add_text(plot, texts, "name", 0.0, dodge("y", 0.06), "left")
     add_text(plot, texts, "details", 1.0, dodge("y", 0.06), "right")
-    add_tooltip(plot, bars, tooltip)
+    if "target" in texts.data:
+        whole = plot.quad(
+            left=0, right=1, top=dodge("y", -0.5), bottom=dodge("y", 0.5), source=texts, alpha=0
+        )
+        plot.add_tools(TapTool(renderers=[whole]))
+        add_tooltip(plot, whole, [("", "@whole_name")])
+    else:
+        add_tooltip(plot, bars, tooltip)
     return plot
 
 
@@ -202,7 +214,7 @@ def side_by_side(plots: Sequence[LayoutDOM], least_px: int, most: int) -> Layout
 def cluster_plot(sources: Sources) -> LayoutDOM:
     tooltip = [("from", "@from"), ("to", "@to"), ("traffic", "@traffic")]
     plots = (
-        bar_rows("Heads: share of the leader's log", "heads", sources, "head", [("", "@state")]),
+        bar_rows("Heads: share of all changes", "heads", sources, "head", [("", "@state")]),
         bar_rows("Slowest connections: round trip", "slowest", sources, "slowest", tooltip),
     )
     return side_by_side(plots, least_px=260, most=2)
@@ -337,7 +349,8 @@ def store_plot(sources: Sources) -> LayoutDOM:
 def tasks_plot(sources: Sources) -> LayoutDOM:
     """Draw a bar per task in the colour of its function. Failed tasks have an outline, and a cross at their end."""
     plot = bare_plot(
-        "Worker processes",
+        "Worker processes. Click a task for its details, or drag to zoom.",
+        tags=[{"span": STREAM_S}],
         name="gantt",
         height=70,
         x_range=Range1d(start=-STREAM_S, end=0),
@@ -346,7 +359,9 @@ def tasks_plot(sources: Sources) -> LayoutDOM:
     )
     show_axes(plot)
     plot.ygrid.visible = False
-    set_time_axis(plot, STREAM_S)
+    plot.xaxis.ticker = BasicTicker(desired_num_ticks=5)
+    plot.xaxis.formatter = PrintfTickFormatter(format="%f s")
+    plot.xaxis.major_label_overrides = {0: "now"}
     bars = plot.hbar(
         "lane",
         height=0.76,
@@ -363,19 +378,59 @@ def tasks_plot(sources: Sources) -> LayoutDOM:
         "lane",
         source=sources["failures"],
         marker="x",
-        size=8,
+        size=11,
         line_color=FAILED,
         line_width=2.5,
     )
     tooltip = [("", "@function"), ("run time", "@took"), ("outcome", "@outcome"), ("worker", "@lane")]
     add_tooltip(plot, bars, tooltip)
+    plot.add_tools(TapTool(renderers=[bars]), BoxZoomTool(dimensions="width"))
     return plot
 
 
-PLOTS = {
+def workers_plot(sources: Sources) -> LayoutDOM:
+    workers = bar_rows("Memory of each worker. Click a task for its details.", "bars", sources, "")
+    return side_by_side([workers, bar_rows("Peak memory by function", "peaks", sources, "peak")], 340, 2)
+
+
+def profile_plot(sources: Sources) -> LayoutDOM:
+    """Draw a flame graph, and the hottest lines."""
+    boxes = sources["boxes"]
+    flames = bare_plot(
+        "Width is time. Your code is orange, and libraries are blue.",
+        name="flames",
+        x_range=Range1d(start=0, end=1),
+        y_range=Range1d(start=0.5, end=-0.5, name="flames_y"),
+        tags=[{"rows": boxes.name}],
+    )
+    drawn = flames.hbar(
+        "y", 0.92, "right", "left", source=boxes, color="color", line_color=GREY, line_width=0.5
+    )
+    flames.text(
+        "left",
+        "y",
+        "name",
+        source=boxes,
+        x_offset=4,
+        text_baseline="middle",
+        text_color="black",
+        text_font=value(FONT),
+        text_font_size="12px",
+    )
+    add_tooltip(flames, drawn, [("", "@whole_name"), ("", "@took")])
+    return side_by_side([flames, bar_rows("Hottest lines of your code", "bars", sources, "")], 340, 1)
+
+
+PLOTS: dict[str, Callable[[Sources], LayoutDOM]] = {
     "resources": resources_plot,
     "tasks": tasks_plot,
     "progress": progress_plot,
+    "errors": lambda sources: bar_rows(
+        "The newest first. Click an error for its details.", "bars", sources, ""
+    ),
+    "workers": workers_plot,
+    "profile": profile_plot,
+    "gpus": lambda sources: bar_rows("", "bars", sources, ""),
     "queues": queues_plot,
     "nodes": nodes_plot,
     "store": store_plot,

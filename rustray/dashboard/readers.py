@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter, deque
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -10,6 +11,7 @@ from typing import Any
 from rustray.metrics.task_events import RUNNING, EventPage
 from rustray.model.ids import is_internal_code
 from rustray.model.rows import FunctionRow, Sample, numbers
+from rustray.text import pace_left
 from rustray.text.colours import Colours
 
 
@@ -50,6 +52,12 @@ class Latest(AnswerReader):
 LATE_S = 5.0
 """Seconds by which a node's samples may be late. Older samples are not requested again, so that a silent node does not
 make every answer longer."""
+SMOOTH_S = 10.0
+
+
+def _weight_within(seconds: float) -> float:
+    """Return the weight of the last `seconds` in a smoothed rate, from 0 to 1."""
+    return (1 - math.cos(math.pi * min(1.0, seconds / SMOOTH_S))) / 2
 
 
 class SampleHistory(AnswerReader):
@@ -64,12 +72,37 @@ class SampleHistory(AnswerReader):
 
     def add(self, answer: Sequence[Sample], now: float) -> None:
         (newest,) = self.arguments(now)
-        self.samples.extend(sample for sample in answer if sample["time"] > newest)
+        self.samples.extend(self._shown(sample) for sample in answer if sample["time"] > newest)
         while self.samples and self.samples[0]["time"] < now - self._span:
             self.samples.popleft()
 
+    def _shown(self, sample: Sample) -> Sample:
+        return sample
+
     def current(self, now: float) -> list[Sample]:
         return list(self.samples)
+
+
+class SmoothedHistory(SampleHistory):
+    def __init__(self, span: float) -> None:
+        super().__init__(span)
+        self._measured: deque[Sample] = deque()
+
+    def _shown(self, sample: Sample) -> Sample:
+        """Average the rates of tasks with weights that rise and fall again, so that single tasks cause no steps."""
+        measured, now = self._measured, sample["time"]
+        measured.append(sample)
+        while len(measured) > 2 and measured[1]["time"] <= now - SMOOTH_S:
+            measured.popleft()
+        # The rate of a sample is the mean since the sample before it.
+        shares = [_weight_within(now - one["time"]) for one in measured]
+        weights = [shares[at - 1] - shares[at] if at else 0.0 for at in range(len(shares))]
+        smoothed = sample.copy()
+        for name in ("tasks_per_s", "failed_per_s") if shares[0] else ():
+            smoothed[name] = (
+                sum(one[name] * weight for one, weight in zip(measured, weights, strict=True)) / shares[0]
+            )
+        return smoothed
 
 
 class NodeHistory(AnswerReader):
@@ -126,6 +159,7 @@ class TaskBar:
     function: str
     outcome: str
     tasks: int
+    task: str  # the id of its last task
 
     @property
     def is_running(self) -> bool:
@@ -158,13 +192,13 @@ class TaskTimeline(AnswerReader):
 
     def add(self, answer: EventPage, now: float) -> None:
         self.cursor = answer["next"]
-        for start, seconds, node, pid, function, outcome, _task in answer["events"]:
+        for start, seconds, node, pid, function, outcome, task, *_input in answer["events"]:
             if not is_internal_code(function):
-                self._add_finished((node, pid), start, seconds, function, outcome)
+                self._add_finished((node, pid), start, seconds, function, outcome, task)
         self.running = {}
-        for since, node, pid, function, _task in answer["running"]:
+        for since, node, pid, function, task in answer["running"]:
             if not is_internal_code(function):
-                bar = TaskBar(min(since, now), now, max(0.0, now - since), function, RUNNING, 1)
+                bar = TaskBar(min(since, now), now, max(0.0, now - since), function, RUNNING, 1, task)
                 self.running.setdefault((node, pid), []).append(bar)
         self._remove_older(now - STREAM_S)
 
@@ -175,16 +209,16 @@ class TaskTimeline(AnswerReader):
         return [*self.workers.get(worker, ()), *self.running.get(worker, ())]
 
     def _add_finished(
-        self, worker: Worker, start: float, seconds: float, function: str, outcome: str
+        self, worker: Worker, start: float, seconds: float, function: str, outcome: str, task: str
     ) -> None:
         bars = self.workers.setdefault(worker, deque(maxlen=BARS_PER_WORKER))
         if bars and bars[-1].includes(start, seconds, function, outcome):
             last = bars[-1]
             last.start, last.end = min(last.start, start), max(last.end, start + seconds)
             last.busy += seconds
-            last.tasks += 1
+            last.tasks, last.task = last.tasks + 1, task
         else:
-            bars.append(TaskBar(start, start + seconds, seconds, function, outcome, 1))
+            bars.append(TaskBar(start, start + seconds, seconds, function, outcome, 1, task))
 
     def _remove_older(self, limit: float) -> None:
         for worker, bars in list(self.workers.items()):
@@ -252,6 +286,7 @@ class ProgressRow:
 @dataclass
 class _FunctionProgress:
     last_active: float
+    last_end: float
     counters: Mapping[str, float] = field(default_factory=dict)
     """The latest answer."""
     start_counters: dict[str, float] = field(default_factory=lambda: dict.fromkeys(ENDS, 0))
@@ -293,7 +328,7 @@ class Progress(AnswerReader):
         known, self._functions = self._functions, {}
         for row in answer:
             if not is_internal_code(row["name"]):
-                function = known.get(row["name"]) or _FunctionProgress(min(now, row["last"]))
+                function = known.get(row["name"]) or _FunctionProgress(min(now, row["last"]), now)
                 self._functions[row["name"]] = function
                 _count(function, numbers(row), now)
 
@@ -308,12 +343,17 @@ def _count(function: _FunctionProgress, row: Mapping[str, float], now: float) ->
     previous = function.counters or row
     has_changed = any(row[name] != previous[name] for name in ENDS)
     if row["running"] or row["waiting"] or has_changed:
-        if now - function.last_active > PAUSE_S:
+        # If the panel was hidden, a long time since the last answer is not a pause.
+        was_active = bool(function.counters) and (previous["running"] or previous["waiting"])
+        if now - function.last_active > PAUSE_S and not was_active:
             function.start_counters = {name: previous[name] for name in ENDS}
             function.start_ahead = previous["ahead"]
             function.points.clear()
             function.points.append((now, 0))
+            function.last_end = now
         function.last_active = now
+    if has_changed:
+        function.last_end = now
     for name in ENDS:
         if row[name] < previous[name]:  # a new leader has lower counters: keep what was counted so far
             function.start_counters[name] += row[name] - previous[name]
@@ -330,11 +370,8 @@ def _row(name: str, function: _FunctionProgress, now: float) -> ProgressRow:
         rate = max(0.0, (ended_last - ended_first) / (last - first))
     running, waiting = function.remaining(now)
     mean = function.counters["mean_s"]
-    remaining_s: float | None = None
-    if running + waiting and rate:
-        remaining_s = (running + waiting) / rate
-    elif running and mean:
-        remaining_s = (running + waiting) * mean / running
+    pace = rate or (running / mean if mean else 0.0)
+    remaining_s = pace_left(running + waiting, pace, now - function.last_end) if running + waiting else None
     return ProgressRow(
         name=name,
         done=function.ended("finished"),

@@ -64,6 +64,7 @@ def tasks_table(answers: Answers, now: float) -> PanelTable:
             "function": [bar.function for _lane, bar in bars],
             "took": [_run_time(bar) for _lane, bar in bars],
             "outcome": [bar.outcome for _lane, bar in bars],
+            "target": [bar.task for _lane, bar in bars],
         },
         "failures": columns(
             ("lane", "ago"),

@@ -6,6 +6,7 @@ const STALE_MS = 5000;
 const LOST_MS = 10000;
 const RETRY_MS = 4000;
 const PICTURE_MS = 30000;
+const KERNEL_BUSY_MS = 2000;
 
 async function loadBokeh(model) {
   const version = model.get("bokeh_version");
@@ -43,6 +44,7 @@ class Server {
     this.cluster = baseUrl && cluster; // "" if the server cannot help
     this.root = `${baseUrl}rustray/api/clusters`;
     this.token = token;
+    this.headers = token ? { Authorization: `token ${token}` } : {};
     this.panels = panels;
     this.onTables = onTables;
     this.lastTry = 0;
@@ -61,8 +63,7 @@ class Server {
   }
 
   async connect() {
-    const headers = this.token ? { Authorization: `token ${this.token}` } : {};
-    const response = await fetch(this.root, { headers, signal: AbortSignal.timeout(RETRY_MS) }).catch(() => {
+    const response = await fetch(this.root, { headers: this.headers, signal: AbortSignal.timeout(RETRY_MS) }).catch(() => {
       throw new Error("it does not respond");
     });
     if (response.status === 404) this.cluster = ""; // the extension is not installed
@@ -110,12 +111,33 @@ function laidOut(element) {
   });
 }
 
+// Resolves to the HTML of a target. A busy kernel may answer only after its cell, so the server is asked too.
+function details(model, server, target) {
+  return new Promise((resolve, reject) => {
+    const url = `${server.root}/${encodeURIComponent(server.cluster)}`;
+    const askServer = () => server.cluster && fetchDetails(url, target, server.headers).then(resolve, reject);
+    const timer = setTimeout(askServer, KERNEL_BUSY_MS);
+    const onMessage = (message) => {
+      if (message.target !== target) return;
+      model.off("msg:custom", onMessage);
+      clearTimeout(timer);
+      resolve(message.html);
+    };
+    model.on("msg:custom", onMessage);
+    try {
+      model.send({ target });
+    } catch (error) {
+      if (!server.cluster) reject(error); // the kernel has stopped
+    }
+  });
+}
+
 // Draws the panels, and returns a function that removes them.
 async function draw(model, el) {
   const items = model.get("items");
   let panels;
   try {
-    panels = await Panels.show(await bokeh(model), items, el);
+    panels = await Panels.show(await bokeh(model), items, el, { details: (target) => details(model, server, target) });
   } catch (error) {
     el.textContent = `Cannot draw the dashboard: ${error.message}. Run the cell again.`;
     throw error;
@@ -133,7 +155,9 @@ async function draw(model, el) {
     server.leave();
     if (visible) panels.update(model.get("tables"));
   };
+  const onCluster = () => (server.cluster &&= model.get("cluster"));
   model.on("change:tables", update);
+  model.on("change:cluster", onCluster);
   panels.update(model.get("tables"));
 
   // The kernel sends data only while it receives these messages. Some contain a picture, which the notebook file keeps.
@@ -177,6 +201,7 @@ async function draw(model, el) {
 
   return () => {
     model.off("change:tables", update);
+    model.off("change:cluster", onCluster);
     stopWatching();
     clearInterval(reports);
     clearInterval(checks);

@@ -20,14 +20,16 @@ import bokeh
 import traitlets
 from IPython.display import display
 
-from rustray.client.session import Session, current
+from rustray.client.session import Session, current, is_connected
 from rustray.clusters import registry
 from rustray.dashboard.columns import PanelTable
-from rustray.dashboard.feed import Feed
+from rustray.dashboard.diagnosis_tables import details_html
+from rustray.dashboard.feed import DEFAULT, Feed
 from rustray.dashboard.plots import bokehjs, items
 from rustray.errors import RustRayError, UnsupportedError
 from rustray.integrations.ipykernel import kernel_shell
 from rustray.text import clock
+from rustray.wire.messages.queries import GetResources
 
 log = logging.getLogger(__name__)
 
@@ -93,7 +95,13 @@ class Dashboard:
         )
 
         def on_message(_widget: object, message: dict[str, str], _buffers: object) -> None:
-            updater.on_visible(self)
+            # The notebook may have connected to a cluster again.
+            source = _updater_of(current()) if updater.has_ended and is_connected() else updater
+            source.on_visible(self)
+            if target := message.get("target"):
+                self.widget.send(
+                    {"target": target, "html": details_html(source.session.requests.query, target)}
+                )
             if (picture := message.get("picture")) and kernel_shell() is not None:
                 self._show_picture(picture, update=True)
 
@@ -164,8 +172,12 @@ class _Updater:
         dashboard.seen = time.monotonic()
         self._dashboards.add(dashboard)
         self._wake.set()
-        if self._ended.is_set():
-            dashboard.widget.ended = self._end_reason()
+        dashboard.widget.ended = self._end_reason() if self.has_ended else ""
+        dashboard.widget.cluster = self._cluster
+
+    @property
+    def has_ended(self) -> bool:
+        return self._ended.is_set()
 
     def _end_reason(self) -> str:
         if not self.session.closed:
@@ -246,13 +258,19 @@ class _Updater:
 _updater: _Updater | None = None
 
 
-def show(panels: list[str]) -> Dashboard:
-    """Create a dashboard for the current session. Raises SessionError if there is no session."""
+def _updater_of(session: Session) -> _Updater:
     global _updater
-    session = current()
     if _updater is None or _updater.session is not session:
         _updater = _Updater(session)
-    return _updater.add(panels)
+    return _updater
+
+
+def show(panels: list[str]) -> Dashboard:
+    """Create a dashboard for the current session. Raises SessionError if there is no session."""
+    session = current()
+    if not panels:
+        panels = [*DEFAULT, *(["gpus"] if session.requests.query(GetResources()).total.get("GPU") else [])]
+    return _updater_of(session).add(panels)
 
 
 @cache

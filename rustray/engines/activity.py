@@ -11,9 +11,10 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from rustray.metrics.errors import ErrorLog
 from rustray.metrics.functions import FunctionMetrics
 from rustray.metrics.task_events import FAILED, OK, Event, RunningTask, TaskEvents
-from rustray.model.rows import FunctionRow, Sample
+from rustray.model.rows import FunctionRow, ProfileRow, Sample
 from rustray.wire.messages import queries
 
 TASKS_S = 5.0
@@ -45,6 +46,8 @@ class Activity:
     clock: Callable[[], float] = time.time
     _events: TaskEvents = field(default_factory=TaskEvents)
     _runs: defaultdict[str, FunctionMetrics] = field(default_factory=lambda: defaultdict(FunctionMetrics))
+    _errors: ErrorLog = field(default_factory=ErrorLog)
+    _profile: ProfileRow | None = None
     _ended: Counter[int] = field(default_factory=Counter)
     """The number of finished tasks in each second."""
 
@@ -72,6 +75,16 @@ class Activity:
                 return self._function_metrics(query.histograms)
             case queries.ListEstimates() | queries.ListWorkers() | queries.ListGoneNodes():
                 return []
+            case queries.ReportErrors():
+                self._errors.add(query.groups, self.clock())
+                return True
+            case queries.ReportProfile():
+                self._profile = query.profile
+                return True
+            case queries.LastProfile():
+                return self._profile or {}
+            case queries.ListErrors():
+                return self._errors.groups(self.clock())
             case queries.StoreStats():
                 return {"used": 0, "capacity": 0}
         return None

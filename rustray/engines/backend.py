@@ -311,6 +311,7 @@ class EngineBackend:
 
 _UNAVAILABLE: dict[type, str] = {
     queries.ListLevels: "The panel 'queues'",
+    queries.ListWorkerLoads: "The list of workers",
     queries.ListObjects: "The panel 'store'",
     **dict.fromkeys((queries.ListHeads, queries.ListLinks), "The panel 'cluster'"),
     **dict.fromkeys((queries.FindSafety, queries.FindVersion), "A named value"),

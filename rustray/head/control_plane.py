@@ -89,7 +89,7 @@ class Head:
         members = self.members = NodeMembership(
             shared, metrics, jobs, leases, actors, starts, accepts_connections, disconnect
         )
-        remote = self._remote = RemoteQueries(shared, classes, actors, run_times)
+        remote = self._remote = RemoteQueries(shared, classes, actors, run_times, metrics.events)
         named = self._named_objects = NamedObjectPlacement(shared)
         durable = self._durable = DurableStores(shared)
         self._versions = VersionQueries(shared, named, durable)
@@ -136,6 +136,7 @@ class Head:
         on(client_node.MeasuredRunTimes, run_times.on_run_times)
         on(node_head.WorkerMemory, run_times.on_worker_memory)
         on(node_head.Gathered, remote.on_gathered)
+        on(node_head.LoadsGathered, remote.on_loads)
         on(client_node.TaskDescribed, remote.on_described)
         on(node_head.CheckKept, named.on_check_kept)
         on(node_head.Copied, named.on_copied)

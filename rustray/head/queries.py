@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass, field
 from typing import cast
 
@@ -17,7 +17,8 @@ from rustray.head.commits import ConnectedNode, Log, Part, Responder, Shared, re
 from rustray.head.jobs import FunctionEstimates, TaskClasses
 from rustray.head.metrics import NodeMetrics
 from rustray.head.records import Result
-from rustray.metrics.task_events import EventPage
+from rustray.metrics.errors import ErrorLog
+from rustray.metrics.task_events import OK, Event, EventPage, TaskEvents
 from rustray.model import ids
 from rustray.model.descriptions import DemandFacts, Description
 from rustray.model.ids import ClientNumber, is_internal_name
@@ -28,15 +29,17 @@ from rustray.model.rows import (
     JobRow,
     LinkRow,
     NodeRow,
+    ProfileRow,
     StoreRow,
     TaskCountRow,
+    WorkerLoad,
 )
 from rustray.scheduler.records import visible
 from rustray.scheduler.status import NodeUse
 from rustray.wire.codec import from_plain
 from rustray.wire.messages import Dispatcher, queries
 from rustray.wire.messages.client_node import Ask, DescribeTask, TaskDescribed
-from rustray.wire.messages.node_head import Gather, Gathered
+from rustray.wire.messages.node_head import Gather, Gathered, GatherLoads, LoadsGathered
 
 EMBEDDED_HEAD = "head"
 """The name of an embedded head in the answer to `ListLinks`. It has no address."""
@@ -271,9 +274,10 @@ class _Gathering:
 
     answer: Responder
     deadline: float
-    query: queries.ListObjects
+    request: Gather | GatherLoads
+    is_complete: bool
     missing: dict[str, ConnectedNode | None]
-    rows: list[StoreRow] = field(default_factory=list)
+    rows: list[StoreRow | WorkerLoad] = field(default_factory=list)
 
 
 class RemoteQueries(Part):
@@ -284,9 +288,17 @@ class RemoteQueries(Part):
     """
 
     def __init__(
-        self, shared: Shared, classes: TaskClasses, actors: ActorRegistry, run_times: FunctionEstimates
+        self,
+        shared: Shared,
+        classes: TaskClasses,
+        actors: ActorRegistry,
+        run_times: FunctionEstimates,
+        events: TaskEvents,
     ) -> None:
         super().__init__(shared)
+        self._events = events
+        self._errors = ErrorLog()
+        self._profile: ProfileRow | None = None
         self._classes = classes
         self._actors = actors
         self._run_times = run_times
@@ -295,7 +307,20 @@ class RemoteQueries(Part):
         self._tokens = itertools.count(1)
 
     def add_queries(self, handlers: Dispatcher[[Responder]]) -> None:
-        handlers.on(queries.ListObjects, self._list_objects)
+        handlers.on(
+            queries.ListObjects,
+            lambda query, answer: self._begin(
+                Gather(next(self._tokens), query.largest), query.complete, answer
+            ),
+        )
+        handlers.on(
+            queries.ListWorkerLoads,
+            lambda _, answer: self._begin(GatherLoads(next(self._tokens)), False, answer),
+        )
+        handlers.on(queries.ReportErrors, lambda query, _: self._errors.add(query.groups, self._now()))
+        handlers.on(queries.ReportProfile, lambda query, _: setattr(self, "_profile", query.profile))
+        handlers.on(queries.LastProfile, lambda _, answer: answer(self._profile))
+        handlers.on(queries.ListErrors, lambda _, answer: answer(self._errors.groups(self._now())))
         handlers.on(
             queries.CompleteDescription, lambda query, answer: answer(self.complete(query.description))
         )
@@ -309,14 +334,15 @@ class RemoteQueries(Part):
             text = f"did not answer within {OWNER_ANSWERS_S:g} s. It has ended, is stopped, or never existed"
             self._fail(self._explaining.pop(token), text)
 
-    # -- objects ---------------------------------------------------------------------------------------
+    # -- objects and workers ---------------------------------------------------------------------------
 
-    def _list_objects(self, query: queries.ListObjects, answer: Responder) -> None:
-        deadline = self._now() + (NODES_ANSWER_S if query.complete else QUICK_ANSWER_S)
-        token = next(self._tokens)
-        self._gathering[token] = _Gathering(answer, deadline, query, dict.fromkeys(self._state.nodes))
+    def _begin(self, request: Gather | GatherLoads, is_complete: bool, answer: Responder) -> None:
+        deadline = self._now() + (NODES_ANSWER_S if is_complete else QUICK_ANSWER_S)
+        self._gathering[request.token] = _Gathering(
+            answer, deadline, request, is_complete, dict.fromkeys(self._state.nodes)
+        )
         self._wake_at(deadline)
-        self._gather(token)
+        self._gather(request.token)
 
     def _gather(self, token: int) -> None:
         """Ask the nodes that have joined since the last call. Answer if no node is missing, or if the time is over."""
@@ -327,10 +353,10 @@ class RemoteQueries(Part):
                 pending.missing.pop(name, None)
             elif link is not None and link is not asked:
                 pending.missing[name] = link
-                link.send(Gather(token, pending.query.largest))  # an embedded node answers within this call
+                link.send(pending.request)  # an embedded node answers within this call
         if pending.missing and self._now() < pending.deadline or self._gathering.pop(token, None) is None:
             return
-        if pending.missing and pending.query.complete:
+        if pending.missing and pending.is_complete:
             pending.answer.fail(
                 SessionError(
                     f"Cannot list the objects: {', '.join(pending.missing)} did not answer within "
@@ -341,15 +367,26 @@ class RemoteQueries(Part):
             pending.answer(sorted(pending.rows, key=lambda row: row["node"]))
 
     def on_gathered(self, message: Gathered, node: str) -> None:
-        pending = self._gathering.get(message.token)
-        if pending is None or pending.missing.pop(node, None) is None:
-            return  # too late
         names = self._state.versions.names_of_objects()
         for one in message.row["objects"]:
             one["name"] = names.get(bytes.fromhex(one["id"]), "")
-        pending.rows.append({**message.row, "node": node})
+        self._add_rows(message.token, node, [message.row])
+
+    def on_loads(self, message: LoadsGathered, node: str) -> None:
+        for row in message.rows:
+            if (actor := self._state.actors.get(bytes.fromhex(row["actor"]))) is not None:
+                row["function"] = actor.class_name
+        self._add_rows(message.token, node, message.rows)
+
+    def _add_rows(self, token: int, node: str, rows: Sequence[StoreRow | WorkerLoad]) -> None:
+        pending = self._gathering.get(token)
+        if pending is None or pending.missing.pop(node, None) is None:
+            return  # too late
+        for row in rows:
+            row["node"] = node
+        pending.rows += rows
         if not pending.missing:
-            self._gather(message.token)
+            self._gather(token)
 
     # -- waiting tasks ---------------------------------------------------------------------------------
 
@@ -369,6 +406,9 @@ class RemoteQueries(Part):
         if oid in self._state.actors:
             answer(self.complete({"task": "", "state": "actor", "actor": oid}))
             return
+        if (failure := self._errors.examples.get(ids.task_of(oid).hex())) is not None:
+            answer(self.complete(failure))
+            return
         owner, token, deadline = ids.owner_of(oid), next(self._tokens), self._now() + OWNER_ANSWERS_S
         self._explaining[token] = _Explaining(answer, deadline, name)
         self._wake_at(deadline)
@@ -378,10 +418,12 @@ class RemoteQueries(Part):
         pending, description = self._explaining.pop(message.token, None), message.description
         if pending is None:
             return  # too late
-        if description is None:
-            self._fail(pending, "has ended, and so have its tasks")
-        else:
+        if description is not None:
             pending.answer(self.complete(description))
+        elif (event := self._events.find(pending.task)) is not None:
+            pending.answer(self.complete({"task": event.task, "state": "ended"}))
+        else:
+            self._fail(pending, "has ended, and so have its tasks")
 
     def _fail(self, pending: _Explaining, text: str) -> None:
         error = SessionError(f"Cannot explain {pending.task}: the process that submitted it {text}.")
@@ -407,6 +449,12 @@ class RemoteQueries(Part):
                     details |= self._of_delay(details["class"])
             if (start := _start_s(details)) is not None:
                 details["predicted_start"] = start
+        if details["state"] in ("done", "failed", "cancelled", "ended") and (
+            event := self._events.find(details.get("task", ""))
+        ):
+            details = _of_event(event) | details
+            if details["state"] == "ended" and event.outcome == OK:
+                details["state"] = "done"
         if "worker" in details:
             number = ids.node_of(details["worker"])
             link = self._nodes.by_number.get(number)
@@ -427,6 +475,8 @@ class RemoteQueries(Part):
             "cause": record.cause,
             "complete": record.complete,
         }
+        if record.worker:
+            details["actor_worker"] = record.worker
         spec = self._actors.specs.get(actor)
         if spec is not None:
             details["resources"] = dict(spec["resources"])
@@ -448,6 +498,16 @@ class RemoteQueries(Part):
         if lease.get("missing"):
             lease["holders"] = self._status.holders(key, lease["missing"])[:HOLDERS_SHOWN]
         return lease
+
+
+def _of_event(event: Event) -> Description:
+    return {
+        "function": event.function,
+        "input": event.input,
+        "took_s": event.seconds,
+        "node": event.node,
+        "pid": event.pid,
+    }
 
 
 def _of_node(link: ConnectedNode) -> Description:

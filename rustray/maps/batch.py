@@ -22,13 +22,13 @@ from rustray.errors.error_packing import pack_error, pack_system_error
 from rustray.errors.task_error import Frame, user_stack
 from rustray.integrations import Settings
 from rustray.integrations.cell_settings import use_settings
-from rustray.maps.failures import place_of
 from rustray.maps.plan import batch_seconds
-from rustray.maps.records import STALL, Item, Outcome, Point, Stall, decode, encode
+from rustray.maps.records import STALL, Item, Outcome, Point, Stall, decode, encode, items_text
 from rustray.maps.sent_variables import Sent
 from rustray.maps.shared import FUNCTION, Build, SharedCopy
 from rustray.maps.streams import global_seeder
 from rustray.serialization.hooks import opened_files
+from rustray.text.code import place_of
 from rustray.worker.channel import running
 from rustray.worker.executor import PartialFailure
 from rustray.worker.time_limits import frame_of
@@ -170,6 +170,7 @@ class _Run:
         """Fill `outcome`. Return the error that ends the task, if there is one."""
         outcome, ticks, what = self.outcome, current().on_tick, f"the result of {self._name}()"
         values, size, untimed = outcome.values, 0, 0
+        self._items, self._task.input = items, items_text(items)
         ticks.append(self._tick)
         began = last = perf_counter()
         try:
@@ -245,6 +246,7 @@ class _Run:
             )
             before = None if self._has_reported or not count else self._finished(count)
             self._has_reported = True
+            self._task.input = items_text(self._items[count : count + 1] or self._items)
             text = base64.b64encode(pickle.dumps(Stall(count, place, before), 5)).decode()
             self._task.channel.log(STALL, text, self._task.number)
             self._task.channel.flush()

@@ -5,20 +5,18 @@ from __future__ import annotations
 import os
 import re
 import reprlib
-from collections.abc import Callable, Mapping, Sequence
-from typing import NamedTuple
+from collections.abc import Callable, Mapping
 
 from rustray.client.losses import error_line
 from rustray.errors.error_packing import read_summary
-from rustray.errors.task_error import is_rustray_file, is_standard_file
 from rustray.maps.records import Point
+from rustray.text.code import Kind, kind_of
 
 MAX_GROUPS = 5
 MAX_NAMED = 3
 """How many inputs of a group are named."""
 MAX_LABEL, MAX_MESSAGE = 60, 200
 
-_FRAME = re.compile(r'^  File "(.*)", line (\d+), in (.*)$', re.MULTILINE)
 _short = reprlib.Repr()
 _short.maxother = _short.maxstring = MAX_LABEL
 
@@ -36,33 +34,6 @@ def label(value: object) -> str:
     if isinstance(shape, tuple):
         return f"{type(value).__name__} of {' × '.join(map(str, shape))}" if shape else str(value)
     return " ".join(_short.repr(value).split())
-
-
-class Kind(NamedTuple):
-    """Errors of the same kind have the same type, and come from the same line."""
-
-    type: str
-    place: str
-
-
-def place_of(frames: Sequence[tuple[str, object, str]]) -> str:
-    """Return the innermost line of the user's code, such as "solver.py:88 in step()". The outermost frame is first."""
-    frames = [frame for frame in frames if not is_rustray_file(frame[0])]
-    own = [frame for frame in frames if "-packages" not in frame[0] and not is_standard_file(frame[0])]
-    # Cython's frames have no full path. Generated code, such as the methods of a dataclass, has no file.
-    own = [frame for frame in own if not frame[0].endswith((".pyx", ".pxi", ".pxd", "<string>"))] or own
-    if not own:
-        return ""
-    file, line, function = own[-1]
-    # The files of a notebook's cells have only numbers as their names.
-    where = f"line {line}" if "ipykernel_" in file else f"{os.path.basename(file)}:{line}"
-    return where if function == "<module>" else f"{where} in {function}()"
-
-
-def kind_of(error: bytes) -> Kind:
-    summary = read_summary(error)
-    frames = _FRAME.findall(summary.traceback or summary.message)  # the message of a timeout has the frames
-    return Kind(summary.type_name.rpartition(".")[2], place_of(frames))
 
 
 def describe(error: bytes) -> str:

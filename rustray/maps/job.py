@@ -11,8 +11,9 @@ import threading
 import time
 from array import array
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
+from itertools import islice
 
 from rustray.api.functions import scheduling_class
 from rustray.client.cancellation import Stop, Stopped, finish_stop
@@ -22,7 +23,6 @@ from rustray.client.session import Session
 from rustray.errors import RustRayError, TaskTimeoutError, UnsupportedError
 from rustray.errors.error_packing import pack_system_error, read_summary, unpack_error
 from rustray.maps import reuse
-from rustray.maps.failures import kind_of
 from rustray.maps.plan import Batch, Plan
 from rustray.maps.records import (
     STALL,
@@ -34,9 +34,15 @@ from rustray.maps.records import (
     RunningElement,
     Stall,
     Status,
+    items_text,
 )
+from rustray.model.ids import task_id
+from rustray.text.code import kind_of
 
 LOOK_EVERY_S = 0.1
+UNPLACED_S = 2.5
+"""If a worker does not report the line of a long element for this many seconds, its node is asked."""
+OLDEST = 3
 SILENT_S = 5.0
 """If a batch neither ends nor reports a long element for this many seconds, compiled code holds the interpreter's lock.
 Then its worker is killed, so that the other elements are not held back, and the long element runs alone."""
@@ -44,11 +50,15 @@ Then its worker is killed, so that the other elements are not held back, and the
 
 @dataclass(eq=False)
 class _Sent:
-    """The task of a batch. `place` is the line of its long element. `is_silent`: it was killed, see `SILENT_S`."""
+    """The task of a batch. `is_silent`: it was killed, see `SILENT_S`.
+
+    `place` is the line of its long element, as the worker has reported it at the monotonic time `placed`.
+    """
 
     task: Task | None
     refs: list[ObjectRef]
     place: str = ""
+    placed: float = field(default_factory=time.monotonic)
     is_silent: bool = False
 
 
@@ -149,6 +159,7 @@ class MapJob:
                     break
                 self._publish(
                     running=running,
+                    tasks=self._oldest(),
                     batches=batches,
                     window=Plan.window(workers),
                     room=self._plan.room(workers),
@@ -167,7 +178,7 @@ class MapJob:
             self._sent, self._plan = {}, Plan(False, False)
             del self._target  # its code keeps the shared variables
             running = [one for one in running if one.element not in ended]
-            self._publish(status=status, running=running, batches=0, stopped=stopped)
+            self._publish(status=status, running=running, tasks=(), batches=0, stopped=stopped)
             self._on_end()
 
     def _handle_events(self, timeout: float) -> None:
@@ -206,6 +217,8 @@ class MapJob:
                     continue
                 batches += 1
                 if batch.is_alone or batch.stalled is not None:
+                    if min(seconds, time.monotonic() - sent.placed) > UNPLACED_S:
+                        sent.place = self._session.describer.place_of(task) or sent.place
                     running.append(RunningElement(batch.chunk.indices[batch.stop - 1], seconds, sent.place))
                 elif min(seconds, now - self._connected_since) > silent_s and not sent.is_silent:
                     try:
@@ -214,6 +227,15 @@ class MapJob:
                         continue
                     sent.is_silent = True
         return running, batches, max(batches, len(runners))
+
+    def _oldest(self) -> list[tuple[str, int | None]]:
+        tasks = []
+        for batch, sent in islice(self._sent.items(), OLDEST):
+            if sent.task is not None:
+                is_known = batch.is_alone or batch.stalled is not None
+                element = batch.chunk.indices[batch.stop - 1] if is_known else None
+                tasks.append((task_id(self._session.client, sent.task.number), element))
+        return tasks
 
     def _submit(self, batch: Batch[Chunk]) -> None:
         chunk, part, options = batch.chunk, slice(batch.start, batch.stop), self._options
@@ -239,7 +261,9 @@ class MapJob:
             options.timeout,
             self._limit,
         )
-        self._sent[batch] = _Sent(refs[1]._entry.task, refs)
+        sent = self._sent[batch] = _Sent(refs[1]._entry.task, refs)
+        if sent.task is not None:
+            sent.task.input = items_text(args[1])
         self._session.objects.when_ready(
             refs[1]._entry, lambda: self._events.put(partial(self._on_ended, batch))
         )
@@ -273,7 +297,7 @@ class MapJob:
     def _on_stall(self, batch: Batch[Chunk], text: str) -> None:
         if batch in self._sent:
             stall: Stall = pickle.loads(base64.b64decode(text))
-            self._sent[batch].place = stall.place
+            self._sent[batch].place, self._sent[batch].placed = stall.place, time.monotonic()
             positions = self._plan.on_stall(batch, stall.position, stall.before is not None)
             if stall.before is not None:
                 self._finish(batch, positions, stall.before)
@@ -291,6 +315,12 @@ class MapJob:
                 error = pack_system_error(lost)
         if outcome is not None:
             count = len(outcome.values) - (outcome.has_raised and is_cancelled)
+            if (
+                task := sent.task
+            ) is not None:  # the task has succeeded, but the dashboard must show these errors
+                for at, packed in outcome.errors.items():
+                    text = items_text([batch.chunk.items[batch.first + at]])
+                    self._session.tasks.failures.append((task, packed, text))
             if outcome.has_raised and error is not None:
                 outcome.errors[len(outcome.values) - 1] = error
             if count > len(outcome.errors):

@@ -10,8 +10,10 @@ from pickle import PickleBuffer
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rustray import serialization
+from rustray.client.inputs import outline
 from rustray.client.objects import ObjectRef
 from rustray.client.records import INLINE_LIMIT, NUMBERS
+from rustray.errors.short_values import short
 
 if TYPE_CHECKING:
     from rustray.api.functions import ClassEnvironment
@@ -69,6 +71,13 @@ def decode(item: object) -> Any:
     if type(item) is Item:
         return serialization.deserialize(item.pickle, item.buffers)
     return item._table.read(item._entry) if type(item) is ObjectRef else item
+
+
+def items_text(items: Sequence[object]) -> str:
+    """Return the encoded inputs of a batch as `Task.input`."""
+    first = items[0]
+    first = outline(first.pickle) if isinstance(first, Item) else first
+    return short(first) + (f" and {len(items) - 1:,} more" if len(items) > 1 else "")
 
 
 def refs_in(items: Sequence[Any]) -> list[ObjectRef]:
@@ -226,6 +235,7 @@ class Report:
     Attributes
     ----------
     running: the elements that run, or that ran at the stop.
+    tasks: the ids of the oldest tasks, each with its long element or None.
     batches: the number of running tasks. window: the number of tasks that should exist.
     room: how many more inputs keep the workers busy.
     notes: sentences for the user.
@@ -235,6 +245,7 @@ class Report:
     status: Status = Status.RUNNING
     pieces: Sequence[Piece] = ()
     running: Sequence[RunningElement] = ()
+    tasks: Sequence[tuple[str, int | None]] = ()
     batches: int = 0
     window: int = 1
     room: int = 1

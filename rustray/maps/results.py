@@ -8,6 +8,8 @@ from functools import cached_property
 from html import escape
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, overload
 
+from rustray.api.explain import Explainer
+from rustray.api.explanation import Explanation
 from rustray.errors import GetTimeoutError, MapError, RustRayError, TaskCancelledError
 from rustray.errors.error_packing import unpack_error
 from rustray.maps.failures import describe, label
@@ -96,6 +98,18 @@ class MapResults(Sequence[T]):
     def _get(self, timeout: float | None) -> list[T]:
         """`rustray.get` calls this."""
         return list(self.wait(timeout))
+
+    def _explain(self, explainer: Explainer) -> Explanation:
+        """`rustray.explain` calls this."""
+        state, tasks = self._state, dict(self._state.report.tasks)
+        related = explainer.of_ids(list(tasks))
+        for task in related:
+            if (element := tasks[task.task]) is not None:
+                task.input = state.name_of(element)
+        text = "\n".join([f"{state.layout.name}: {state.summary()}", *state.details()])
+        ending = "done" if state.is_success else "failed" if state.errors else "cancelled"
+        related = [task for task in related if task.state not in ("done", "ended")]
+        return Explanation.of_several(ending if state.has_ended else "running", text, related)
 
     def cancel(self) -> None:
         """Stop the map, and wait until it has ended. The finished elements keep their values."""

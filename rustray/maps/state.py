@@ -10,17 +10,16 @@ from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from rustray.api.progress import SLOW_FACTOR, SLOW_S
 from rustray.console.bars import task_counts
 from rustray.errors import RustRayError
 from rustray.errors.error_packing import pack_system_error
 from rustray.maps.failures import MAX_NAMED, FailureGroups, label
 from rustray.maps.records import Layout, Origin, Outcome, Piece, Report, Status, decode
-from rustray.text import duration, rate_text, short_duration, time_left
+from rustray.text import duration, pace_left, rate_text, short_duration, time_left
 
 MISSING: Any = object()
 """Stands for the value of an element that has failed or has not ended."""
-SLOW_S, SLOW_FACTOR = 3.0, 5.0
-"""A running element is named if it has run for this many seconds, and this many times as long as the median."""
 MAX_NOTES = 5
 
 
@@ -55,6 +54,7 @@ class MapState:
         self.resume_hint = ""
         self._started, self._ended = started, ended
         self._saved_s = 0.0
+        self._last_piece = time.monotonic()
         self._recent: deque[float] = deque(maxlen=200)
         self.failures = FailureGroups()
 
@@ -84,6 +84,7 @@ class MapState:
         else:
             for index, value, spent in zip(indices, values, seconds, strict=True):
                 self.values[index], self.seconds[index] = value, spent
+        self._last_piece = time.monotonic()
         self.errors |= errors
         self.failures.add(errors)
         with self.changed:
@@ -149,13 +150,10 @@ class MapState:
         left = (self.total or 0) - self.done - len(self.errors)
         if ended < 3 or left <= 0:
             return ""
-        estimate = left * seconds / ended
+        estimate = pace_left(left, ended / seconds, time.monotonic() - self._last_piece)
         # The pace says nothing about an element that already takes much longer than the others.
-        return (
-            ""
-            if any(one.seconds > max(estimate, self._slow_s()) for one in self.report.running)
-            else time_left(estimate)
-        )
+        limit = max(estimate or 0.0, self._slow_s())
+        return "" if any(one.seconds > limit for one in self.report.running) else time_left(estimate)
 
     def _slow_s(self) -> float:
         return SLOW_FACTOR * statistics.median(self._recent) if self._recent else float("inf")

@@ -25,7 +25,7 @@ OK, FAILED, CANCELLED = "ok", "failed", "cancelled"
 class Event(NamedTuple):
     """A finished task. `start` is in seconds since the epoch, and `task` is its id in hexadecimal.
 
-    The node adds `pid`, and the head adds `node`.
+    The node adds `pid`, and the head adds `node`. Quick tasks have no `input`.
     """
 
     start: Number
@@ -35,6 +35,7 @@ class Event(NamedTuple):
     function: str
     outcome: str
     task: str
+    input: str = ""
 
 
 class RunningTask(NamedTuple):
@@ -126,6 +127,9 @@ class TaskEvents:
             "running": [],
         }
 
+    def find(self, task: str) -> Event | None:
+        return next((event for _number, event in reversed(self._ring) if task and event.task == task), None)
+
     def _newer(self, cursor: int) -> list[tuple[int, Event]]:
         return list(takewhile(lambda item: item[0] >= cursor, reversed(self._ring)))[::-1]
 
@@ -153,7 +157,9 @@ def chrome_trace(events: Iterable[Event]) -> list[dict[str, object]]:
     threads: dict[tuple[str, int], list[int]] = {}
     """End of the latest event of each thread in microseconds, by worker."""
     spans: list[dict[str, object]] = []
-    for start, seconds, node, pid, function, outcome, task in sorted(events, key=lambda event: event.start):
+    for start, seconds, node, pid, function, outcome, task, _input in sorted(
+        events, key=lambda event: event.start
+    ):
         process = nodes.setdefault(node, len(nodes) + 1)
         took = _microseconds(seconds)
         thread, begin = _place(threads.setdefault((node, pid), []), _microseconds(start), took)

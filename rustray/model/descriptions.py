@@ -57,6 +57,10 @@ class Description(_WithKey, total=False):
     actor: bytes
     error_type: str
     error: str
+    traceback: str
+    input: str
+    output: str  # only its end
+    sent_s: float  # seconds since a running call of an actor was submitted
     missing: list[str]
     blocked_by: list[str]  # an earlier call of the same actor waits for these objects
     max_concurrency: int
@@ -78,6 +82,8 @@ class Description(_WithKey, total=False):
     # From the head.
     node: str
     hostname: str
+    took_s: float
+    actor_worker: ClientNumber
     delayed: str  # why the node cannot start a worker now
     resources: dict[str, float]
     estimate: Estimate

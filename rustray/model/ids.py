@@ -82,6 +82,11 @@ def task_of(oid: bytes) -> bytes:
     return oid[:14]
 
 
+def task_id(client: int, number: int) -> str:
+    """Return the id of a task as `ref.task_id()` does."""
+    return task_of(make_object_id(client, number, 0)).hex()
+
+
 def is_id(text: str) -> bool:
     """Return whether a text is the hexadecimal id of a task, an object or an actor. No function has such a name."""
     return len(text) in (28, 32) and all(digit in "0123456789abcdefABCDEF" for digit in text)

@@ -128,6 +128,31 @@ class WorkerRow(TypedDict):
     actor: str | None
 
 
+class WorkerLoad(TypedDict):
+    """`cpu` is in percent of one core, or None before the second query."""
+
+    node: str
+    worker: ClientNumber
+    pid: int
+    actor: str  # the id of its actor, or ""
+    function: str  # the function of its lease or the class of its actor; "" if it is idle
+    running: list[tuple[str, str, float]]  # the id, the function and the running time of each long task
+    suspended: bool
+    cpu: float | None
+    memory: int
+
+
+class ProfileRow(TypedDict):
+    """A `rustray.profile` that has ended at `time`. `seconds` is the time of all its tasks."""
+
+    time: float
+    seconds: float
+    boxes: list[
+        tuple[int, float, float, str, str]
+    ]  # depth, start, seconds, name and colour in the flame graph
+    lines: list[tuple[float, str, str]]  # seconds, place and source of the slowest lines
+
+
 class ActorRow(TypedDict):
     """See `head.records.ActorRecord`."""
 

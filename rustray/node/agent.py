@@ -20,6 +20,7 @@ from rustray.node.actors import HostedActors
 from rustray.node.client_messages import ClientMessages, HeadOutage, NodeQueries
 from rustray.node.clients import Client, Clients, WorkerProcess
 from rustray.node.durable_values import DurableValues
+from rustray.node.inspection import Inspector
 from rustray.node.jobs import NodeJobs, NodeTaskClasses
 from rustray.node.leases import GpuSlots, RemoteLeases, WorkerLeases
 from rustray.node.memory import MemoryGuard
@@ -106,9 +107,12 @@ class NodeAgent:
         pool = self.pool = WorkerPool(spawner, clients, messages.add_worker, logs, keep=max(2, cpus))
         self.time_limits = TimeLimits(clients, pool)
         self.task_metrics = MetricsCollector(pool)
-        self.queries = NodeQueries(clients, pool, store, self.named_objects, self.durable.refresh, head)
-
         classes = self.classes = NodeTaskClasses(clients, head)
+        self.inspector = Inspector(clients, pool, self.task_metrics, neighbours, classes.name_of)
+        self.queries = NodeQueries(
+            clients, pool, store, self.named_objects, self.durable.refresh, head, self.inspector.on_inspect
+        )
+
         prestart = min(cpus, MAX_PRESTART)
         jobs = self.jobs = NodeJobs(clients, classes, pool, prestart, messages.welcome, head)
         self.remote_leases = RemoteLeases(clients, neighbours)
@@ -153,6 +157,8 @@ class NodeAgent:
         on(client_node.WithdrawTasks, self._on_withdraw)
         on(client_node.CancelObject, lambda message, _client: send(owner_of(message.object), message))
         on(client_node.WorkerStarted, lambda _message, client: spawner.on_started(client))
+        on(client_node.Inspectable, self.inspector.on_inspectable)
+        on(client_node.Stacks, self.inspector.on_stacks)
         on(client_node.SetupFailed, lambda message, client: pool.on_setup_failed(client, message.reason))
         on(client_node.Resting, pool.on_resting)
         on(client_node.StillBusy, lambda _message, client: pool.on_still_busy(client))
@@ -212,6 +218,10 @@ class NodeAgent:
         on(node_head.DurableLoad, self.durable.on_load)
         on(client_node.DescribeTask, self.queries.on_describe_task)
         on(node_head.Gather, self.queries.on_gather)
+        on(
+            node_head.GatherLoads,
+            lambda ask: self.head(node_head.LoadsGathered(ask.token, self.inspector.loads())),
+        )
         return handlers
 
     def _add_node_handlers(self) -> None:
@@ -221,6 +231,7 @@ class NodeAgent:
         on(node_head.ClientGone, self._on_remote_client)
         on(client_node.KillWorker, self._on_remote_client)
         on(client_node.WithdrawTasks, self._on_remote_client)
+        on(node_node.Inspect, lambda message, _node: self.inspector.on_inspect(message))
         on(node_node.StoreMessages, self.store.on_store_messages)
         on(node_node.AskNeeded, self.named_objects.on_ask_needed)
         on(node_node.Needed, self.named_objects.on_needed)

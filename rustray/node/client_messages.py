@@ -26,7 +26,16 @@ from rustray.wire.frames import Connection
 from rustray.wire.messages import Dispatcher, FieldError, Invalid, Message, client_node
 from rustray.wire.messages.directions import ClientToNode, NodeToHead
 from rustray.wire.messages.node_head import Gather, Gathered, JobInfo, StartJob
-from rustray.wire.messages.queries import FindLost, IsMissing, KeepObject, ListWorkers, LoseObject, StoreStats
+from rustray.wire.messages.node_node import Inspect
+from rustray.wire.messages.queries import (
+    FindLost,
+    InspectWorker,
+    IsMissing,
+    KeepObject,
+    ListWorkers,
+    LoseObject,
+    StoreStats,
+)
 from rustray.wire.messages.specs import SessionInfo
 
 log = logging.getLogger(__name__)
@@ -212,7 +221,9 @@ class NodeQueries:
         named: NamedObjects,
         refresh: Callable[[Callable[[], None]], None],
         head: Callable[[NodeToHead], None],
+        inspect: Callable[[Inspect], None],
     ) -> None:
+        self._inspect = inspect
         self._refresh = refresh
         self._clients = clients
         self._pool = pool
@@ -233,6 +244,8 @@ class NodeQueries:
                 answer(self._store.ledger.stats())
             case ListWorkers():
                 answer(self._workers())
+            case InspectWorker(worker):
+                self._inspect(Inspect(worker, client, ask.request))
             case IsMissing(oid):
                 answer(self._store.ledger.is_missing(oid))
             case FindLost(oids):

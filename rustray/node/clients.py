@@ -12,10 +12,11 @@ from typing import NamedTuple
 from rustray.errors import SessionError, exit_advice, exit_text
 from rustray.errors.error_packing import pack_system_error
 from rustray.model.ids import NO_JOB, NODE_SHIFT, ClientNumber, JobNumber, LeaseNumber, NodeNumber, node_of
+from rustray.model.inspection import Inspection
 from rustray.node.neighbours import Neighbours
 from rustray.wire.frames import SHORTAGE_PAUSE_S, Connection, ConnectionClosed, InvalidFrame
 from rustray.wire.messages import Message
-from rustray.wire.messages.client_node import ActorDead, SessionEnded
+from rustray.wire.messages.client_node import ActorDead, SessionEnded, Stacks
 from rustray.wire.messages.directions import NodeToClient
 from rustray.wire.messages.node_head import ToClient
 from rustray.wire.messages.specs import JobSpec, Position
@@ -63,6 +64,9 @@ class WorkerProcess:
     suspended: bool = False
     suspended_at: float = 0.0
     position: Position | None = None  # of its task when it ended, if the task had a clock
+    receiver: int = 0  # see `Inspectable`. This field and the next two are for `node.inspection`
+    stacks: asyncio.Future[Stacks] | None = None
+    inspection: asyncio.Future[Inspection] | None = None
     used: bool = False  # it had a lease or an actor, so code of the user may have run
     actor_end: str = ""  # why its actor has ended itself
     # (kind, text) if the node has ended the worker. The text completes the sentence "the worker ...".

@@ -141,6 +141,9 @@ class NodeTaskClasses:
     _refused: dict[bytes, str] = field(default_factory=dict, init=False)
     """Why a class was refused. Demand for such a class is infeasible."""
 
+    def name_of(self, key: bytes) -> str:
+        return self.by_key[key].spec["name"] if key in self.by_key else ""
+
     def on_class(self, message: AddClass, client: ClientNumber) -> None:
         key = message.key
         self._refused.pop(key, None)

@@ -152,6 +152,14 @@ class WorkerLeases:
         if number in self.here:  # otherwise the channel belongs to the caller of an actor
             self.pages[number] = LeasePage(fd, writable=True)
 
+    def started_tasks(self) -> dict[ClientNumber, tuple[str, ClientNumber, int]]:
+        """Return the function, the owner and the number of the task that each worker with a lease started last."""
+        return {
+            lease.worker.client: (self._classes.name_of(lease.key), lease.client, number)
+            for key, page in self.pages.items()
+            if (number := page.started) and (lease := self.here[key]).client
+        }
+
     def on_withdraw(self, client: ClientNumber, number: LeaseNumber) -> None:
         def report() -> None:
             if number in self.pages:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
 
 from rustray.metrics.functions import Owned, Ran
 from rustray.metrics.series import CustomMetrics
 from rustray.metrics.task_events import BUDGET, CANCELLED, FAILED, Event, RunningTask, notable
-from rustray.model.ids import ClientNumber, is_internal_code
+from rustray.model.ids import ClientNumber, is_internal_code, number_of, task_id
 from rustray.node.worker_pool import WorkerPool
 from rustray.wire.messages.client_node import TaskCounts, TasksOwned, TasksRan
 from rustray.wire.messages.node_head import TaskReport
@@ -29,6 +30,9 @@ class MetricsCollector:
         self._owned: list[Owned] = []
         self._present: dict[int, list[Owned]] = {}  # the waiting and running tasks of each owner
         self._running: dict[int, list[RunningTask]] = {}  # the long tasks that each worker runs now
+        self._started: dict[int, RunningTask] = {}  # see `note_started`
+        self._last_ended: dict[int, int] = {}
+        self._now = 0.0
         self._changed = False
         self._events: list[Event] = []
         self._skipped = 0
@@ -41,6 +45,10 @@ class MetricsCollector:
     def on_tasks_ran(self, message: TasksRan, client: ClientNumber) -> None:
         worker = self._pool.workers.get(client)
         pid = worker.pid if worker is not None else 0
+        self._last_ended[client] = message.last
+        if client in self._started and number_of(bytes.fromhex(self._started[client].task)) == message.last:
+            del self._started[client]
+            self._changed = True
         for row in message.rows:
             if not is_internal_code(row.name):
                 self.ran += sum(row.runs.values())
@@ -57,6 +65,25 @@ class MetricsCollector:
             self._running[client] = [task._replace(pid=pid) for task in message.running]
         elif self._running.pop(client, None) is not None:
             self._changed = True
+
+    def note_started(self, started: Mapping[ClientNumber, tuple[str, ClientNumber, int]], now: float) -> None:
+        """Take the result of `WorkerLeases.started_tasks`. A worker in compiled code cannot report its task itself."""
+        before, self._started, self._now = self._started, {}, now
+        for client, (function, owner, number) in started.items():
+            if number != self._last_ended.get(client) and client in self._pool.workers:
+                task = RunningTask(now, "", self._pool.workers[client].pid, function, task_id(owner, number))
+                self._started[client] = (
+                    before[client] if client in before and before[client].task == task.task else task
+                )
+        self._changed |= self._started != before
+
+    def running_on(self, client: int) -> list[RunningTask]:
+        """Return the long tasks of a worker."""
+        reported, task = self._running.get(client, []), self._started.get(client)
+        is_silent = (
+            task is not None and self._now > task.start and all(one.task != task.task for one in reported)
+        )
+        return [task] if task is not None and is_silent else reported
 
     def on_tasks_owned(self, message: TasksOwned, client: ClientNumber) -> None:
         present = []
@@ -78,10 +105,11 @@ class MetricsCollector:
         Creates the events of its running tasks.
         """
         outcome = CANCELLED if kind in STOPPED else FAILED
-        for start, node, pid, function, task in self._running.get(client, ()):
+        for start, node, pid, function, task in self.running_on(client):
             self._events.append(Event(start, max(0.0, now - start), node, pid, function, outcome, task))
 
     def forget(self, client: ClientNumber) -> None:
+        self._last_ended.pop(client, None)
         if (self._present.pop(client, None), self._running.pop(client, None)) != (None, None):
             self._changed = True
 
@@ -90,14 +118,14 @@ class MetricsCollector:
 
         Each message contains all waiting and running tasks, because a new head may receive it.
         """
-        if not (
-            self._ran or self._events or self._present or self._running or self._changed or self._skipped
-        ):
+        running = sorted(
+            row for client in {*self._running, *self._started} for row in self.running_on(client)
+        )
+        if not (self._ran or self._events or self._present or running or self._changed or self._skipped):
             return None
         owned = self._owned + [row for rows in self._present.values() for row in rows]
         events = notable(self._events)
         skipped = self._skipped + len(self._events) - len(events)
-        running = sorted(row for rows in self._running.values() for row in rows)[:BUDGET]
-        message = TaskReport(self._ran, owned, events, skipped, running)
+        message = TaskReport(self._ran, owned, events, skipped, running[:BUDGET])
         self._ran, self._owned, self._events, self._skipped, self._changed = [], [], [], 0, False
         return message

@@ -79,6 +79,7 @@ class Monitor:
         store = node.store.ledger.stats()
         workers = node.pool.workers.values()
         metrics = node.task_metrics
+        metrics.note_started(node.leases.started_tasks(), time.time())
         counters = {
             "tasks": metrics.finished,
             "failed": metrics.failed,

@@ -12,6 +12,7 @@ metrics.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import os
 import shutil
@@ -200,6 +201,9 @@ class WorkerPool:
     def suspend(self, worker: WorkerProcess) -> None:
         if not worker.suspended:
             worker.suspended, worker.suspended_at = True, time.monotonic()
+            worker.inspection = (
+                worker.inspection if worker.inspection and not worker.inspection.done() else None
+            )
         if worker.pid and not worker.exited:
             signal_group(worker.pid, signal.SIGSTOP)
 
@@ -209,6 +213,14 @@ class WorkerPool:
         worker.suspended = False
         if worker.pid and not worker.exited:
             signal_group(worker.pid, signal.SIGCONT)
+
+    def continue_briefly(self, worker: WorkerProcess) -> None:
+        """Let the process run until the next `suspend`. It still counts as suspended, and its children do not run."""
+        add_suspension(worker.clock, time.monotonic() - worker.suspended_at)
+        worker.suspended_at = time.monotonic()
+        if not worker.exited:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(worker.pid, signal.SIGCONT)
 
     def kill(self, worker: WorkerProcess, kind: str, text: str) -> None:
         """Kill a worker and the processes that it has started. Its clients receive the reason as `kind` and `text`."""

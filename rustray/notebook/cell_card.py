@@ -44,6 +44,7 @@ class CellState:
     ends: the expected end in seconds since the epoch, or None. States that differ only in this value are equal, because
         it changes all the time.
     failure: the error of its task, for example "ValueError: no".
+    place: the line that a long cell is running, or "".
     """
 
     cell: str
@@ -57,6 +58,7 @@ class CellState:
     has_results: bool = True
     ends: float | None = field(default=None, compare=False)
     failure: str = ""
+    place: str = field(default="", compare=False)
 
     def text(self, now: float) -> str:
         """Describe the state in one line, without the name of the cell."""
@@ -66,13 +68,14 @@ class CellState:
         reason = f": {error}" if self.status == FAILED and error else ""
         left = time_left(None if self.ends is None else self.ends - now)
         left = left and f", {left}"
+        place = self.place and f", at {self.place}"
         is_running = self.status == RUNNING
         if self.status == SENDING:
             return "sending variables to the cluster"
         if self.status == LEFT:
             reason = ", %rustray attach shows it"
         if is_running:
-            return f"{'running' if self.running else 'waiting for a worker'} for {duration}{left}"
+            return f"{'running' if self.running else 'waiting for a worker'} for {duration}{left}{place}"
         return f"{self.status} after {duration}{reason}"
 
 

@@ -24,6 +24,9 @@ from rustray.notebook.cell_task import CellRequest, submit_cell
 from rustray.notebook.worker_cell import SAME
 from rustray.worker.channel import running
 
+LONG_CELL_S = 10.0
+"""The card of a cell shows its running line after this many seconds."""
+
 
 class Record(ABC):
     """A cell or a map that is running or has ended, with its output.
@@ -123,6 +126,8 @@ class CellRecord(Record):
         self.refs = submit_cell(session, request, self._on_output)
         entry = self.refs[0]._entry
         self.task, self.number = entry.task, ids.number_of(entry.id)
+        if self.task is not None:
+            self.task.input = ""  # only its worker can read the variables
         session.objects.when_ready(entry, self._on_end)
 
     def _on_output(self, kind: str, text: str, name: str, pid: int, task: Task | None) -> None:
@@ -166,6 +171,7 @@ class CellRecord(Record):
             has_results=self.has_results,
             ends=ends,
             failure=self._failure,
+            place=self._session.describer.place_of(task) if task and (ran or 0.0) > LONG_CELL_S else "",
         )
 
 

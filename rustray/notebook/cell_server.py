@@ -91,6 +91,7 @@ class CellServer:
         self._idle_check = self._loop.create_task(self._end_when_idle())
         if session.is_worker:
             output_of(session).sink = None  # output that belongs to no cell
+            output_of(session).has_logs = True  # for the dashboard
         warnings = WaitWarnings(session, self._warn, lambda: any(self._running()), lambda: None)
         session.on_tick.append(lambda: warnings.tick(time.monotonic()))
 

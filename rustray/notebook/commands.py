@@ -5,15 +5,18 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Sequence
 from html import escape
+from types import FunctionType
 from typing import Any
 
 from rustray import clusters
 from rustray import dashboard as live_panels
 from rustray.api import core
-from rustray.api.actors import ActorHandle
+from rustray.api.actors import ActorClass, ActorHandle
 from rustray.api.connect import is_initialized
-from rustray.api.explain import Explanation
+from rustray.api.explain import Map
 from rustray.api.explain import explain as explain_task
+from rustray.api.explanation import Explanation
+from rustray.api.functions import RemoteFunction
 from rustray.api.named_values import alias, list_names
 from rustray.api.report import Report, export
 from rustray.api.report import report as last_report
@@ -192,9 +195,20 @@ def _restore(variables: dict[str, object], names: Sequence[str]) -> None:
         raise RustRayError("\n".join(["Some variables were not restored.", *failed]))
 
 
-def explain(evaluate: Evaluate, what: str) -> Explanation:
-    """Explain why a task, an actor call or an actor is waiting. For a list of refs: the first unfinished task."""
-    return explain_task(evaluate(what))
+def explain(evaluate: Evaluate, what: str = "") -> Explanation:
+    """Explain a cell or a function by its name, or the value of an expression. By default, explain all tasks."""
+    result = running_shell().user_ns.get(CELLS, {}).get(what) if what else None
+    if isinstance(result, ObjectRef | Map):
+        return explain_task(result)
+    try:
+        value = evaluate(what) if what else ""
+    except (OptionError, SyntaxError) as error:  # the name of a cell need not be valid Python
+        try:
+            return explain_task(what)
+        except OptionError:
+            raise error from None
+    is_code = isinstance(value, RemoteFunction | ActorClass | FunctionType)
+    return explain_task(what if is_code else value)
 
 
 def cancel(evaluate: Evaluate, what: str = "", all: bool = False) -> None:
@@ -260,7 +274,7 @@ def names(kind: str, space: Space) -> list[str]:
         refs = _variables(space, ObjectRef, ObjectRefGenerator)
         if kind == TASKS:
             return [*refs, *space.get(CELLS, {}), *_task_ids()]
-        return [*refs, *_variables(space, ActorHandle), *_actors(), *_task_ids()]
+        return [*refs, *space.get(CELLS, {}), *_variables(space, ActorHandle), *_actors(), *_task_ids()]
     except (RustRayError, OSError):
         return []  # completion shows no errors
 

@@ -159,15 +159,16 @@ chosen.add_argument("--all", action="store_true", help="cancel all tasks and cel
 explain = RUSTRAY.add_command(
     "explain",
     commands.explain,
-    "Explain why a task, an actor call or an actor is waiting.",
+    "Show what a task, an actor, a map or a cell is doing, or why it is waiting.",
     python="rustray.explain(REF)",
     live_names={"what": VALUES},
 )
 explain.takes_expression = True
 explain.add_argument(
     "what",
-    metavar="REF|ACTOR|TASK",
-    help="a ref, an actor or an id; for a list of refs, the first unfinished task is explained",
+    nargs="?",
+    metavar="REF|ACTOR|NAME",
+    help="refs, a map, an actor, an id, or the name of a cell or function; default: the longest running tasks",
 )
 
 add_options(

@@ -10,9 +10,10 @@ import linecache
 import sys
 import traceback
 from collections.abc import Sequence
-from types import CodeType
+from types import CodeType, ModuleType
 from typing import Any
 
+from rustray.client.inputs import input_text
 from rustray.errors import OptionError
 from rustray.integrations.cell_settings import use_settings
 from rustray.maps.records import encode
@@ -43,6 +44,10 @@ def task(
     If a notebook waits for the cell, the value does not contain parts of figures, see `show_figures`.
     """
     variables = names.open() if isinstance(names, PickledValue) else names
+    if (own_task := running.get()) is not None:
+        own_task.input = input_text(
+            (), {name: value for name, value in variables.items() if _is_data(name, value)}
+        )
     space = getattr(variables.get(GLOBALS_NAME), "__globals__", {})
     # Classes of the notebook stay in this process, and their methods use `space`. Later tasks must not see what the
     # cell assigns. Functions in the result need the assigned values until the result is pickled.
@@ -75,6 +80,10 @@ def task(
         firsts = (next(at for at, other in enumerate(results) if other is one) for one in results)
         call.channel.log(SAME, " ".join(map(str, firsts)), call.number)
     return results
+
+
+def _is_data(name: str, value: object) -> bool:
+    return not (name.startswith("__") or callable(value) or type(value) is ModuleType)
 
 
 class MappedCell:

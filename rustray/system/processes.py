@@ -9,8 +9,10 @@ import contextlib
 import functools
 import os
 import resource
+import signal
 import socket
 import sys
+import threading
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -216,6 +218,33 @@ def descendants(pid: int) -> list[int]:
                 with open(f"/proc/{parent}/task/{thread}/children", "rb") as file:
                     pids += map(int, file.read().split())
     return pids[1:]
+
+
+class CpuUse(NamedTuple):
+    seconds: float
+    is_runnable: bool  # whether a main thread has a core, or waits for one
+
+
+def cpu_use(pid: int) -> CpuUse:
+    """Return the CPU time of a process and its descendants."""
+    import psutil
+
+    seconds, is_runnable = 0.0, False
+    for member in (pid, *descendants(pid)):
+        with contextlib.suppress(psutil.Error, OSError):  # it has ended
+            process = psutil.Process(member)
+            seconds += sum(process.cpu_times()[:4])
+            # macOS reports each living process as running.
+            is_runnable |= sys.platform == "linux" and process.status() == psutil.STATUS_RUNNING
+    return CpuUse(seconds, is_runnable)
+
+
+def signal_receiver(thread: threading.Thread, number: int) -> int:
+    """Return the id for `os.kill` with which a signal interrupts only this thread. The main thread calls this."""
+    if sys.platform == "linux":
+        return thread.native_id or os.getpid()
+    signal.pthread_sigmask(signal.SIG_BLOCK, [number])  # new threads inherit this
+    return os.getpid()
 
 
 def own_memory() -> int:

@@ -35,6 +35,14 @@ def time_left(seconds: float | None) -> str:
     return "" if seconds is None or seconds < 0.1 else f"about {short_duration(seconds)} left"
 
 
+def pace_left(left: int, per_second: float, quiet_s: float) -> float | None:
+    """Estimate the seconds for `left` tasks from the pace so far. No task has ended for `quiet_s` seconds.
+
+    Return None once that pause is longer than the estimate: the remaining tasks are slower than the finished ones.
+    """
+    return left / per_second if per_second > 0 and quiet_s < max(1.0, left / per_second) else None
+
+
 def rate_text(per_second: float) -> str:
     """Return a rate such as "1,234/s" or "12/min"."""
     if per_second >= 1:
@@ -93,7 +101,7 @@ _GROUP_TEXTS = {
 
 
 def state_of(facts: Description) -> str:
-    """Return the state in a few words. `rustray.api.explain.Explanation` lists all states."""
+    """Return the state in a few words. `rustray.api.explanation.Explanation` lists all states."""
     state = facts["state"]
     if state == "group":
         return facts["group_state"].lower()
@@ -134,7 +142,7 @@ def _task_text(state: str, facts: Description) -> str:
         case "done":
             return "is done"
         case "ended":
-            return "is done, and its results have no references left"
+            return "has ended"
         case "failed":
             return f"failed with {facts['error_type']}: {facts['error'].partition(chr(10))[0].rstrip('.')}"
         case "cancelled":

@@ -90,7 +90,7 @@ def list_tasks(
         for start, node, pid, function, task in answer["running"]
         if task not in own
     ]
-    rows += ended_rows([*answer["events"], *running], detail)
+    rows += ended_rows([*(event[:7] for event in answer["events"]), *running], detail)
     return _table(rows, TASKS, filters, limit, detail, "No tasks yet.")
 
 

@@ -2,7 +2,8 @@
 
 A task in compiled code may keep the lock of the interpreter, so that no Python code of its worker runs. Therefore the
 worker writes its next deadline into the mapped file, and `faulthandler` appends all stacks when `STACK_SIGNAL` arrives.
-Neither needs that lock, or the permission to trace a process. The signal also ends a `sleep` or `poll` of C code.
+Neither needs that lock, or the permission to trace a process. The signal ends a `sleep` or `poll` of C code in the
+thread that receives it.
 
     offset  content                                        written by
          0  seconds for which the worker was suspended     its node, before it resumes the worker
@@ -26,6 +27,7 @@ from typing import NamedTuple
 
 from rustray.errors.task_error import Frame, user_stack
 from rustray.model.ids import ClientNumber
+from rustray.model.inspection import StackLine, ThreadStack, user_lines
 from rustray.wire.messages.specs import Position
 
 GRACE_S = 3.0
@@ -104,21 +106,45 @@ def add_suspension(path: str, seconds: float) -> None:
 def request_stack(path: str, pid: int, thread: int) -> list[Frame]:
     """Return the frames of the user's code in a thread of the worker, or [] if it does not answer. Blocks."""
     with contextlib.suppress(OSError):  # the worker has ended
-        first = size = os.path.getsize(path)
-        os.kill(pid, STACK_SIGNAL)
-        deadline = time.monotonic() + STACK_S
-        while time.monotonic() < deadline:
-            time.sleep(0.05)
-            before, size = size, os.path.getsize(path)
-            if first < before == size:
-                return last_stack(path, thread)
+        return last_stack(path, thread) if _signal(path, pid) else []
     return []
+
+
+def request_stacks(path: str, receiver: int) -> list[ThreadStack]:
+    """Return the threads that run code of the user, the main thread first. Blocks."""
+    with contextlib.suppress(OSError):  # the worker has ended
+        os.truncate(path, _HEADER_BYTES)
+        parts = _read(path).split("hread 0x")[:0:-1] if _signal(path, receiver) else []
+        stacks = (user_lines(StackLine(*frame) for frame in _frames(part)) for part in parts)
+        return [
+            ThreadStack(f"thread {at}" if at else "MainThread", one) for at, one in enumerate(stacks) if one
+        ]
+    return []
+
+
+def _signal(path: str, pid: int) -> bool:
+    """Send `STACK_SIGNAL`, and return whether the stacks were written in time."""
+    first = size = os.path.getsize(path)
+    os.kill(pid, STACK_SIGNAL)
+    deadline = time.monotonic() + STACK_S
+    while time.monotonic() < deadline:
+        time.sleep(0.05)
+        before, size = size, os.path.getsize(path)
+        if first < before == size:
+            return True
+    return False
 
 
 def last_stack(path: str, thread: int) -> list[Frame]:
     """Return the frames that the last `STACK_SIGNAL` has recorded."""
+    _before, found, rest = _read(path).rpartition(f"hread 0x{thread:016x}")
+    return user_stack([Frame(*frame) for frame in _frames(rest.partition("hread 0x")[0])]) if found else []
+
+
+def _read(path: str) -> str:
     with open(path, "rb") as file:
-        text = file.read()[_HEADER_BYTES:].decode("unicode_escape", "replace")
-    _before, found, rest = text.rpartition(f"hread 0x{thread:016x}")
-    frames = _FRAME.findall(re.split(r"hread 0x", rest)[0]) if found else []
-    return user_stack([Frame(file, int(line), function) for file, line, function in reversed(frames)])
+        return file.read()[_HEADER_BYTES:].decode("unicode_escape", "replace")
+
+
+def _frames(text: str) -> list[tuple[str, int, str]]:
+    return [(file, int(line), function) for file, line, function in reversed(_FRAME.findall(text))]

@@ -57,6 +57,10 @@ class ConcurrentCalls(ABC):
     def stop(self) -> None:  # noqa: B027
         """Make `serve` return, so that the main thread can end the process. Can be called from any thread."""
 
+    def coroutines(self) -> list[object]:
+        """Return the coroutines of the running calls. Can be called from any thread."""
+        return []
+
     @abstractmethod
     def take(self, channel: Submitter, calls: list[Call]) -> None:
         """Receive calls."""
@@ -260,6 +264,9 @@ class ActorHost:
     def concurrent(self) -> list[Running]:
         """Return the running calls that are not in the main thread."""
         return [] if self._calls is None else list(self._calls.running.values())
+
+    def coroutines(self) -> list[object]:
+        return [] if self._calls is None else self._calls.coroutines()
 
     def on_finished(self, count: int = 1) -> None:
         with self._lock:

@@ -62,6 +62,9 @@ class Coroutines(ConcurrentCalls):
             group.cancel(channel, number)
         return True
 
+    def coroutines(self) -> list[object]:
+        return [task.get_coro() for group in self._groups.values() for task in list(group.tasks.values())]
+
     def drop_waiting(self) -> int:
         return sum(group.drop_waiting() for group in self._groups.values())
 
@@ -74,7 +77,7 @@ class _Group:
         self._host = calls.host
         self._slots = asyncio.Semaphore(limit)
         self._waiting: dict[Key, Call] = {}
-        self._tasks: dict[Key, asyncio.Task[None]] = {}
+        self.tasks: dict[Key, asyncio.Task[None]] = {}
         self._kept: set[asyncio.Task[None]] = set()
         """References to all tasks, because the event loop keeps none."""
         self.loop = asyncio.new_event_loop()
@@ -111,8 +114,8 @@ class _Group:
         if waiting is not None:
             self._host.answer_cancelled(channel, waiting)
             self._host.on_finished()
-        elif key in self._tasks:
-            self._tasks[key].cancel()
+        elif key in self.tasks:
+            self.tasks[key].cancel()
 
     def drop_waiting(self) -> int:
         count = 0
@@ -132,11 +135,11 @@ class _Group:
                 return
             current = asyncio.current_task()
             assert current is not None
-            self._tasks[key] = current
+            self.tasks[key] = current
             try:
                 await self._answer(channel, call)
             finally:
-                del self._tasks[key]
+                del self.tasks[key]
                 self._calls.running.pop(key, None)
 
     async def _answer(self, channel: Submitter, call: Call) -> None:
@@ -149,7 +152,7 @@ class _Group:
             return
         if host.phase is Phase.STOPPING and isinstance(answer.outcome, Failure):
             return  # the end of the process has cancelled the call, so it is lost with the actor
-        if len(self._tasks) > 1:
+        if len(self.tasks) > 1:
             channel.answer(answer, 0.0)
             self.loop.call_soon(channel.flush)
         else:
@@ -172,7 +175,7 @@ async def run_coroutine(
         outcome, cancelled = cancellation(task.name), True
     except BaseException as error:
         outcome = executor.failure(error, channel, call, task)
-    return executor.end(task, outcome, lent, start, cancelled)
+    return executor.end(task, call, outcome, lent, start, cancelled)
 
 
 async def _attempt(

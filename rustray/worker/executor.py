@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from rustray import serialization
 from rustray.actor import ActorExit
 from rustray.client.functions import LastCall
+from rustray.client.inputs import input_of_call
 from rustray.client.records import INLINE_LIMIT, NUMBERS, Entry, Running
 from rustray.client.session import Session
 from rustray.client.tasks import results_of
@@ -53,7 +54,7 @@ from rustray.wire.messages.tasks import (
 )
 from rustray.worker.channel import Submitter, running
 from rustray.worker.interruption import Interruption, WorkerStopped
-from rustray.worker.metrics import RunMetrics
+from rustray.worker.metrics import LONG_S, RunMetrics
 from rustray.worker.output import TaskOutput
 from rustray.worker.results import Results
 from rustray.worker.time_limits import Clock, Clocks
@@ -158,7 +159,7 @@ class Executor:
                         self.output.restore()
                 interruption.current = interruption.cancelled = None
             running.reset(token)
-        return self.end(task, outcome, lent, start, cancelled)
+        return self.end(task, call, outcome, lent, start, cancelled)
 
     def begin(self, task: Running) -> float:
         """Record that a task begins. Return the time for `end`."""
@@ -168,7 +169,7 @@ class Executor:
         return time.perf_counter()
 
     def end(
-        self, task: Running, outcome: Outcome, lent: list[Entry], start: float, cancelled: bool
+        self, task: Running, call: Call, outcome: Outcome, lent: list[Entry], start: float, cancelled: bool
     ) -> tuple[TaskAnswer, float]:
         """Send the last output of a task, and return the result of `run`. `lent` is described at `arguments`."""
         if self.forked:
@@ -180,7 +181,8 @@ class Executor:
             failed = type(outcome) is not bytes and any(
                 isinstance(one, Failure) for one in results_of(outcome)
             )
-            self.metrics.end(task.name, spent, failed, cancelled, task.channel.client, task.number)
+            text = "" if spent <= LONG_S else input_of_call(call) if task.input is None else task.input
+            self.metrics.end(task.name, spent, failed, cancelled, task.channel.client, task.number, text)
         if self.files is not None:
             self.files.after_task(lambda kind, text: task.channel.log(kind, text, task.number))
         if self.output is not None:

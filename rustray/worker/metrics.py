@@ -83,9 +83,9 @@ class RunMetrics:
         self.idle_title = "IDLE"
         self._send = send
         self._functions: dict[str, _FunctionRuns] = {}
-        self._events: deque[tuple[float, float, str, str, int, int]] = deque()
+        self._events: deque[tuple[float, float, str, str, int, int, str]] = deque()
         self._room = EVENTS
-        self._ended = self._ended_reported = 0
+        self._ended = self._ended_reported = self._last = 0
         self._cpu = 0.0
         self._peak = 0
         self._seen: dict[tuple[int, int], tuple[float, float, str]] = {}
@@ -103,7 +103,10 @@ class RunMetrics:
         self.name = name
         self._set_title(name)
 
-    def end(self, name: str, spent: float, error: bool, cancelled: bool, client: int, number: int) -> None:
+    def end(
+        self, name: str, spent: float, error: bool, cancelled: bool, client: int, number: int, input: str = ""
+    ) -> None:
+        self._last = number
         function = self._functions.get(name)
         if function is None:
             function = self._functions[name] = _FunctionRuns()
@@ -122,7 +125,17 @@ class RunMetrics:
         if self._room > 0 or spent > LONG_S or ((error or cancelled) and self._room > -EVENTS):
             self._room -= 1
             outcome = CANCELLED if cancelled else FAILED if error else OK
-            self._events.append((time.time() - spent, spent, name, outcome, client, number))
+            self._events.append(
+                (
+                    time.time() - spent,
+                    spent,
+                    name,
+                    outcome,
+                    client,
+                    number,
+                    input,
+                )
+            )
 
     def tick(self, now: float, running_tasks: Callable[[], Sequence[Running]]) -> None:
         if now >= self._due:
@@ -163,8 +176,8 @@ class RunMetrics:
         self._ended_reported += ended
         events = []
         for _ in range(len(self._events)):
-            start, spent, name, outcome, client, number = self._events.popleft()
-            events.append(Event(start, spent, "", 0, name, outcome, _task_id(client, number)))
+            start, spent, name, outcome, client, number, text = self._events.popleft()
+            events.append(Event(start, spent, "", 0, name, outcome, _task_id(client, number), text))
         self._room = EVENTS
         rows = []
         for name, function in list(self._functions.items()):
@@ -176,7 +189,7 @@ class RunMetrics:
         # The end of a running task and its event are in the same message, so that it is never shown twice.
         self._reported = [task for task in self._long if task.task not in finished]
         if rows or self._reported != previous:
-            self._send(TasksRan(rows, events, max(0, ended - len(events)), self._reported))
+            self._send(TasksRan(rows, events, max(0, ended - len(events)), self._reported, self._last))
 
     def _charge_cpu(self) -> None:
         with self._cpu_lock:
@@ -216,4 +229,4 @@ class ImportSampler:
 
 
 def _task_id(client: int, number: int) -> str:
-    return ids.task_of(ids.make_object_id(client, number, 0)).hex() if client else ""
+    return ids.task_id(client, number) if client else ""

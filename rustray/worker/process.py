@@ -7,6 +7,7 @@ thread polls them, to receive cancellations and to send results and output.
 from __future__ import annotations
 
 import atexit
+import contextlib
 import faulthandler
 import functools
 import gc
@@ -34,8 +35,8 @@ from rustray.model.ids import LeaseNumber, is_internal_code
 from rustray.runtime_env import set_warning_filters
 from rustray.serialization.hooks import opened_files
 from rustray.system.memory import return_free_memory
-from rustray.system.processes import peak_memory
-from rustray.wire.clock_file import ClockFile, clock_path
+from rustray.system.processes import peak_memory, signal_receiver
+from rustray.wire.clock_file import STACK_SIGNAL, ClockFile, clock_path
 from rustray.wire.frames import Connection
 from rustray.wire.messages import FieldError, Invalid, client_node
 from rustray.wire.messages.node_zygote import NO_THREAD
@@ -58,6 +59,7 @@ from rustray.worker.actor import ActorHost
 from rustray.worker.channel import FLUSH_S, Channel, Inbox, OwnerChannel, SlotLending, running
 from rustray.worker.executor import Executor, Exit, Find, cancellation
 from rustray.worker.function_cache import FUNCTIONS_KEPT, LoadedFunctions
+from rustray.worker.inspection import read_stacks
 from rustray.worker.interruption import Interruption
 from rustray.worker.metrics import ImportSampler, RunMetrics
 from rustray.worker.output import TaskOutput
@@ -107,6 +109,7 @@ class Worker:
         hooks.handlers.on(client_node.ClassesUnused, lambda message: self._functions.forget(message.keys))
         hooks.handlers.on(client_node.EndLease, self._on_end_lease)
         hooks.handlers.on(client_node.RetireWorker, lambda _message: self._on_retire())
+        hooks.handlers.on(client_node.ShowStacks, self._on_show_stacks)
         hooks.handlers.on(client_node.ExitWhenIdle, lambda _message: self._on_exit_when_idle())
         self._node = NodeBackend(sock)
         output = Output(self._output.forward)
@@ -135,7 +138,17 @@ class Worker:
 
     def _open_clock_file(self) -> ClockFile:
         path = clock_path(self._session.info["folder"], self._session.client)
-        return ClockFile(os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600), path)
+        return ClockFile(os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_APPEND, 0o600), path)
+
+    def _prepare_inspection(self) -> None:
+        with contextlib.suppress(OSError):  # tasks must also run if the disk is full
+            self._clocks.file  # noqa: B018  # it installs the handler of the signal
+        self._session.send(
+            client_node.Inspectable(signal_receiver(self._session.reactor.thread, STACK_SIGNAL))
+        )
+
+    def _on_show_stacks(self, _message: client_node.ShowStacks) -> None:
+        self._session.send(read_stacks(() if self._actor is None else self._actor.coroutines()))
 
     def _waits_for_tasks(self) -> bool:
         """Return whether to warn about long waits. The cell server has its own warnings."""
@@ -169,6 +182,7 @@ class Worker:
             os._exit(NO_THREAD)
         self._session.send(client_node.WorkerStarted())
         self._session.start(timeout=60.0)
+        self._prepare_inspection()
         os.register_at_fork(after_in_child=self._abandon)
         self._output.install()
         self._session.surroundings = Surroundings()

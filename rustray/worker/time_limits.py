@@ -30,7 +30,7 @@ T = TypeVar("T")
 
 
 class Clocks:
-    """The clocks of one process. `open_file` is called once, for the first clock.
+    """The clocks of one process. `open_file` is called once, when the file is first used.
 
     `on_stuck` is called once for a task that ignores its interrupt, if Python code can still run.
     """
@@ -193,10 +193,14 @@ class Clock:
 
 
 def frame_of(thread: int) -> FrameType:
+    return current_frames()[thread]
+
+
+def current_frames() -> dict[int, FrameType]:
     collects = gc.isenabled()
     gc.disable()  # before Python 3.11.9, a collection inside the next call can deadlock
     try:
-        return sys._current_frames()[thread]
+        return sys._current_frames()
     finally:
         if collects:
             gc.enable()

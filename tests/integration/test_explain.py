@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import rustray
-from rustray.api.explain import Explanation
+from rustray.api.explanation import Explanation
 from rustray.errors import OptionError, SessionError
 from tests.support import eventually, run_program
 

@@ -5,9 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 from rustray.head.commands import NODE_LEFT
+from rustray.metrics.errors import ErrorGroup
+from rustray.text.colours import GREY
 
 GIB = 2**30
 NOW = 1_000.5
+GPU = {"index": 0, "utilisation": 80.0, "memory": 6 * GIB, "memory_total": 8 * GIB}
 OBJECT = {"owner": 7, "references": 1, "origin": "load()", "name": "", "holders": ["program 12"]}
 """Fields of an object in the answer to "objects"."""
 
@@ -58,8 +61,15 @@ def function(name: str, **changes: Any) -> dict[str, Any]:
         "ahead": 0,
         "last": NOW,
         "mean_s": None,
+        "peak_memory": 0,
     }
     return {"name": name, **made, **changes}
+
+
+def load(pid: int, mib: int, **changes: Any) -> dict[str, Any]:
+    """Return a row of the answer to "workers"."""
+    made = {"node": "node-1", "actor": "", "function": "", "running": [], "suspended": False, "cpu": 98.0}
+    return {"pid": pid, "memory": mib << 20, **made, **changes}
 
 
 EVENTS = {
@@ -75,7 +85,10 @@ EVENTS = {
 
 ANSWERS: dict[str, Any] = {
     "metrics": [sample(time=NOW - 1.0), sample()],
-    "node_metrics": {"node-1": [node_sample()], "node-2": [node_sample(memory=7.9 * GIB, busy=0, cpu=1.0)]},
+    "node_metrics": {
+        "node-1": [node_sample(gpus=[GPU])],
+        "node-2": [node_sample(memory=7.9 * GIB, busy=0, cpu=1.0)],
+    },
     "task_events": EVENTS,
     "tasks": [
         {"function": "slow", "state": "running", "node": "node-1", "count": 2},
@@ -83,8 +96,25 @@ ANSWERS: dict[str, Any] = {
     ],
     "function_metrics": [
         function("slow", finished=6, failed=1, cancelled=2, running=2, waiting=3, mean_s=4.0),
-        function("quick", finished=50, mean_s=0.01),
+        function("quick", finished=50, mean_s=0.01, peak_memory=GIB),
     ],
+    "errors": [
+        ErrorGroup(
+            "load",
+            "KeyError",
+            "a.py:3 in read()",
+            3,
+            [{"state": "failed", "error_type": "KeyError", "error": "'x'"}],
+            5.0,
+        )
+    ],
+    "workers": [load(11, 40, running=[("ab" * 14, "slow", 9.0)], function="slow"), load(12, 900, cpu=None)],
+    "profile": {
+        "time": NOW - 3,
+        "seconds": 4.0,
+        "boxes": [(0, 0.0, 4.0, "fit", GREY), (1, 0.0, 3.0, "step (a.py)", GREY)],
+        "lines": [(3.0, "a.py:7", "x = y @ z")],
+    },
     "levels": [
         {"level": at, "waiting": 4 - at, "running": at, "suspended": at // 3, "quantum_s": quantum}
         for at, quantum in enumerate((0.02, 0.2, 2.0, None))

@@ -9,7 +9,6 @@ _NAMES: dict[object, str] = {
     **{kind: name for name, kind in QUERIES.items()},
     queries.ListSeries: "custom_metrics",
     queries.ListActors: "actors",
-    queries.ListJobs: "jobs",
     queries.ListObjects: "objects",
     queries.ListGroups: "group_table",
     queries.ListActorNames: "actor_names",

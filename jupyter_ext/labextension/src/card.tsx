@@ -22,16 +22,19 @@ interface ICardProps {
   operation: string;
   /** Whether the user can see the card. */
   isVisible: boolean;
+  /** The path of the current notebook below the server's root, or "". */
+  notebook: string;
   server: RustRayServer;
   actions: IActions;
 }
 
-export function Card({ cluster, operation, isVisible, server, actions }: ICardProps): JSX.Element {
+export function Card({ cluster, operation, isVisible, notebook, server, actions }: ICardProps): JSX.Element {
   const { name, state } = cluster;
   const hasStarted = state === 'running' || state === 'broken';
   const latest = useSummary(server, name, isVisible && hasStarted);
   // Without nodes there are no new metrics, and the latest metrics are outdated.
   const summary = cluster.nodes > 0 ? latest : null;
+  const isConnected = notebook !== '' && !!latest?.jobs.namespace.some(path => `/${path}`.endsWith(`/${notebook}`));
   const label = `rr-cluster-${name}`;
   const node = React.useRef<HTMLElement>(null);
   React.useEffect(() => {
@@ -68,12 +71,13 @@ export function Card({ cluster, operation, isVisible, server, actions }: ICardPr
           <Numbers summary={summary} />
           <div className="rr-Card-row">
             <button
-              className="rr-Button rr-mod-main"
+              className={isConnected ? 'rr-Button' : 'rr-Button rr-mod-main'}
               aria-label={`Connect notebook to ${name}`}
-              title={`Connect the current notebook to ${name}`}
+              aria-pressed={isConnected}
+              title={isConnected ? `${notebook} is connected to ${name}` : `Connect the current notebook to ${name}`}
               {...onClickUnless(operation !== '', () => actions.connect(name))}
             >
-              Connect notebook
+              {isConnected ? '✓ Connected' : 'Connect notebook'}
             </button>
             <button
               className="rr-Button rr-mod-stop"
@@ -84,7 +88,7 @@ export function Card({ cluster, operation, isVisible, server, actions }: ICardPr
             </button>
           </div>
           <div className="rr-Card-panels" role="group" aria-label={`Dashboard of ${name}`}>
-            {PANELS.map(([panel, title]) => (
+            {PANELS.filter(([panel]) => panel !== 'gpus' || latest?.cluster.gpus[0]).map(([panel, title]) => (
               <button
                 key={panel}
                 className="rr-Link"

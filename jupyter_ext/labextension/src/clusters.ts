@@ -132,19 +132,23 @@ export class Clusters implements IDisposable {
     this._changed.emit();
   }
 
-  // Reports clusters that have disappeared. Clusters that the user has stopped here are not reported. A notebook's own
-  // cluster is not reported either, because it stops with its notebook.
+  // Reports clusters that have disappeared, until they run again. Clusters that the user has stopped here are not reported.
+  // A notebook's own cluster is not reported either, because it stops with its notebook.
   private reportLost(before: ICluster[]): void {
     const running = new Set(this.rows?.map(row => row.name));
     const lost = before.filter(({ name, heads }) => heads > 0 && !running.has(name) && !this._stopped.has(name));
-    if (lost.length > 0) {
-      this.report(lost.map(({ name }) => `Cluster '${name}' has stopped.`).join(' '));
+    const text = (names: string[]) => names.map(name => `Cluster '${name}' has stopped.`).join(' ');
+    const isShown = this._lost.length > 0 && this.problem === text(this._lost);
+    this._lost = [...(isShown ? this._lost.filter(name => !running.has(name)) : []), ...lost.map(({ name }) => name)];
+    if (isShown || lost.length > 0) {
+      this.report(text(this._lost));
     }
   }
 
   private _poll: Poll;
   private _operations = new Map<string, string>();
   private _stopped = new Set<string>();
+  private _lost: string[] = [];
   private _changed = new Signal<this, void>(this);
   private _hasConnectionProblem = false;
 }

@@ -18,7 +18,9 @@ export interface ISummary {
     tasks: number[];
   };
   /** One row. */
-  cluster: { cpus: number[] };
+  cluster: { cpus: number[]; gpus: number[] };
+  /** The running programs. The namespace of a notebook is its path. */
+  jobs: { namespace: string[] };
 }
 
 const PANEL = 'summary';

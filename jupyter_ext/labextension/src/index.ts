@@ -25,7 +25,8 @@ const plugin: JupyterFrontEndPlugin<void> = {
   ) => {
     const { commands } = app;
     const server = new RustRayServer(app.serviceManager.serverSettings);
-    const sidebar = new Sidebar(server, {
+    const notebook = () => notebooks.currentWidget?.context.localPath ?? '';
+    const sidebar = new Sidebar(server, notebook, {
       start: () => void commands.execute(CommandIDs.start),
       stop: name => void commands.execute(CommandIDs.stop, { name }),
       scale: (name, nodes) => void commands.execute(CommandIDs.scale, { name, nodes }),
@@ -33,6 +34,7 @@ const plugin: JupyterFrontEndPlugin<void> = {
       connect: name => void commands.execute(CommandIDs.connect, { name }),
       open: (panel, name) => void commands.execute(CommandIDs.dashboard, { panel, name })
     });
+    notebooks.currentChanged.connect(() => sidebar.update());
     app.shell.add(sidebar, 'left', { rank: 600 });
     restorer?.add(sidebar, sidebar.id);
 

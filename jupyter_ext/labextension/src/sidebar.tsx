@@ -11,6 +11,7 @@ import { RustRayServer } from './server';
 export class Sidebar extends ReactWidget {
   constructor(
     private server: RustRayServer,
+    private notebook: () => string,
     private actions: IActions & { start(): void }
   ) {
     super();
@@ -90,6 +91,7 @@ export class Sidebar extends ReactWidget {
             cluster={cluster}
             operation={this.clusters.operation(cluster.name)}
             isVisible={this.canBeSeen}
+            notebook={this.notebook()}
             server={this.server}
             actions={this.actions}
           />

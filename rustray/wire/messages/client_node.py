@@ -11,6 +11,7 @@ from rustray.metrics.series import Series
 from rustray.metrics.task_events import Event, RunningTask
 from rustray.model.descriptions import Description
 from rustray.model.ids import NO_CLIENT, NO_JOB, ClientNumber, JobNumber, LeaseNumber, NodeNumber
+from rustray.model.inspection import TaskView, ThreadStack
 from rustray.model.structs import Count, Id, Int, Text
 from rustray.wire.messages.directions import (
     Acknowledged,
@@ -259,6 +260,23 @@ class WorkerStarted(ClientToNode):
     """The worker reads its socket from now on."""
 
 
+class Inspectable(ClientToNode):
+    """The worker is ready for `ShowStacks`. `receiver` is the id for the signal of `node.inspection`."""
+
+    receiver: Count
+
+
+class ShowStacks(NodeToClient):
+    """The worker must answer with `Stacks`."""
+
+
+class Stacks(ClientToNode):
+    """The running tasks of a worker, and its other threads that run code of the user."""
+
+    tasks: list[TaskView]
+    threads: list[ThreadStack]
+
+
 class SetupFailed(ClientToNode, tag="setup_failed"):
     """The worker could not create its runtime environment, or has another build. All builds can read this message."""
 
@@ -336,6 +354,8 @@ class TasksRan(ClientToNode):
     events: list[Event]
     skipped: Count
     running: list[RunningTask]
+    last: Count = 0
+    """The number of the task that ended last."""
 
 
 class TasksOwned(ClientToNode):

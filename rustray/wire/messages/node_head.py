@@ -6,7 +6,7 @@ from rustray.metrics.functions import Owned, Ran
 from rustray.metrics.task_events import Event, RunningTask
 from rustray.model.durable import DurableRecord, Write
 from rustray.model.ids import ClientNumber, JobNumber, LeaseNumber, NodeNumber
-from rustray.model.rows import GpuRow, Sample, StoreRow
+from rustray.model.rows import GpuRow, Sample, StoreRow, WorkerLoad
 from rustray.model.structs import Amount, Count, Id, Int, Number, Struct, Text
 from rustray.wire.messages import union_of
 from rustray.wire.messages.client_node import NeedLeases
@@ -490,6 +490,19 @@ class Gathered(Reported):
 
     token: Count
     row: StoreRow
+
+
+class GatherLoads(HeadToNode):
+    """Describe the workers. The answer is `LoadsGathered`."""
+
+    token: Count
+
+
+class LoadsGathered(Reported):
+    """The answer to `GatherLoads`."""
+
+    token: Count
+    rows: list[WorkerLoad]
 
 
 if TYPE_CHECKING:

@@ -24,6 +24,14 @@ class Accepted(NodeToNode):
     received: Count
 
 
+class Inspect(NodeToNode):
+    """Answer the query `InspectWorker` of a client."""
+
+    worker: ClientNumber
+    client: ClientNumber
+    request: Count
+
+
 class AskNeeded(NodeToNode):
     """Which of these objects do you need? Their owner node is lost. The answer is `Needed`."""
 

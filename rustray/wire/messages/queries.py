@@ -16,12 +16,14 @@ from typing import (
     get_args,
 )
 
+from rustray.metrics.errors import ErrorGroup
 from rustray.metrics.runs import Run
 from rustray.metrics.series import Series
 from rustray.metrics.task_events import EventPage
 from rustray.model.descriptions import DemandFacts, Description
 from rustray.model.durable import VersionInfo
 from rustray.model.ids import ClientNumber, JobNumber, NodeNumber
+from rustray.model.inspection import Inspection
 from rustray.model.rows import (
     ActorRow,
     ClusterSample,
@@ -35,9 +37,11 @@ from rustray.model.rows import (
     LinkRow,
     NodeRow,
     NodeSample,
+    ProfileRow,
     StoreRow,
     TaskCountRow,
     WaitingRow,
+    WorkerLoad,
     WorkerRow,
 )
 from rustray.model.structs import Count, Id, Int, Number, Text
@@ -122,6 +126,13 @@ class StoreStats(NodeQuery[dict[str, int]]):
 
 class ListWorkers(NodeQuery[list[WorkerRow]]):
     """The workers of the node."""
+
+
+class InspectWorker(NodeQuery[Inspection | None]):
+    """What a worker of any node is doing. None if it has not started, has ended, or cannot be reached."""
+
+    call = "explain()"
+    worker: ClientNumber
 
 
 class IsMissing(NodeQuery[bool]):
@@ -536,6 +547,32 @@ class ListObjects(HeadQuery[list[StoreRow]]):
 
     largest: Count = 20
     complete: bool = True
+
+
+class ListWorkerLoads(HeadQuery[list[WorkerLoad]]):
+    """The workers of the nodes that answer within a second, without RustRay's own actors."""
+
+    call = "The list of running tasks"
+
+
+class ReportErrors(HeadQuery[None]):
+    """These tasks of the client have failed since its last report."""
+
+    groups: list[ErrorGroup]
+
+
+class ListErrors(HeadQuery[list[ErrorGroup]]):
+    """The recent errors of tasks, the newest group first. Each group has only its latest example."""
+
+
+class ReportProfile(HeadQuery[None]):
+    """A profile has ended. The leader keeps the last one for the dashboard."""
+
+    profile: ProfileRow
+
+
+class LastProfile(HeadQuery[ProfileRow | None]):
+    """The last profile of any program, or None."""
 
 
 class ListCodeNames(HeadQuery[list[str]]):

@@ -28,7 +28,7 @@ def kept() -> Iterator[list[Any]]:
 
 def events_of(ref: rustray.ObjectRef[Any], kind: str, cursor: int = 0) -> list[Any]:
     """Return the events of one task. Reports about earlier tasks may arrive at any time."""
-    return [event for event in query(queries.ListTaskEvents(cursor))[kind] if event[-1] == ref.task_id()]
+    return [event for event in query(queries.ListTaskEvents(cursor))[kind] if event.task == ref.task_id()]
 
 
 def test_metrics_of_functions(kept: list[Any]) -> None:
@@ -37,14 +37,14 @@ def test_metrics_of_functions(kept: list[Any]) -> None:
 
 def test_task_events_have_the_time_node_and_outcome(kept: list[Any]) -> None:
     (node,) = query(queries.ListNodes())
-    for start, seconds, name, pid, function, outcome, task in work.events():
+    for start, seconds, name, pid, function, outcome, task, _input in work.events():
         assert abs(time.time() - start) < 120 and 0 <= seconds < 60
         assert name == node["name"] and pid > 0 and function and len(task) == 28
         assert outcome == ("failed" if function in ("bad", "again") else "ok")
     cursor = query(queries.ListTaskEvents(0))["next"]
     ref = work.slow.remote()
     rustray.get(ref)
-    ((*_rest, function, outcome, _task),) = eventually(lambda: events_of(ref, "events", cursor))
+    ((*_rest, function, outcome, _task, _input),) = eventually(lambda: events_of(ref, "events", cursor))
     assert (function, outcome) == ("slow", "ok")
 
 
@@ -68,7 +68,7 @@ def test_running_tasks_are_reported_before_their_end(kept: list[Any], tmp_path: 
         return not answer["running"]
 
     eventually(has_ended)
-    assert task in [event[-1] for event in answer["events"]], "the task is neither running nor finished"
+    assert task in [event.task for event in answer["events"]], "the task is neither running nor finished"
 
 
 def test_cancelled_tasks_are_not_counted_as_failed(kept: list[Any], tmp_path: Path) -> None:

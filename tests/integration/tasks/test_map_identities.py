@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray.maps.failures import place_of
+from rustray.text.code import place_of
 from tests.support import Gate
 from tests.unit.cache.programs import run
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from rustray.api.explain import Explanation
+from rustray.api.explanation import Explanation
 from rustray.text import byte_size, duration, short_duration
 from tests.support.explained_facts import (
     CALL,
@@ -42,7 +42,7 @@ NO_NODE = (
         (
             {"task": "00", "state": "ended"},
             "ended",
-            "The object is done, and its results have no references left.",
+            "The object has ended.",
         ),
         (
             {"task": "00", "state": "unknown"},

@@ -200,3 +200,9 @@ def test_a_closed_bar_is_not_closed_again() -> None:
         assert message is not None
         opened.take(message, "task")
     assert not opened and opened.end("task") == []
+
+
+def test_an_estimate_disappears_when_no_task_has_ended_for_that_long() -> None:
+    count = Count(total=100, done=99, failed=0, running=1)
+    assert "about 0.5 s left" in bar("", count, 50.0, quiet_s=0.2).text()
+    assert "left" not in bar("", count, 52.0, quiet_s=2.2).text()

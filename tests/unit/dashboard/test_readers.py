@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from rustray.dashboard.feed import PANELS, QUERIES, Feed, new_readers
 from rustray.dashboard.readers import (
     BARS_PER_WORKER,
@@ -203,3 +205,20 @@ def test_expensive_queries_run_less_often() -> None:
     now -= 1000.0  # the clock was set back
     feed.fetch(query, ["store"])
     assert queries.count("objects") == 2
+
+
+def test_an_estimate_disappears_while_a_straggler_runs() -> None:
+    progress = Progress()
+    left = []
+    for second in range(60):
+        progress.add([function("f", finished=2 * min(second, 10), running=1, mean_s=0.5)], 100.0 + second)
+        left.append(progress.current(100.0 + second)[0].remaining_s)
+    assert left[10] == pytest.approx(0.5) and set(left[12:]) == {None}
+
+
+def test_a_panel_that_was_hidden_continues_its_count() -> None:
+    progress = Progress()
+    for now, finished in ((100.0, 0), (101.0, 1), (160.0, 60)):
+        progress.add([function("f", finished=finished, waiting=100 - finished, last=now)], now)
+    (row,) = progress.current(160.0)
+    assert (row.total, row.rate) == (100, 1.0)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import io
 import json
 from typing import Any
 
 import pytest
 
 from rustray import dashboard
+from rustray.cli.top import SHOWN, render
 from rustray.dashboard.cluster_tables import (
     BUSY,
     CONNECTIONS,
@@ -22,7 +24,7 @@ from rustray.dashboard.feed import PANELS, Feed, empty_table
 from rustray.dashboard.task_tables import FUNCTIONS_SHOWN, RUNNING_ALPHA
 from rustray.errors import OptionError
 from rustray.text.colours import FAILED, FUNCTIONS, GREEN
-from tests.support.dashboard_rows import ANSWERS, GIB, NOW, function, node_sample
+from tests.support.dashboard_rows import ANSWERS, GIB, NOW, function, node_sample, sample
 from tests.support.queries import name_of
 
 
@@ -178,8 +180,8 @@ def test_store_shows_how_many_nodes_have_a_copy_of_an_object() -> None:
 def test_cluster_shows_heads_and_how_much_of_the_log_they_have() -> None:
     table = TABLES["cluster"]
     assert table["head_rows"]["details"] == [
-        "leader · term 3",
-        "follower · term 3 · lag 1",
+        "leader",
+        "follower · 1 behind",
         "unreachable",
     ]
     parts = table["head_parts"]
@@ -267,3 +269,45 @@ def test_unknown_panels_raise_an_error_with_the_nearest_name() -> None:
         dashboard("task")  # type: ignore[operator]
     with pytest.raises(OptionError, match="as strings"):
         dashboard.show(["tasks"])  # type: ignore[arg-type]
+
+
+def test_errors_are_grouped_and_can_be_clicked() -> None:
+    rows = TABLES["errors"]["rows"]
+    assert rows["name"] == ["load: KeyError: 'x', at a.py:3 in read()"]
+    assert rows["details"] == ["3 × · 5.0 s ago"]
+    assert rows["target"] == [ANSWERS["errors"][0].key]
+
+
+def test_the_largest_worker_and_the_function_with_most_memory_come_first() -> None:
+    table = TABLES["workers"]
+    assert table["rows"]["name"] == ["idle", "slow for 9.0 s"]
+    assert table["rows"]["details"] == ["900 MiB · – % CPU · pid 12", "40 MiB · 98 % CPU · pid 11"]
+    assert table["rows"]["target"] == ["", "ab" * 14]
+    assert (table["peak_rows"]["name"], table["peak_rows"]["details"]) == (["quick"], ["1.0 GiB"])
+
+
+def test_profile_and_gpus_show_shares() -> None:
+    assert TABLES["profile"]["boxes"]["right"] == [1.0, 0.75]
+    assert TABLES["profile"]["rows"]["details"] == ["75% · 3 s"]
+    assert TABLES["gpus"]["parts"]["right"] == [0.8, 1.0, 0.75, 1.0]
+
+
+def test_a_steady_slow_rate_is_a_flat_line() -> None:
+    counts = [int(1.4 * step / 2) for step in range(61)]
+    samples = [
+        sample(time=NOW - 30 + step / 2, tasks_per_s=2.0 * (counts[step] - counts[step - 1]))
+        for step in range(1, 61)
+    ]
+    assert {one["tasks_per_s"] for one in samples} == {0.0, 2.0}
+    rates = tables("resources", metrics=samples)["resources"]["samples"]["tasks_per_s"]
+    assert rates[20:] == pytest.approx([1.4] * 40, abs=0.1)
+
+
+def test_top_shows_the_same_tables() -> None:
+    from rich.console import Console
+
+    console = Console(width=120, record=True, file=io.StringIO())
+    console.print(render(tables(*SHOWN)))
+    text = console.export_text()
+    for expected in ("CPU 62 %", "80 % busy", "6/14", "slow for 9.0 s", "KeyError: 'x'", "━" * 20):
+        assert expected in text

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from rustray.api.explain import Explanation
+from rustray.api.explanation import Explanation
 from rustray.errors import OptionError, SessionError, error_packing
 from rustray.head.commits import Responder
 from rustray.head.queries import OWNER_ANSWERS_S

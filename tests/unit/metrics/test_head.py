@@ -139,7 +139,7 @@ def test_queries_return_the_reports_of_nodes() -> None:
     (row,) = ask(bench, queries.ListFunctionMetrics())
     assert (row["name"], row["finished"], row["running"], row["waiting"]) == ("f", 1, 3, 2)
     answer = ask(bench, queries.ListTaskEvents(0))
-    assert answer["events"] == [(4.0, 0.5, "n1", 77, "f", "ok", "aa")] and answer["skipped"] == 3
+    assert answer["events"] == [(4.0, 0.5, "n1", 77, "f", "ok", "aa", "")] and answer["skipped"] == 3
     assert answer["running"] == [(6.0, "n1", 78, "g", "bb"), (7.0, "n2", 5, "h", "cc")]
     assert ask(bench, queries.ListTaskEvents(answer["next"]))["events"] == []
     assert {(row["state"], row["node"], row["count"]) for row in ask(bench, queries.CountTasks())} == {

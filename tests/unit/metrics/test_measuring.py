@@ -125,7 +125,7 @@ def test_node_reports_all_runs_and_the_longest_events() -> None:
     assert message is not None
     runs, own, kept, skipped = message.ran, message.owned, message.ended, message.skipped
     assert (own, skipped) == ([], 50) and [row.errors for row in runs] == [2]
-    assert len(kept) == BUDGET and kept[0] == (10.0, 0.01, "", 77, "f", "ok", "aa")
+    assert len(kept) == BUDGET and kept[0] == (10.0, 0.01, "", 77, "f", "ok", "aa", "")
     assert (metrics.ran, metrics.errors) == (300, 2)
     assert metrics.take() is None
 
@@ -336,7 +336,7 @@ def test_killed_worker_leaves_an_event_for_its_task(kind: str, outcome: str) -> 
     metrics.forget(1)
     message = metrics.take()
     assert message is not None and (message.ended, message.skipped, message.running) == (
-        [(5.0, 3.0, "", 77, "f", outcome, "aa")],
+        [(5.0, 3.0, "", 77, "f", outcome, "aa", "")],
         0,
         [],
     )

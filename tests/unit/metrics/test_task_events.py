@@ -90,6 +90,6 @@ def test_longest_events_are_selected_in_order() -> None:
 
 
 def test_failed_events_are_preferred() -> None:
-    failed = Event(3, 0.001, *event(3)[2:-2], FAILED, "ab")
+    failed = Event(3, 0.001, *event(3)[2:5], FAILED, "ab")
     chosen = notable([event(1, 0.1), event(2, 5.0), failed, event(4, 0.9)], budget=2)
     assert [start for start, *_more in chosen] == [2, 3]

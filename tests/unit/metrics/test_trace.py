@@ -78,7 +78,7 @@ def test_timeline_reads_all_pages_and_writes_the_trace(tmp_path: Path) -> None:
 
     *ended, (since, seconds, *fields) = task_events(query)
     assert ended == EVENTS and since == 5.0 and seconds > 5.0
-    assert fields == ["n1", 9, "h", "running", "dd"]
+    assert fields == ["n1", 9, "h", "running", "dd", ""]
     path = tmp_path / "trace.json"
     write(chrome_trace(EVENTS), path)
     written = json.loads(path.read_text())

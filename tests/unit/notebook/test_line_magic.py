@@ -54,7 +54,7 @@ def test_arguments_of_commands(line: str, arguments: dict[str, Any]) -> None:
     assert {name: parsed[name] for name in parsed.keys() - {"command", "run"}} == arguments
 
 
-@pytest.mark.parametrize("line", ["cancel", "cancel --all x", "explain", "shutdown now"])
+@pytest.mark.parametrize("line", ["cancel", "cancel --all x", "shutdown now"])
 def test_wrong_arguments_are_refused(line: str) -> None:
     with pytest.raises(OptionError, match=f"^%rustray {line.split()[0]}: "):
         parse_line(RUSTRAY, line)

@@ -1,0 +1,68 @@
+"""Describes the user's values in a few words, for the arguments and the variables in an error.
+
+No `__repr__` of the user or of a library runs, because it may be slow, huge or broken, or wait for a lock.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import re
+from collections.abc import Iterable
+from enum import Enum
+from itertools import islice
+from typing import Any
+
+MAX_TEXT, MAX_ITEMS = 80, 6
+_BRACKETS: dict[type, str] = {list: "[]", tuple: "()", set: "{}", frozenset: "{}", dict: "{}"}
+_SIMPLE = frozenset({"datetime", "decimal", "fractions", "pathlib", "uuid"})
+_SHAPED = frozenset("anndata astropy cupy jaxlib numpy pandas polars pyarrow scipy torch xarray".split())
+# Errors go into logs.
+_SECRET = re.compile(r"(passw(or)?d|secret|token|credentials?|(api|access|private|secret)_?key)$", re.I)
+
+
+def short(value: object, depth: int = 2) -> str:
+    """Return a line such as "[0, 1, 2, 3, 4, 5, … 1,000 items]" or "<DataFrame 500 × 3>"."""
+    try:
+        text = _text(value, depth)
+    except Exception:  # for example a field without a value
+        text = f"<{type(value).__name__}>"
+    return text if len(text) <= MAX_TEXT else f"{text[: MAX_TEXT // 2]}…{text[1 - MAX_TEXT // 2 :]}"
+
+
+def named(pairs: Iterable[tuple[str, object]], depth: int = 2) -> list[str]:
+    """Return "name=value" for each pair, or only the value if the name is "". Secrets are hidden."""
+    return [f"{name}{'=' * bool(name)}{_unless_secret(name, value, depth)}" for name, value in pairs]
+
+
+def _unless_secret(name: object, value: object, depth: int) -> str:
+    return "<hidden>" if type(name) is str and _SECRET.search(name[-30:]) else short(value, depth)
+
+
+def _text(value: Any, depth: int) -> str:
+    kind: Any = type(value)
+    package = kind.__module__.partition(".")[0]
+    if kind in (str, bytes):
+        return repr(value if len(value) < 2 * MAX_TEXT else value[:MAX_TEXT] + value[-MAX_TEXT:])
+    if kind is int and value.bit_length() > 1000:
+        return f"<int of {value.bit_length():,} bits>"
+    if value is None or kind in (int, bool, float, complex, range) or package in _SIMPLE:
+        return repr(value)
+    if issubclass(kind, Enum):
+        return f"{kind.__name__}.{value.name}"
+    if package in _SHAPED and hasattr(kind, "shape"):
+        is_scalar = package == "numpy" and not value.shape and value.dtype.kind in "biufcUM"
+        return str(value) if is_scalar else f"<{kind.__name__} {' × '.join(map(str, value.shape)) or '()'}>"
+    if kind in _BRACKETS:
+        first = list(islice(value, MAX_ITEMS if depth else 0))
+        parts = [short(one, depth - 1) for one in first]
+        if kind is dict:
+            pairs = zip(parts, first, strict=True)
+            parts = [f"{text}: {_unless_secret(key, value[key], depth - 1)}" for text, key in pairs]
+        parts += [f"… {len(value):,} items"] if len(first) < len(value) else []
+        return ", ".join(parts).join(_BRACKETS[kind])
+    if depth and (dataclasses.is_dataclass(kind) or hasattr(kind, "_fields")):
+        names = getattr(kind, "_fields", None) or [one.name for one in dataclasses.fields(kind) if one.repr]
+        return (
+            f"{kind.__name__}({', '.join(named(((one, getattr(value, one)) for one in names), depth - 1))})"
+        )
+    return f"<{kind.__name__}>"
