@@ -32,6 +32,7 @@ from rustray.api.core import (
     remote,
     wait,
 )
+from rustray.api.debug import debug
 from rustray.api.explain import explain
 from rustray.api.functions import RemoteFunction
 from rustray.api.named_values import (
@@ -45,6 +46,7 @@ from rustray.api.named_values import (
     versions,
     watch,
 )
+from rustray.api.profile import profile
 from rustray.api.progress import progress
 from rustray.api.report import report
 from rustray.api.status import status, timeline
@@ -84,6 +86,7 @@ __all__ = [
     "cancel",
     "cancel_all",
     "cluster_resources",
+    "debug",
     "delete",
     "exceptions",
     "explain",
@@ -100,6 +103,7 @@ __all__ = [
     "method",
     "names",
     "nodes",
+    "profile",
     "progress",
     "put",
     "ref",

@@ -13,6 +13,7 @@ from typing import Any, Literal
 
 from rustray import runtime_env as runtime_envs
 from rustray import serialization
+from rustray.api import debug
 from rustray.api.functions import driver_environment
 from rustray.client.node_backend import NodeBackend
 from rustray.client.session import Session, current, current_or_none, is_connected, set_auto_init, set_current
@@ -357,6 +358,7 @@ def _attach(session: Session, log_to_driver: bool) -> None:
     """Make `session` the session of this process, and show the output of its tasks."""
     set_current(session)
     session.on_end.append(session.code.watch_modules())
+    debug.install()
     session.questions.on(
         ReadLine, lambda query, answer: answer(cells.read_line(query.prompt, query.question))
     )

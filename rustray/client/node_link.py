@@ -14,12 +14,12 @@ from typing import Any, TypeVar, cast
 from rustray.client.reactor import Awaited, Reactor
 from rustray.client.records import Running
 from rustray.errors import OutcomeUnknownError, RustRayError, SessionError, error_packing
-from rustray.model.ids import NO_CLIENT
+from rustray.model.ids import NO_CLIENT, ClientNumber
 from rustray.model.waiters import Waiters
 from rustray.runtime_env import RuntimeEnv
 from rustray.wire.codec import from_plain
 from rustray.wire.messages import client_node
-from rustray.wire.messages.queries import DriverQuery, HeadQuery, Query, StoreStats
+from rustray.wire.messages.queries import DriverQuery, HeadQuery, Query, StillThere, StoreStats
 from rustray.wire.messages.specs import SessionInfo
 
 T = TypeVar("T")
@@ -305,6 +305,20 @@ class Requests:
         if not reply.ready:
             raise SessionError(f"The program has not answered {type(query).__name__} within {timeout:g} s.")
         return reply.result(query.result_type)
+
+    def ask_worker(self, worker: ClientNumber, query: DriverQuery[T], on_delay: Callable[[], None]) -> T:
+        """Ask a worker, and wait as long as it exists. Raises SessionError if it has ended."""
+        request = client_node.AskDriver(0, query, worker)
+
+        def wait(reply: Reply) -> None:
+            for count in itertools.count():
+                if self._wait(reply, REPEAT_QUERY_S) or self._link.ended:
+                    return
+                if not count:
+                    on_delay()
+                self._link.send(client_node.AskDriver(request.request, StillThere(), worker))
+
+        return self._ask(request, wait).result(query.result_type)
 
     def on_response(self, response: client_node.Response, fd: int = -1) -> None:
         reply = self._open.pop(response.request, None)

@@ -85,6 +85,7 @@ class Entry:
     """References inside the value. They are counted as long as this entry exists."""
     waiters: list[Callable[[], object]] | None = None
     size: int = 0  # bytes of a result that was created on another node
+    repeat: Callable[[], object] | None = None  # only after a failure: see `Tasks.repeat`
 
     @property
     def ready(self) -> bool:
@@ -152,6 +153,9 @@ TRANSITIONS: Mapping[TaskState, tuple[TaskState, ...]] = {
 }
 """The states that may follow each state."""
 
+DEBUGGER = 1
+"""The `Call.observer` of a task that runs again for a debugger."""
+
 RetryOn = bool | tuple[type[BaseException], ...]
 """The option `retry_exceptions`."""
 
@@ -190,6 +194,7 @@ class Task:
     output: Sink | None = None
     timeout: float | None = None
     limit: ConcurrencyLimit | None = None
+    observer: int = 0  # see `Call.observer`
     state: TaskState = QUEUED
     args: Plain | Value | None = None
     deps: tuple[tuple[Place, Entry], ...] = ()
@@ -243,6 +248,8 @@ class Task:
         call = Call(self.number, self.method, self.args, returns, self.retries == 0)
         if self.timeout:
             call.timeout = self.timeout
+        if self.observer:
+            call.observer = self.observer
         return with_dependencies(call, self.deps, self.missing > 0) if self.deps else call
 
 
@@ -484,6 +491,8 @@ class Running(Struct, eq=False):
     clock: TaskClock | None = None  # only with a time limit, or in a batch of elements
     stopwatch: Stopwatch | None = None  # only after a slow step
     input: str | None = None  # see `Task.input`
+    observer: int = 0  # see `Call.observer`
+    arguments: str = ""  # describes them after a failure
 
 
 class OwnActor(NamedTuple):

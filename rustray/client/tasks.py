@@ -6,8 +6,11 @@ once, even if the task runs several times.
 
 from __future__ import annotations
 
+import contextlib
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
+from functools import partial
 from time import monotonic
 from typing import Any
 from weakref import WeakValueDictionary
@@ -43,7 +46,7 @@ from rustray.client.repeated_parts import RepeatedParts
 from rustray.client.runs import Runs
 from rustray.client.streams import ObjectRefGenerator, Stream
 from rustray.client.threads import present
-from rustray.errors import error_packing
+from rustray.errors import ObjectLostError, error_packing
 from rustray.metrics.runs import NOTABLE_BYTES, NOTABLE_S
 from rustray.model import ids
 from rustray.model.ids import ClientNumber
@@ -108,12 +111,25 @@ class Tasks:
         self.failed = 0
         self.failures: deque[tuple[Task, bytes, str | None]] = deque()
         """The errors that `TaskDescriber` has not reported yet, each with its input if only one element has failed."""
+        self.observer = 0
+        self._observers = [0]
         self._counted = (0, 0, 0.0)
         self._to_retract: list[bytes] = []
         self._retract_next: list[bytes] = []
         self.children: dict[tuple[int, int], set[Task]] = {}
         """Unfinished tasks that tasks of this worker have submitted, by lease and number of the submitting task."""
         self._limits: WeakValueDictionary[tuple[int, int], ConcurrencyLimit] = WeakValueDictionary()
+
+    @contextlib.contextmanager
+    def observed_by(self, observer: int) -> Iterator[None]:
+        """Give all tasks of this block, from any thread, this `Call.observer`. An inner block has precedence."""
+        self._observers.append(observer)
+        self.observer = observer
+        try:
+            yield
+        finally:
+            self._observers.remove(observer)
+            self.observer = self._observers[-1]
 
     def limit_of(self, function: object, count: int | None) -> ConcurrencyLimit | None:
         """Return the limit that all tasks of `function` with `max_concurrency=count` share."""
@@ -135,6 +151,7 @@ class Tasks:
         output: Sink | None = None,
         timeout: float | None = None,
         limit: ConcurrencyLimit | None = None,
+        observer: int = 0,
     ) -> Any:
         """Submit a task. Return a reference, a list of references, None, or a generator, depending on `returns`.
 
@@ -151,7 +168,17 @@ class Tasks:
         if type(returns) is Streamed:
             self._prepare_stream(returns)
         task = Task(
-            number, target, method, returns, retries, retry_exceptions, present.number, output, timeout, limit
+            number,
+            target,
+            method,
+            returns,
+            retries,
+            retry_exceptions,
+            present.number,
+            output,
+            timeout,
+            limit,
+            observer or self.observer,
         )
         if args and not kwargs and (size := plain_size(args)) >= 0:
             task.args = Plain(args)  # type: ignore[arg-type]  # `plain_size` has checked the types
@@ -183,7 +210,10 @@ class Tasks:
             result = stream.whole() if returns.gathered else ObjectRefGenerator(stream)
         parent = self._running()
         if parent is not None and parent.number:
-            task.parent = parent.channel.lease, parent.number
+            task.parent, task.observer = (
+                (parent.channel.lease, parent.number),
+                task.observer or parent.observer,
+            )
             with objects.lock:
                 self.children.setdefault(task.parent, set()).add(task)
         if waits:
@@ -191,6 +221,43 @@ class Tasks:
         else:
             target.enqueue(task)
         return result
+
+    def repeat(self, failed: Task) -> ObjectRef:
+        """Submit a failed task again for a debugger. Raises ObjectLostError if its arguments were freed."""
+        number, client = self._link.next_number(), self._link.client
+        task = replace(
+            failed,
+            number=number,
+            state=WAITING,
+            observer=self.observer,
+            thread=present.number,
+            submitted=monotonic(),
+        )
+        assert isinstance(task.returns, int)
+        task.entries = tuple(
+            Entry(ids.make_object_id(client, number, at), True, task, 1) for at in range(task.returns)
+        )
+        with self._objects.lock:
+            if not all(entry.count for entry in task.pins):
+                raise ObjectLostError(
+                    f"The arguments of {task.target.name_of(task)}() were freed. Repeat the call in your code, and "
+                    "start the debugger then."
+                )
+            self._objects.pin(task.pins)
+        refs = [ObjectRef(self._objects, entry) for entry in task.entries]
+        self.arguments.enqueue_when_ready(task)
+        return refs[0]
+
+    def _repeater(self, task: Task, error: bytes) -> Callable[[], object] | None:
+        """Return `Entry.repeat` for the results of a task. It keeps the function, but no object of the store."""
+        if task.cancelled or task.output or task.target.is_internal or not isinstance(task.returns, int):
+            return None
+        for _place, entry in task.deps:
+            if entry.payload is error:
+                return entry.repeat
+        copy = Task(0, task.target, task.method, task.returns, timeout=task.timeout)
+        copy.args, copy.deps, copy.pins = task.args, task.deps, task.pins
+        return partial(self.repeat, copy)
 
     def take_answer(self, task: Task, answer: TaskAnswer, worker: ClientNumber) -> None:
         """Publish the results of a task that was sent to `worker`, or retry the task. The caller has the lock."""
@@ -268,8 +335,10 @@ class Tasks:
                 return
             self._mark_failed(task, error)
             self.arguments.waiting.pop(task.number, None)
+            repeat = self._repeater(task, error)
             for entry in task.entries:
                 if entry.state == PENDING:
+                    entry.repeat = repeat
                     self._objects.settle(entry, ERROR, error)
             if task.stream is not None:
                 task.stream.fail(error)

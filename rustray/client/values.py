@@ -21,6 +21,7 @@ from rustray.client.records import BLOCK, ERROR, INLINE_LIMIT, PENDING, VALUE, E
 from rustray.client.threads import Shield
 from rustray.client.wait_lists import Waitable, WaitList
 from rustray.errors import GetTimeoutError, error_packing
+from rustray.errors.task_error import TaskError, plain_error
 from rustray.metrics.runs import Step
 from rustray.model.waiters import Waiters
 
@@ -35,6 +36,13 @@ KEEP_SLOT_S = 0.1
 MANY_WAITED = 16
 """`wait` keeps its list for the next call if at least this many refs are left."""
 KEEP_LIST_S = 1.0
+
+
+def _error_of(entry: Entry, packed: bytes) -> Exception:
+    error = error_packing.unpack_error(packed)
+    if isinstance(error, TaskError):
+        plain_error(error)._repeat = entry.repeat
+    return error
 
 
 @dataclass(eq=False, repr=False)
@@ -59,7 +67,7 @@ class Reader:
             self.wait_for(entries, timeout)
             for entry in entries:
                 if entry.state == ERROR:  # the other objects may still be pending
-                    raise error_packing.unpack_error(entry.payload)
+                    raise _error_of(entry, entry.payload)
             return [self.value_of(entry) for entry in entries]
         except BaseException as error:
             with self._table.lock:
@@ -140,7 +148,7 @@ class Reader:
                     else self.read(payload)
                 )
             if state == ERROR:
-                raise error_packing.unpack_error(payload)
+                raise _error_of(entry, payload)
             parts = self.block_parts(entry)
             if parts is not None:
                 began = time.monotonic()

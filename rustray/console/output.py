@@ -25,6 +25,8 @@ from rustray.model.ids import is_internal_code
 if TYPE_CHECKING:
     from rustray.client.session import Session
 
+PROFILE = "profile "
+"""With the number of a profile, the kind of the samples of a task: see `worker.sampler`."""
 FILE_EVERY_S = 60.0
 """Seconds between two lines of a progress bar if the output goes to a file."""
 
@@ -38,12 +40,18 @@ class Output:
         self.on_written: Callable[[str], bool] = lambda _text: True
         self.logs = TaskLogs()
         self.bars = bars.OpenBars()
+        self.profiles: dict[str, Callable[[str, int], None]] = {}  # by kind
         self.has_logs = has_logs
 
     def take(self, task: Task | None, kind: str, text: str, pid: int, name: str | None = None) -> None:
         """Receive output. `name` is the function's name if the task is not known, and "" for lines of RustRay."""
         if kind == WRITTEN and self.on_written(text):
             return
+        if kind.startswith(PROFILE):
+            if (add := self.profiles.get(kind)) is not None:
+                return add(text, pid)
+            if self.has_logs:  # the block has ended; only workers pass samples on
+                return
         if task is not None and self.has_logs:
             self.logs.add(task.number, kind, text, pid)
         if task is not None and (bar := bars.read_bar(kind, text)) is not None:
@@ -255,7 +263,8 @@ class RecentOutput:
         return self.chars - before
 
     def log(self) -> TaskLog:
-        return TaskLog(list(self.entries), (self._dropped_lines, self._dropped_chars))
+        entries = [entry for entry in self.entries if not entry.kind.startswith(PROFILE)]
+        return TaskLog(entries, (self._dropped_lines, self._dropped_chars))
 
 
 class TaskLogs:

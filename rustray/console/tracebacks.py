@@ -2,9 +2,7 @@
 
 Errors of RustRay itself and the KeyboardInterrupt of the stop button are shown in the same way.
 
-The frames of the cell come first, then the frames of tasks that waited, and last the frames of the failed task. The
-traceback of a task arrives as text (`traceback_text`). This module parses it and adds the user's colours. Lines that do
-not look like a traceback are shown unchanged.
+The frames of the cell come first, then the frames of tasks that waited, and last the frames of the failed task.
 """
 
 from __future__ import annotations
@@ -12,18 +10,19 @@ from __future__ import annotations
 import re
 import sys
 import traceback
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from types import TracebackType
 from typing import TYPE_CHECKING
 
+from rustray.errors.frames import user_lines
 from rustray.errors.task_error import (
     RustRayError,
+    SourceLine,
     TaskError,
     is_raised_by_rustray,
     join_frames,
     plain_error,
     starts_in_rustray,
-    user_frames,
     without_rustray,
     worker_text,
 )
@@ -31,16 +30,11 @@ from rustray.errors.task_error import (
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
 
-_FRAME = re.compile(r'  File "(?P<file>.*)", line (?P<line>\d+)(?:, in (?P<name>.*))?')
 _CELL = re.compile(r"Cell In\[(\d+)\]")
 """The file name that `%%remote` gives to its cell."""
 _RAISED = (AttributeError, KeyError, TypeError, ValueError)
 """Built-in exceptions that RustRay raises itself, for example an AttributeError for a missing actor method."""
-_HEADER = "Traceback (most recent call last):"
 _LIBRARIES = ("/IPython/", "/ipykernel/", "\\IPython\\", "\\ipykernel\\")
-
-Frame = tuple[str, int, str, str]
-"""File, line number, function, source line."""
 
 
 def install() -> None:
@@ -141,75 +135,48 @@ def rendered(error: TaskError, shell: InteractiveShell) -> list[str]:
     return [*_rendered(failed, name, local_frames(error), shell), *getattr(error, "__notes__", ())]
 
 
-def _rendered(failed: TaskError, name: str, here: list[Frame], shell: InteractiveShell) -> list[str]:
+def _rendered(failed: TaskError, name: str, here: list[SourceLine], shell: InteractiveShell) -> list[str]:
     lines: list[str] = ["-" * 75, shell.InteractiveTB.prepare_header(name), *_coloured(here, shell)]
     for caller in reversed(failed.callers):
         lines.append(f"  -- in {caller.function_name}(), {worker_text(caller.pid)}")
-        lines += _text(caller.frames, shell)
-    lines.append(f"  -- in {failed.function_name}(), {worker_text(failed.pid)}")
-    return [*lines, *_text(failed.traceback_str, shell)]
+        lines += _coloured(caller.frames, shell)
+    trace = failed._trace
+    lines.append(f"  -- in {failed.function_name}({trace.arguments}), {worker_text(failed.pid)}")
+    for frames, message, after in trace.sections:
+        lines += [*_coloured(frames, shell), *_message(message, shell), *filter(None, [after])]
+    return lines if trace.sections else [*lines, failed.traceback_str]
 
 
-def local_frames(error: BaseException) -> list[Frame]:
+def local_frames(error: BaseException) -> list[SourceLine]:
     """Return the user's frames in this process, from the cell to the call that raised."""
-    frames = [frame for frame in user_frames(error.__traceback__) if not _is_of_shell(frame)]
-    return [(frame.filename, frame.lineno or 0, frame.name, frame.line or "") for frame in frames]
+    return [frame for frame in user_lines(error.__traceback__, []) if not _is_of_shell(frame)]
 
 
-def _is_of_shell(frame: traceback.FrameSummary) -> bool:
-    is_library = any(part in frame.filename for part in _LIBRARIES) and "site-packages" in frame.filename
-    return is_library or (frame.line or "").startswith("get_ipython().run_")
+def _is_of_shell(frame: SourceLine) -> bool:
+    is_library = any(part in frame.file for part in _LIBRARIES) and "site-packages" in frame.file
+    return is_library or frame.source.startswith("get_ipython().run_")
 
 
-def _text(text: str, shell: InteractiveShell) -> list[str]:
-    """Add colours to the frames and the last line of a traceback that arrived as text."""
-    coloured: list[str] = []
-    frames: list[Frame] = []
-    lines = [line for line in text.rstrip().split("\n") if line != _HEADER]
-    last_frame = max((index for index, line in enumerate(lines) if _FRAME.fullmatch(line)), default=-1)
-    index = 0
-    while index < len(lines):
-        line = lines[index]
-        match = _FRAME.fullmatch(line)
-        if match is None:
-            coloured += _coloured(frames, shell)
-            frames = []
-            if index > last_frame and not line.startswith(" "):
-                return [*coloured, *_message("\n".join(lines[index:]), shell)]
-            coloured.append(line)
-            index += 1
-            continue
-        index += 1
-        source = []
-        while index < len(lines) and lines[index].startswith("    "):
-            source.append(lines[index].strip())
-            index += 1
-        code = source[0] if source else ""
-        frames.append((match["file"], int(match["line"]), match["name"] or "<module>", code))
-    return [*coloured, *_coloured(frames, shell)]
-
-
-def _coloured(frames: list[Frame], shell: InteractiveShell) -> Iterable[str]:
-    if not frames:
-        return []
-    for file, *_rest in frames:
-        name_cell(file, shell)
-    # The shell's formatter knows the user's colours. It returns the header first and the exception last.
-    shown = format_frames(shell, Exception, None, frames, 0)
-    return [line.rstrip("\n") for line in shown[1:-1]]
+def _coloured(frames: Iterable[SourceLine], shell: InteractiveShell) -> Iterator[str]:
+    for frame in frames:
+        name_cell(frame.file, shell)
+        # The shell's formatter knows the user's colours. It returns the header first and the exception last.
+        yield from (line.rstrip("\n") for line in format_frames(shell, Exception, None, [frame], 0)[1:-1])
+        if shell.InteractiveTB.mode == "Verbose":
+            yield from (f"        {variable.replace('=', ' = ', 1)}" for variable in frame.variables)
 
 
 def format_frames(
     shell: InteractiveShell,
     kind: type,
     error: BaseException | None,
-    frames: list[Frame],
+    frames: list[SourceLine],
     offset: int | None = None,
 ) -> list[str]:
     format: Callable[..., list[str]] = (
         shell.SyntaxTB.structured_traceback
     )  # its annotation has no list of frames
-    return format(kind, error, list(frames), offset)
+    return format(kind, error, [frame[:4] for frame in frames], offset)
 
 
 def name_cell(file: str, shell: InteractiveShell) -> None:
@@ -220,6 +187,8 @@ def name_cell(file: str, shell: InteractiveShell) -> None:
 
 def _message(text: str, shell: InteractiveShell) -> Iterable[str]:
     """Add colours to the line of an exception, such as "ValueError: no"."""
+    if not text or text.startswith(" "):  # a SyntaxError begins with its place
+        return text.splitlines()
     name, colon, message = text.partition(": ")
     if "\n" in name:
         name, colon, message = text, "", ""

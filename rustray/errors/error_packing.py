@@ -14,19 +14,27 @@ from __future__ import annotations
 
 import marshal
 import pickle
+from collections.abc import Callable
+from inspect import CO_ASYNC_GENERATOR, CO_GENERATOR
 from io import BytesIO
-from typing import NamedTuple
+from types import MethodDescriptorType
+from typing import Any, NamedTuple
 
 from rustray.errors import ObjectLostError, OwnerDiedError, TaskCancelledError, TaskTimeoutError
 from rustray.errors.exception_state import ExceptionState, create_exception, read_state
+from rustray.errors.frames import FailedFrame, failed_frames, read_traceback, user_lines
+from rustray.errors.short_values import named
 from rustray.errors.task_error import (
     Caller,
+    Frame,
+    Kept,
     RustRayError,
+    Section,
+    SourceLine,
     TaskError,
-    frames_text,
+    Trace,
     is_raised_by_rustray,
     plain_error,
-    traceback_text,
 )
 
 MAX_CAUSE_BYTES = 95 << 20  # The largest pickled exception that is sent. Functions have the same limit.
@@ -42,6 +50,7 @@ class ErrorSummary(NamedTuple):
     type_name: str  # the class of the exception, or "" if it could not be sent
     message: str
     traceback: str  # of the exception or of its cause, or ""
+    frames: tuple[Frame, ...] = ()  # where the task has failed or timed out; the outermost frame comes first
 
     @property
     def cancelled(self) -> bool:
@@ -50,16 +59,24 @@ class ErrorSummary(NamedTuple):
 
 
 def pack_error(
-    error: BaseException, function_name: str, *, pid: int | None = None, task_id: bytes | None = None
+    error: BaseException,
+    function_name: str,
+    *,
+    pid: int | None = None,
+    task_id: bytes | None = None,
+    arguments: str = "",
+    keep: Callable[[list[FailedFrame]], Kept | None] = lambda _frames: None,
 ) -> bytes:
     """Pack an exception of the user's function, with its traceback. `unpack_error` returns it as a TaskError.
 
     If the exception is a TaskError, this task has waited for a failed task. Then the failed task's error is packed,
-    with this task as one of the callers. `pid` and `task_id` identify the process and this task.
+    with this task as one of the callers. `pid` and `task_id` identify the process and this task. `arguments` describes
+    the call. `keep` keeps the frames for a debugger.
     """
+    frames = failed_frames(error)
     if isinstance(error, TaskError):
         failed = plain_error(error)
-        callers = (*failed.callers, Caller(function_name, pid, frames_text(error.__traceback__)))
+        callers = (*failed.callers, Caller(function_name, pid, user_lines(error.__traceback__, frames)))
         return pack_task_error(failed, callers)
     # RustRay rejected a call, or the arguments do not match the user's function. This is not a bug of RustRay.
     is_rejected = isinstance(error, RustRayError | TypeError) and is_raised_by_rustray(error.__traceback__)
@@ -67,23 +84,45 @@ def pack_error(
     includes_cause = (
         isinstance(error, RustRayError) and isinstance(cause, TaskError) and str(cause) in str(error)
     )
-    text = traceback_text(error, is_rejected, includes_cause)
-    return pack_task_error(TaskError(function_name, text, error, pid=pid, task_id=task_id))
+    if not arguments and frames and frames[0].f_code.co_flags & (CO_GENERATOR | CO_ASYNC_GENERATOR):
+        code, values = frames[0].f_code, frames[0].f_locals  # only the frame of a generator has its arguments
+        names = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+        arguments = ", ".join(
+            named((name, values[name]) for name in names if name in values and name != "self")
+        )
+    text, sections = read_traceback(error, frames, is_rejected, includes_cause)
+    if includes_cause and isinstance(cause, TaskError):  # such as the error of an actor's constructor
+        own = sections[0]._replace(message=sections[0].message.partition(str(cause))[0].rstrip())
+        sections = own, *plain_error(cause)._trace.sections
+    failed = TaskError(function_name, text, error, pid=pid, task_id=task_id)
+    failed._trace = Trace(sections, arguments, keep(frames))
+    return pack_task_error(failed)
 
 
 def pack_task_error(error: TaskError, callers: tuple[Caller, ...] | None = None) -> bytes:
     """Pack a plain TaskError. `callers` replaces its own callers."""
     cause = b"" if error.cause is None else _pack_cause(error.cause)
-    text = error.traceback_str
+    text, trace = error.traceback_str, error._trace
     if len(cause) > MAX_CAUSE_BYTES:
-        text += (
-            f"\n(The exception was replaced by this text, because it holds {len(cause) >> 20} MiB and the limit is "
-            f"{MAX_CAUSE_BYTES >> 20} MiB. Store large values with put(), and raise an exception with their refs.)"
+        text, trace = _with_note(
+            text,
+            trace,
+            f"(The exception was replaced by this text, because it holds {len(cause) >> 20} MiB and the limit is "
+            f"{MAX_CAUSE_BYTES >> 20} MiB. Store large values with put(), and raise an exception with their refs.)",
         )
         cause = b""
-    fields = (error.function_name, text, error.pid, error.task_id)
+    fields = (error.function_name, text, error.pid, error.task_id, _plain(trace))
     callers = error.callers if callers is None else callers
-    return marshal.dumps((fields, tuple(map(tuple, callers)), cause, _summary(error.cause)))
+    return marshal.dumps((fields, _plain(callers), cause, _summary(error.cause, trace)))
+
+
+def _with_note(text: str, trace: Trace, note: str) -> tuple[str, Trace]:
+    return f"{text}\n{note}", trace._replace(sections=(*trace.sections, Section((), "", note)))
+
+
+def _plain(value: object) -> Any:
+    """Replace named tuples, which marshal rejects."""
+    return tuple(map(_plain, value)) if isinstance(value, tuple) else value
 
 
 def pack_system_error(error: RustRayError, cause: bytes = b"") -> bytes:
@@ -106,7 +145,7 @@ def is_packed_error(data: bytes) -> bool:
     except (EOFError, TypeError, ValueError):
         return False
     formats = (bytes, bytes) if fields is None else (tuple, bytes)
-    return (type(callers), type(cause)) == formats and texts == [str, str]
+    return (type(callers), type(cause)) == formats and texts == [str, str, tuple]
 
 
 def unpack_error(data: bytes) -> RustRayError:
@@ -136,49 +175,52 @@ TaskError.__reduce__ = _reduce_task_error  # type: ignore[method-assign, assignm
 
 def read_summary(data: bytes) -> ErrorSummary:
     """Return the text of a packed error. Nothing is unpickled, so no code of the user runs."""
-    fields, callers, _cause, (type_name, message) = marshal.loads(data)
+    fields, callers, _cause, (type_name, message, places) = marshal.loads(data)
+    frames = tuple(Frame(*place) for place in places)
     if fields is None:
-        return ErrorSummary("", type_name, message, read_summary(callers).traceback if callers else "")
-    return ErrorSummary(fields[0], type_name, message, fields[1])
+        cause = read_summary(callers) if callers else ErrorSummary("", "", "", "", frames)
+        return ErrorSummary("", type_name, message, cause.traceback, cause.frames)
+    return ErrorSummary(fields[0], type_name, message, fields[1], frames)
 
 
 def error_text(data: bytes) -> str:
     """Return the `str` of the exception without creating it."""
-    fields, callers, _cause, (_type_name, message) = marshal.loads(data)
+    fields, callers, _cause, (_type_name, message, _frames) = marshal.loads(data)
     return message if fields is None else str(_task_error(fields, callers, b""))
 
 
-def _summary(error: BaseException | None) -> tuple[str, str]:
+def _summary(error: BaseException | None, trace: Trace | None = None) -> tuple[str, str, Any]:
+    frames: tuple[tuple[object, ...], ...] = tuple(error.frames) if type(error) is TaskTimeoutError else ()
+    for section in trace.sections if trace else ():
+        frames = section.frames or frames
+    places = tuple(frame[:3] for frame in frames)
     if error is None:
-        return "", ""
+        return "", "", places
     kind = type(error)
     name = kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
     try:
-        return name, str(error)[:MAX_TEXT]
+        return name, str(error)[:MAX_TEXT], places
     except Exception:  # the user's __str__
-        return name, ""
+        return name, "", places
 
 
-def _task_error(
-    fields: tuple[str, str, int | None, bytes | None],
-    callers: tuple[tuple[str, int | None, str], ...],
-    packed_cause: bytes,
-) -> TaskError:
-    function_name, traceback_str, pid, task_id = fields
+def _task_error(fields: tuple[Any, ...], callers: tuple[Any, ...], packed_cause: bytes) -> TaskError:
+    def lines(frames: tuple[Any, ...]) -> tuple[SourceLine, ...]:
+        return tuple(SourceLine(*frame) for frame in frames)
+
+    function_name, text, pid, task_id, (sections, arguments, kept) = fields
+    sections = tuple(Section(lines(frames), *texts) for frames, *texts in sections)
+    trace = Trace(sections, arguments, kept and Kept(*kept))
     try:
         cause = pickle.loads(packed_cause) if packed_cause else None
     except Exception as error:
         # The exception could be restored in the worker, so this process lacks something, such as a module.
-        cause = None
-        traceback_str += f"\n(The exception object cannot be restored here: {type(error).__name__}: {error})"
-    return TaskError(
-        function_name,
-        traceback_str,
-        cause,
-        pid=pid,
-        task_id=task_id,
-        callers=tuple(Caller(*caller) for caller in callers),
-    )
+        note = f"(The exception object cannot be restored here: {type(error).__name__}: {error})"
+        cause, (text, trace) = None, _with_note(text, trace, note)
+    callers = tuple(Caller(name, process, lines(frames)) for name, process, frames in callers)
+    failed = TaskError(function_name, text, cause, pid=pid, task_id=task_id, callers=callers)
+    failed._trace = trace
+    return failed
 
 
 def _pack_cause(error: BaseException) -> bytes:
@@ -188,7 +230,10 @@ def _pack_cause(error: BaseException) -> bytes:
         data = _dumps(error)
         copy = pickle.loads(data)
         # Pickle calls `__init__` again. If `__init__` formats the message, the copy often has a different message.
-        is_equal = type(copy) is type(error) and len(copy.args) == len(error.args) and str(copy) == str(error)
+        # A compiled class with its own `__reduce__`, such as pydantic's ValidationError, may get other args.
+        is_compiled = type(vars(type(error)).get("__reduce__")) is MethodDescriptorType
+        has_args = is_compiled or len(copy.args) == len(error.args)
+        is_equal = type(copy) is type(error) and has_args and str(copy) == str(error)
         if (is_equal and not _loses_slots(type(error))) or type(error) in reducers:
             return data
     except Exception:

@@ -13,19 +13,51 @@ local call. Such a *dual class* is created once for each class of exception.
 from __future__ import annotations
 
 import os
+import traceback
 import types
+from collections.abc import Callable
 from itertools import dropwhile
 from types import TracebackType
-from typing import TYPE_CHECKING, NamedTuple
+from typing import Any, NamedTuple
 
 from rustray.errors.exception_state import create_exception, read_state
-
-if TYPE_CHECKING:
-    from traceback import FrameSummary, StackSummary, TracebackException
 
 
 class RustRayError(Exception):
     """The base class of all errors of RustRay."""
+
+
+class SourceLine(NamedTuple):
+    """A frame of a traceback. `variables` has texts such as "rate=0.1"."""
+
+    file: str
+    line: int
+    function: str
+    source: str = ""
+    variables: tuple[str, ...] = ()
+
+
+class Section(NamedTuple):
+    """One exception of a chain: its frames, its line such as "KeyError: 1", and the text that follows."""
+
+    frames: tuple[SourceLine, ...]
+    message: str
+    after: str = ""
+
+
+class Kept(NamedTuple):
+    """The worker that has kept the frames of a failure, and their key: see `worker.failures`."""
+
+    worker: int
+    key: bytes
+
+
+class Trace(NamedTuple):
+    """The traceback of a task as data. The first cause comes first. `arguments` describes the call."""
+
+    sections: tuple[Section, ...] = ()
+    arguments: str = ""
+    kept: Kept | None = None
 
 
 class Caller(NamedTuple):
@@ -33,7 +65,7 @@ class Caller(NamedTuple):
 
     function_name: str
     pid: int | None
-    frames: str  # the traceback of the user's code in this task as text, without header and message
+    frames: tuple[SourceLine, ...]  # of the user's code in this task
 
 
 class TaskError(RustRayError):
@@ -47,6 +79,10 @@ class TaskError(RustRayError):
     pid, task_id: the process and the task that raised the exception.
     callers: the tasks that waited for this task and failed with it. The nearest task comes first.
     """
+
+    _trace = Trace()
+    _repeat: Callable[[], object] | None = None
+    """Runs the failed call again. It raises the new error, or returns a ref."""
 
     def __init__(
         self,
@@ -69,13 +105,14 @@ class TaskError(RustRayError):
     # `error_packing` defines `__reduce__`, because it needs the pickler.
 
     def __str__(self) -> str:
-        headline = f"{self.function_name}() failed in {worker_text(self.pid)}"
+        headline = f"{self.function_name}({self._trace.arguments}) failed in {worker_text(self.pid)}"
         inner = self.traceback_str.removeprefix("Traceback (most recent call last):\n").rstrip()
         if not self.callers:
             return f"{headline}\n{inner}"
         chain = ", ".join(f"called by {caller.function_name}()" for caller in self.callers)
         tracebacks = [
-            f" in {caller.function_name}(), {worker_text(caller.pid)}:\n{caller.frames.rstrip()}"
+            f" in {caller.function_name}(), {worker_text(caller.pid)}:\n"
+            + "".join(traceback.format_list([frame[:4] for frame in caller.frames])).rstrip()
             for caller in reversed(self.callers)
         ]
         return "\n".join([f"{headline}, {chain}", *tracebacks, f" in {self.function_name}():", inner])
@@ -115,7 +152,17 @@ def _create_dual(error: TaskError, cause: BaseException) -> TaskError:
         dual_class = _dual_classes[kind] = _create_dual_class(kind)
     state = read_state(cause)
     attributes = {**error.__dict__, "_task_error": error, **state.attributes}
-    return create_exception(dual_class, state._replace(attributes=attributes))
+    try:
+        return create_exception(dual_class, state._replace(attributes=attributes))
+    except TypeError:
+        # Only a compiled class itself can create its instances. Pickle calls the class, or a method of the class.
+        reduced: Any = cause.__reduce__()
+        create, arguments = reduced[:2]
+        dual = (dual_class if create is kind else getattr(dual_class, create.__name__))(*arguments)
+        if type(dual) is not dual_class:
+            raise
+        dual.__dict__.update(attributes)
+        return dual
 
 
 def _create_dual_class(kind: type[BaseException]) -> type[TaskError]:
@@ -146,14 +193,11 @@ TaskError.__module__ = RustRayError.__module__ = "rustray.errors"  # the public 
 
 
 # -- tracebacks ----------------------------------------------------------------------------------------------
-# Tracebacks contain only the frames of the user's code. The worker turns a traceback into text. A traceback object
-# cannot be pickled, and only the worker and the kernel have the source of a notebook cell.
 
 _RUSTRAY = os.path.dirname(os.path.dirname(os.path.abspath(__file__))) + os.sep
 """The start of the path of each source file of RustRay."""
 _STANDARD_LIBRARY = os.path.dirname(os.path.abspath(os.__file__)) + os.sep
-_FIRST_FRAMES, _LAST_FRAMES = 20, 30  # of a longer stack, only these frames are shown
-_MAX_CHARACTERS = 100_000  # a message may contain a whole data set
+_LAST_FRAMES = 30
 
 
 class Frame(NamedTuple):
@@ -172,39 +216,17 @@ def is_standard_file(file: str) -> bool:
     return file.startswith((_STANDARD_LIBRARY, "<frozen ")) and "-packages" not in file
 
 
+def is_own_file(file: str) -> bool:
+    """Return whether this is a Python file or a cell of the user."""
+    is_library = is_rustray_file(file) or is_standard_file(file) or "-packages" in file
+    return not is_library and file.endswith((".py", "]", ">"))
+
+
 def user_stack(frames: list[Frame]) -> list[Frame]:
     """Return the frames of a task in the stack of a worker's thread. The outermost frame comes first."""
     first = next((index for index, frame in enumerate(frames) if is_rustray_file(frame.file)), 0)
     shown = [frame for frame in frames[first:] if not is_rustray_file(frame.file)]
     return list(dropwhile(lambda frame: is_standard_file(frame.file), shown))[-_LAST_FRAMES:]
-
-
-def traceback_text(error: BaseException, hide_rustray: bool = False, hide_cause: bool = False) -> str:
-    """Return the traceback of `error` and its causes, as Python prints it.
-
-    RustRay's frames are shown if there are no other frames, because then the error is a bug of RustRay. With
-    `hide_rustray`, they are never shown. `hide_cause` leaves out the cause, because the message already contains the
-    traceback of the cause.
-    """
-    from traceback import TracebackException
-
-    summary = TracebackException(type(error), error, error.__traceback__, compact=True)
-    if hide_cause:
-        summary.__cause__ = summary.__context__ = None
-    summary.stack[:] = _frames_to_show(summary.stack, not hide_rustray)
-    others = _related(summary)
-    while others:
-        other = others.pop()
-        other.stack[:] = _frames_to_show(other.stack, True)
-        others += _related(other)
-    return _shorten("".join(summary.format()))
-
-
-def frames_text(trace: TracebackType | None) -> str:
-    """Return the frames of the user's code as text, without header and message."""
-    from traceback import StackSummary
-
-    return _shorten("".join(StackSummary.from_list(user_frames(trace)).format()))
 
 
 def without_rustray(trace: TracebackType | None) -> TracebackType | None:
@@ -240,41 +262,3 @@ def is_raised_by_rustray(trace: TracebackType | None) -> bool:
     while trace is not None and trace.tb_next is not None:
         trace = trace.tb_next
     return trace is not None and starts_in_rustray(trace)
-
-
-def user_frames(trace: TracebackType | None) -> list[FrameSummary]:
-    """Return the frames that are not frames of RustRay."""
-    from traceback import extract_tb
-
-    return _frames_to_show(extract_tb(trace), or_rustray=False)
-
-
-def _related(summary: TracebackException) -> list[TracebackException]:
-    """Return the cause, the context and the members of an exception group."""
-    related = (summary.__cause__, summary.__context__, *(summary.exceptions or ()))
-    return [other for other in related if other]
-
-
-def _frames_to_show(stack: StackSummary, or_rustray: bool) -> list[FrameSummary]:
-    """Return the user's frames. `or_rustray`: return RustRay's frames if there are no others."""
-    from traceback import FrameSummary
-
-    frames = [
-        frame
-        for frame in stack
-        if not frame.filename.startswith(_RUSTRAY) and "/IPython/core/" not in frame.filename
-    ]
-    if not frames and or_rustray:
-        frames = list(stack)
-    hidden = len(frames) - _FIRST_FRAMES - _LAST_FRAMES
-    if hidden > 0:
-        gap = FrameSummary(f"<{hidden} frames are not shown>", 0, "...", lookup_line=False, line="")
-        frames[_FIRST_FRAMES:-_LAST_FRAMES] = [gap]
-    return frames
-
-
-def _shorten(text: str) -> str:
-    if len(text) <= _MAX_CHARACTERS:
-        return text
-    half = _MAX_CHARACTERS // 2
-    return f"{text[:half]}\n... {len(text) - 2 * half} characters are not shown ...\n{text[-half:]}"

@@ -5,10 +5,12 @@ from __future__ import annotations
 import os
 from typing import Any
 
+from IPython.core import page
 from IPython.core.displaypub import DisplayPublisher
 from IPython.core.events import EventManager, available_events
 from IPython.core.formatters import DisplayFormatter
 from IPython.core.interactiveshell import InteractiveShell
+from IPython.utils.ipstruct import Struct
 from traitlets.config import SingletonConfigurable
 
 from rustray.integrations import host
@@ -39,11 +41,12 @@ class TaskPublisher(DisplayPublisher):
 
 
 class TaskShell(InteractiveShell):
-    """A shell with formatters and a publisher, but without history, hooks and magics."""
+    """A shell with formatters and a publisher, but without history and magics."""
 
     def __init__(self) -> None:
         SingletonConfigurable.__init__(self)
         self.user_ns: dict[str, Any] = {}
+        self.hooks = Struct(show_in_pager=page.display_page)  # for %prun and `name?`
         self.events = EventManager(self, available_events)
         self.display_formatter = DisplayFormatter(parent=self)
         self.display_pub = TaskPublisher()  # type: ignore[no-untyped-call]

@@ -12,6 +12,7 @@ import traceback
 from array import array
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from time import perf_counter
 from typing import Any
 
@@ -31,6 +32,7 @@ from rustray.serialization.hooks import opened_files
 from rustray.text.code import place_of
 from rustray.worker.channel import running
 from rustray.worker.executor import PartialFailure
+from rustray.worker.failures import kept_failures
 from rustray.worker.time_limits import frame_of
 
 STALL_S = 0.2
@@ -227,7 +229,7 @@ class _Run:
         if clock is not None and clock.error is error:
             return pack_system_error(clock.error)
         current().project.explain(error)
-        return pack_error(error, self._name, pid=os.getpid())
+        return pack_error(error, self._name, pid=os.getpid(), keep=partial(kept_failures.add, self._task))
 
     def _tick(self) -> None:
         with self._lock:

@@ -102,10 +102,17 @@ def map(
     run = MapRun(
         session, start_owner, work, inputs, layout, task_options, resume=resume, seed=seed, block=block
     )
+    if not inputs.has_keys:
+        run.state.repeat = functools.partial(_repeat, function, task_options, spreads)
     del inputs, work  # a traceback keeps this frame
     run.run()
     results = MapResults[T](run.state)
     return results.wait() if block else results
+
+
+def _repeat(function: Callable[..., object], options: TaskOptions, spreads: bool, given: Any) -> object:
+    once = RemoteFunction(function, options.updated({"cache": False}))
+    return map(once, *([part] for part in (given if spreads else [given])))
 
 
 def _name_of(function: object) -> str:

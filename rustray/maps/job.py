@@ -78,6 +78,7 @@ class MapJob:
         options = request.options
         self._session, self._output, self._on_end, self._keeps = session, output, on_end, keeps
         self.layout, self._options = request.layout, options
+        self._observer = request.observer
         self._cache = request.cache if request.host == os.uname().nodename else None
         self._target = scheduling_class(
             session,
@@ -260,6 +261,7 @@ class MapJob:
             output,
             options.timeout,
             self._limit,
+            self._observer,
         )
         sent = self._sent[batch] = _Sent(refs[1]._entry.task, refs)
         if sent.task is not None:

@@ -135,6 +135,7 @@ class MapRequest:
     cache: FunctionCache | None
     host: str
     packing_s: float = 0.0
+    observer: int = 0
 
 
 @dataclass

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterator, Mapping, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from html import escape
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, overload
 
@@ -12,6 +12,8 @@ from rustray.api.explain import Explainer
 from rustray.api.explanation import Explanation
 from rustray.errors import GetTimeoutError, MapError, RustRayError, TaskCancelledError
 from rustray.errors.error_packing import unpack_error
+from rustray.errors.short_values import named
+from rustray.errors.task_error import TaskError, plain_error
 from rustray.maps.failures import describe, label
 from rustray.maps.plan import FIRST_ELEMENTS
 from rustray.maps.records import Layout, Origin, Point, Report, Status
@@ -150,7 +152,17 @@ class MapResults(Sequence[T]):
         state = self._state
         if (value := state.values[index]) is not MISSING:
             return value[self._column] if state.layout.outputs else value
-        return unpack_error(state.errors[index]) if index in state.errors else self._stopped
+        if index not in state.errors:
+            return self._stopped
+        if isinstance(error := unpack_error(state.errors[index]), TaskError):
+            failed = plain_error(error)
+            failed._repeat = state.repeat and partial(state.repeat, state.inputs[index])
+            if not failed.callers:
+                failed._trace = failed._trace._replace(arguments=", ".join(named(self._input(index).items())))
+        return error
+
+    def _first_error(self) -> RustRayError | None:
+        return self._value(min(errors)) if (errors := self._state.errors.copy()) else None
 
     @cached_property
     def _stopped(self) -> TaskCancelledError:
@@ -178,7 +190,7 @@ class MapResults(Sequence[T]):
                 f"The first {FIRST_ELEMENTS} elements failed in the same way. To run all, add {option}."
             )
         error = MapError("\n".join([*lines, state.resume_hint]).rstrip(), results=self)
-        error.__cause__ = self._value(min(state.errors)) if state.errors else None
+        error.__cause__ = self._first_error()
         return error
 
     def __len__(self) -> int:
@@ -225,13 +237,17 @@ class MapResults(Sequence[T]):
             columns["error (map)" if "error" in names else "error"] = [self._problem(one) for one in indices]
         return columns
 
-    def _row(self, index: int) -> dict[object, object]:
+    def _input(self, index: int) -> dict[str, object]:
         state = self._state
         names, given = state.layout.inputs, state.inputs[index]
         is_split = len(names) > 1 and isinstance(given, tuple | list) and len(given) == len(names)
-        row: dict[object, object] = {}
+        row: dict[str, object] = {}
         for name, part in zip(names, given, strict=True) if is_split else [(", ".join(names), given)]:
             row.update(part.items() if type(part) is Point else [(name, part)])
+        return row
+
+    def _row(self, index: int) -> dict[object, object]:
+        state, row = self._state, dict[object, object](self._input(index).items())
         if state.values[index] is not MISSING:
             fields = _fields(self._value(index), (state.layout.outputs or ["value"])[self._column])
             row |= {f"{name} (value)" if name in row else name: part for name, part in fields.items()}

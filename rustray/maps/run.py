@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from rustray.api.debug import unraised
 from rustray.api.functions import changed_surroundings, class_environment
 from rustray.cache import Uncacheable
 from rustray.cache.fingerprints import Fingerprint
@@ -152,6 +153,11 @@ class Follower:
         state = self.state
         if state.report.status is Status.RUNNING:
             state.report = dataclasses.replace(state.report, status=Status.STOPPED, batches=0)
+        if not state.errors:
+            state.repeat = None
+        elif kernel_shell() is not None:
+            error = MapResults(state)._first_error()
+            unraised[:] = [lambda: error]
         with state.changed:  # the last line appears before a waiting thread continues
             state.end()
             self._card.update()
@@ -210,7 +216,17 @@ class MapRun(Follower):
         )
         cache, place = self._fingerprint.cache if self._fingerprint else None, changed_surroundings(session)
         request = MapRequest(
-            id, layout, code, options, work.content, environment, place, cache, os.uname().nodename, packing_s
+            id,
+            layout,
+            code,
+            options,
+            work.content,
+            environment,
+            place,
+            cache,
+            os.uname().nodename,
+            packing_s,
+            session.tasks.observer,
         )
         is_card = kernel_shell() is not None and not session.is_worker
         card = MapCard(state, id) if is_card else MapBar(state, session, block)

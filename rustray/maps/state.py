@@ -34,7 +34,7 @@ class MapState:
     report: the last report of the owner, without pieces.
     problem: an error of the map as a whole, such as an error of the iterator.
     has_ended: whether nothing changes any more. `changed` is notified for this and for each piece.
-    cancel: stops the map.
+    cancel: stops the map. repeat: runs it again for one input, for a debugger.
     """
 
     def __init__(self, layout: Layout, started: float, ended: float | None = None) -> None:
@@ -50,6 +50,7 @@ class MapState:
         self.has_ended = False
         self.changed = threading.Condition()
         self.cancel: Callable[[], object] = lambda: None
+        self.repeat: Callable[[Any], object] | None = None
         self.counts: Counter[Origin] = Counter()
         self.resume_hint = ""
         self._started, self._ended = started, ended

@@ -16,7 +16,7 @@ from rustray.model.inspection import Inspection
 from rustray.node.neighbours import Neighbours
 from rustray.wire.frames import SHORTAGE_PAUSE_S, Connection, ConnectionClosed, InvalidFrame
 from rustray.wire.messages import Message
-from rustray.wire.messages.client_node import ActorDead, SessionEnded, Stacks
+from rustray.wire.messages.client_node import ActorDead, Answer, AskDriver, SessionEnded, Stacks
 from rustray.wire.messages.directions import NodeToClient
 from rustray.wire.messages.node_head import ToClient
 from rustray.wire.messages.specs import JobSpec, Position
@@ -165,7 +165,10 @@ class Clients:
         local = self.connected.get(message.client)
         if local is not None and isinstance(message.message, ActorDead):
             local.awaited.pop(message.message.actor, None)
-        if self.is_ours(message.client):
+        if local is None and isinstance(ask := message.message, AskDriver):
+            error = pack_system_error(SessionError("The process that was asked has ended."))
+            self.send(ask.client, Answer(ask.request, error=error))
+        elif self.is_ours(message.client):
             self.send(message.client, message.message)
 
     def receive_all(self, client: ClientNumber) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import functools
 import logging
 import math
 import shlex
@@ -15,6 +16,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from rustray.api import core
 from rustray.api.actors import ActorHandle
+from rustray.api.debug import unraised
 from rustray.client.cancellation import Stopped
 from rustray.client.objects import ObjectRef
 from rustray.client.records import Task
@@ -29,7 +31,7 @@ from rustray.metrics.runs import Run
 from rustray.model import ids
 from rustray.model.ids import CELL_SERVER_PREFIX, is_internal_name
 from rustray.notebook import connect, saved_cells
-from rustray.notebook.cell_card import LEFT, LOST, STOPPED, CellCard, CellState
+from rustray.notebook.cell_card import FAILED, LEFT, LOST, STOPPED, CellCard, CellState
 from rustray.notebook.cell_server import CellOutcome, CellServer
 from rustray.notebook.cell_task import CellRequest
 from rustray.serialization import Packed
@@ -344,8 +346,13 @@ class CardUpdater:
                     continue
                 if state.ended is not None:
                     del self._shown[cell]
+                if state.status == FAILED:
+                    unraised[:] = [functools.partial(self._ref_of, cell)]
                 self._changed[cell] = card
             self._update(card, state)
+
+    def _ref_of(self, cell: str) -> ObjectRef | None:
+        return next(iter(core.get(self._server.results.remote(cell))), None) if self._is_open() else None
 
     def _update(self, card: CellCard, state: CellState) -> None:
         try:

@@ -20,7 +20,9 @@ from typing import TYPE_CHECKING, Any, cast
 from IPython.core.magic import Magics, cell_magic, magics_class, output_can_be_silenced
 
 from rustray.api import core
+from rustray.api.debug import cell_repeats
 from rustray.api.functions import changed_surroundings, class_environment
+from rustray.api.profile import profile
 from rustray.client.session import Session
 from rustray.errors import ActorAlreadyExistsError, ActorDiedError, OptionError, SerializationError, TaskError
 from rustray.integrations.cell_settings import read_settings
@@ -229,6 +231,9 @@ REMOTE.add_argument(
     metavar="N",
     help="run the cell again, up to N times, if its worker dies (default 3)",
 )
+REMOTE.add_argument(
+    "--profile", action="store_true", help="show a flame graph, and the lines that took most time"
+)
 add_task_options(REMOTE)
 
 ONLY_RUNNING = {
@@ -237,6 +242,7 @@ ONLY_RUNNING = {
     "background": "-b",
     "loops": "--map",
     "timeout": "--timeout",
+    "profile": "--profile",
 }
 """Options that have no meaning for a cell of definitions."""
 
@@ -258,6 +264,12 @@ def remote_cell_magic(shell: InteractiveShell, options: CellOptions, body: str) 
                 )
         define(shell, code, number, options)
         return None
+    if options.pop("profile", False):
+        if options.get("background"):
+            raise OptionError("%%remote: --profile shows its result at the end of the cell. Remove -b.")
+        notebook_session()
+        with profile():
+            return remote_cell_magic(shell, options, body)
     wanted = tuple(name for word in options.pop("wanted", ()) for name in word)
     for name in wanted:
         if name not in code.binds and name not in code.reads:
@@ -267,6 +279,7 @@ def remote_cell_magic(shell: InteractiveShell, options: CellOptions, body: str) 
                 raise OptionError(f"%%remote -o {name}: this cell assigns no variables and has no value.")
             raise unknown_name("variable that this cell assigns", name, code.binds)
     name = options.get("name", wanted[0] if loops and wanted else f"cell_{number}")
+    cell_repeats[name] = functools.partial(_repeat, shell, options.copy(), body)
     if loops:
         session = notebook_session()
         variables, mentioned = _variables_of(shell, code)
@@ -282,6 +295,13 @@ def remote_cell_magic(shell: InteractiveShell, options: CellOptions, body: str) 
     if "name" in options and not (loops or options.get("background")):
         named_cells(shell.user_ns)[name] = value
     return value
+
+
+def _repeat(shell: InteractiveShell, options: CellOptions, body: str, *only: object) -> None:
+    """Run a cell, or one element of its map, again for a debugger. The notebook's variables stay as they are."""
+    dropped = "name", "background", "cache", "resume", "keeps_errors"
+    rest = cast(CellOptions, {option: value for option, value in options.items() if option not in dropped})
+    remote_cell_magic(shell, {**rest, "only": only} if only else rest, body)
 
 
 def read_shell_cell(
@@ -374,6 +394,7 @@ def _run(
             environment=environment,
             surroundings=changed_surroundings(session),
             packing_s=time.monotonic() - began,
+            observer=session.tasks.observer,
         )
     except BaseException:  # a value that cannot be pickled, or the stop button
         card.update(replace(card.state, status=FAILED, ended=time.time()))

@@ -37,6 +37,7 @@ class CellRequest:
     environment: its runtime environment, with the edited modules of the notebook.
     surroundings: the working directory and the environment variables of the notebook.
     packing_s: the time in which the kernel has pickled the variables.
+    observer: see `Call.observer`.
     """
 
     cell: str
@@ -52,6 +53,7 @@ class CellRequest:
     environment: ClassEnvironment = (None, b"")
     surroundings: Changes = UNCHANGED
     packing_s: float = 0.0
+    observer: int = 0
 
     def without_values(self) -> CellRequest:
         """Return a copy that does not keep the variables in memory."""
@@ -77,7 +79,16 @@ def submit_cell(session: Session, request: CellRequest, output: Sink) -> list[Ob
     session.runs.begin("cell", target, request.packing_s)
     returns = 1 + len(request.wanted)
     result = session.tasks.submit(
-        target, "", (request.names,), {}, returns, options.max_retries, False, body, output
+        target,
+        "",
+        (request.names,),
+        {},
+        returns,
+        options.max_retries,
+        False,
+        body,
+        output,
+        observer=request.observer,
     )
     return [result] if returns == 1 else result
 

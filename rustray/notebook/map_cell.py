@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
+from rustray.api.debug import cell_repeats
 from rustray.client.session import Session
 from rustray.errors import OptionError
 from rustray.maps.inputs import Inputs
@@ -82,6 +83,9 @@ class CellOptions(TypedDict, total=False):
     resume: bool
     keeps_errors: bool
     seed: int
+    profile: bool
+    only: tuple[object, ...]  # not an option of the line: the input of a map that runs again for a debugger
+    cache: bool
 
 
 @dataclass(frozen=True)
@@ -148,12 +152,13 @@ def run_map(shell: InteractiveShell, session: Session, cell: MappedSource, given
     loops = options.pop("loops")
     block, resume = not options.pop("background", False), options.pop("resume", False)
     seed, keeps_errors = options.pop("seed", None), options.pop("keeps_errors", False)
+    only = options.pop("only", ())
     if seed is not None:
         check.count(least=0)("--seed", seed)
     task_options = TaskOptions.build(options)
     _check_independent(loops)
-    iterables: list[Iterable[object]] = [shell.ev(loop.iterable) for loop in loops]
-    inputs = Inputs(iterables[0] if len(loops) == 1 else list(itertools.product(*iterables)))
+    iterables: list[Iterable[object]] = [only] if only else [shell.ev(loop.iterable) for loop in loops]
+    inputs = Inputs(iterables[0] if len(iterables) == 1 else list(itertools.product(*iterables)))
     target = ", ".join(loop.target for loop in loops)
     columns = [loop.target for loop in loops] if len(loops) > 1 else loops[0].names
     outputs = wanted[0] if wanted and wanted[0] not in cell.code.binds else "value", *wanted
@@ -178,6 +183,7 @@ def run_map(shell: InteractiveShell, session: Session, cell: MappedSource, given
     has_value = cell.code.has_value
     del cell, work, inputs, iterables  # the traceback of a failed cell keeps this frame
     state, results = run.state, MapResults[Any](run.state)
+    state.repeat = cell_repeats.pop(name)
     try:
         run.run()
     finally:

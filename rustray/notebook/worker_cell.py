@@ -15,6 +15,7 @@ from typing import Any
 
 from rustray.client.inputs import input_text
 from rustray.errors import OptionError
+from rustray.errors.frames import ENDED_GLOBALS
 from rustray.integrations.cell_settings import use_settings
 from rustray.maps.records import encode
 from rustray.maps.sent_variables import PickledValue
@@ -57,20 +58,23 @@ def task(
     space.update(variables)
     space.pop(GLOBALS_NAME, None)
     value = None
+
+    def drop_others() -> None:
+        # Functions keep `space` until the next garbage collection, and these values may be large.
+        for name in space.keys() - own:
+            del space[name]
+
     with use_settings({} if settings is None else settings.open()):
         try:
             value, variables = run(source, file, wanted, space)
         except BaseException as error:
-            if wanted:
-                # As in a local cell, the notebook gets what the cell has assigned before the error.
-                values = {index: space[name] for index, name in enumerate(wanted, 1) if name in space}
-                raise PartialFailure(error, values) from None
-            raise
+            after_task.append(drop_others)  # after the worker has read the variables of the failure
+            # As in a local cell, the notebook gets what the cell has assigned before the error.
+            values = {index: space[name] for index, name in enumerate(wanted, 1) if name in space}
+            raise PartialFailure(error, values) from None
         finally:
             is_drawing = show_figures(value)  # before the settings are reset
-    for name in space.keys() - own:
-        # Functions keep `space` until the next garbage collection, and this value may be large.
-        del space[name]
+    drop_others()
     if waited_for and is_drawing:
         value = None
     if not wanted:
@@ -115,6 +119,9 @@ class MappedCell:
             for name in self._wanted:  # a loop is faster than `_wanted`
                 row.append(space[name] if name in space else _wanted(self._wanted, space)[name])
             return encode(tuple(row), "the result of the cell")
+        except Exception as error:
+            vars(error)[ENDED_GLOBALS] = space, space.copy()
+            raise
         finally:
             space.clear()
             space.update(self._before)

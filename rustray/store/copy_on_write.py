@@ -56,6 +56,10 @@ def private_view(fd: int, offset: int, size: int, on_release: OnRelease) -> memo
         on_release(False)
 
 
+def has_views() -> bool:
+    return bool(_View.addresses)
+
+
 def _copy(fd: int, offset: int, size: int) -> memoryview:
     copy, done = memoryview(bytearray(size)), 0
     while done < size:

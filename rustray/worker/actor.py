@@ -24,7 +24,8 @@ from rustray.wire.messages.client_node import ActorConstructed, ActorEnded, Acto
 from rustray.wire.messages.specs import ActorSpec
 from rustray.wire.messages.tasks import Call, Failure, TaskAnswer
 from rustray.worker.channel import Channel, Submitter, running
-from rustray.worker.executor import ArgumentLost, Executor, Exit, cancellation
+from rustray.worker.executor import ArgumentLost, Executor, Exit, arguments_text, cancellation
+from rustray.worker.failures import kept_failures
 from rustray.worker.output import TaskOutput
 
 
@@ -164,11 +165,14 @@ class ActorHost:
             self._leave(0)
         except BaseException as error:
             self.executor.session.project.explain(error)
-            packed = pack_error(error, f"{self.name}.__init__", pid=os.getpid())
+            packed = pack_error(
+                error, f"{self.name}.__init__", pid=os.getpid(), arguments=self.background.arguments
+            )
             self._send(ActorFailed(self.id, packed))
             self._leave(1)
         finally:
             self.output.end_of(self.background)
+        kept_failures.actor = self.instance if kept_failures.worker else None
         self._send(ActorConstructed(self.id, self.executor.session.sharing.borrowed(lent) if lent else []))
         self.executor.interruption.current = None
         self.executor.keeps_resources = True
@@ -191,7 +195,11 @@ class ActorHost:
         cls = serialization.deserialize(self.spec["code"])
         positional, kwargs = self.executor.arguments(pickle.loads(self.spec["arguments"]), lent)
         if not self.spec["asynchronous"]:
-            self.instance = cls(*positional, **kwargs)
+            try:
+                self.instance = cls(*positional, **kwargs)
+            except Exception:
+                self.background.arguments = arguments_text(cls, positional, kwargs)
+                raise
             return
         import asyncio
 

@@ -15,7 +15,16 @@ from rustray.client.records import Entry, Running
 from rustray.wire.messages.tasks import Call, Failure, Outcome, Pickled, Stored, TaskAnswer
 from rustray.worker.actor import ActorHost, ConcurrentCalls, Phase
 from rustray.worker.channel import Submitter, running
-from rustray.worker.executor import CONGESTED_PAUSE_S, Executor, Exit, Find, cancellation, check_generator
+from rustray.worker.executor import (
+    CONGESTED_PAUSE_S,
+    Executor,
+    Exit,
+    Find,
+    arguments_text,
+    cancellation,
+    check_generator,
+    sampler,
+)
 
 T = TypeVar("T")
 
@@ -170,11 +179,17 @@ async def run_coroutine(
     running.set(task)
     start = executor.begin(task)
     try:
+        if call.observer:
+            task.observer = call.observer
+            sampler().begin(task)
         outcome = await _attempt(executor, channel, call, task, find, lent)
     except asyncio.CancelledError:
         outcome, cancelled = cancellation(task.name), True
     except BaseException as error:
         outcome = executor.failure(error, channel, call, task)
+    finally:
+        if call.observer:
+            sampler().end(task)
     return executor.end(task, call, outcome, lent, start, cancelled)
 
 
@@ -190,9 +205,13 @@ async def _attempt(
         args, kwargs = executor.arguments(call, lent)
     with _time_limit(executor, call, task) if call.timeout else _NO_LIMIT:
         function = find(call)
-        value = function(*args, **kwargs)
-        if inspect.isawaitable(value):
-            value = await value
+        try:
+            value = function(*args, **kwargs)
+            if inspect.isawaitable(value):
+                value = await value
+        except Exception:
+            task.arguments = arguments_text(function, args, kwargs)
+            raise
     del args, kwargs
     if inspect.isgenerator(value):
         check_generator(function, call, task)

@@ -21,9 +21,9 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from rustray import serialization
 from rustray.actor import ActorExit
-from rustray.client.functions import LastCall
+from rustray.client.functions import LastCall, LimitedCalls, TimedCalls, signature_of
 from rustray.client.inputs import input_of_call
-from rustray.client.records import INLINE_LIMIT, NUMBERS, Entry, Running
+from rustray.client.records import DEBUGGER, INLINE_LIMIT, NUMBERS, Entry, Running
 from rustray.client.session import Session
 from rustray.client.tasks import results_of
 from rustray.client.values import KEEP_SLOT_S
@@ -36,6 +36,7 @@ from rustray.errors import (
     error_packing,
 )
 from rustray.errors.error_packing import pack_error
+from rustray.errors.short_values import named
 from rustray.metrics.runs import NOTABLE_BYTES
 from rustray.model import ids
 from rustray.model.option_checks import type_text
@@ -53,6 +54,7 @@ from rustray.wire.messages.tasks import (
     Value,
 )
 from rustray.worker.channel import Submitter, running
+from rustray.worker.failures import kept_failures
 from rustray.worker.interruption import Interruption, WorkerStopped
 from rustray.worker.metrics import LONG_S, RunMetrics
 from rustray.worker.output import TaskOutput
@@ -61,12 +63,15 @@ from rustray.worker.time_limits import Clock, Clocks
 
 if TYPE_CHECKING:
     from rustray.project.worker import WorkerFiles
+    from rustray.worker.sampler import Sampler
 
 Find = Callable[[Call], Callable[..., object]]
 """Returns the function or method that a call runs."""
 
 CHECK_ARGUMENT_S = 0.5
 """Seconds until the first check of whether the argument was lost. The time doubles with each check."""
+MAX_ARGUMENTS = 10
+"""The number of arguments that an error shows."""
 CONGESTED_PAUSE_S = 0.001
 """Seconds between two checks of whether the submitter of a stream has received enough."""
 
@@ -145,6 +150,9 @@ class Executor:
         token = running.set(task)
         start = self.begin(task)
         try:
+            if call.observer:
+                task.observer = call.observer
+                sampler().begin(task)
             outcome = self._attempt(channel, call, task, find, lent)
         except BaseException as error:
             cancelled = is_cancellation(error, task.number)
@@ -159,6 +167,8 @@ class Executor:
                         self.output.restore()
                 interruption.current = interruption.cancelled = None
             running.reset(token)
+            if call.observer:
+                sampler().end(task)
         return self.end(task, call, outcome, lent, start, cancelled)
 
     def begin(self, task: Running) -> float:
@@ -208,11 +218,15 @@ class Executor:
                     value = self.clock_of(task, call).run(partial(function, *args, **kwargs))
                 else:
                     value = function(*args, **kwargs) if kwargs else function(*args)
+            except Exception:
+                task.arguments = arguments_text(function, args, kwargs)
+                raise
             finally:
                 interruption.allowed = False
                 if "rustray.integrations.matplotlib_backend" in sys.modules and self.output is not None:
                     self.output.show_figures(task)  # before packing, because the result may contain a figure
         except LastCall as last:
+            task.arguments = arguments_text(function, args, kwargs) if last.error else ""
             return self._after_last_call(last, channel, call, task)
         del args, kwargs
         if self.forked:
@@ -234,9 +248,9 @@ class Executor:
             outcome = self.failure(last.error, channel, call, task)
         else:
             outcome = self.outcome(last.value, channel, call, task)
-        if not self.session.objects.owns_any():
+        if not self.session.objects.owns_any() and task.observer != DEBUGGER:
             raise Exit("", 0, TaskAnswer(task.number, outcome)) from None
-        self.retiring = True  # other processes need the objects of this worker
+        self.retiring = True  # other processes need the objects or the frames of this worker
         return outcome
 
     def check_not_cancelled(self, task: Running) -> None:
@@ -414,9 +428,25 @@ class Executor:
         if isinstance(error, RustRayError) and (is_own_timeout or not error.__traceback__):
             return Failure(error_packing.pack_system_error(error))
         self.session.project.explain(error)
-        return Failure(
-            pack_error(error, name, pid=pid, task_id=ids.make_object_id(task.channel.client, number, 0))
-        )
+        task_id, keep = ids.make_object_id(task.channel.client, number, 0), partial(kept_failures.add, task)
+        return Failure(pack_error(error, name, pid=pid, task_id=task_id, arguments=task.arguments, keep=keep))
+
+
+def sampler() -> Sampler:
+    from rustray.worker.sampler import sampler  # here, because few workers need it
+
+    return sampler
+
+
+def arguments_text(function: Callable[..., object], args: Sequence[object], kwargs: dict[str, object]) -> str:
+    """Describe the arguments of a call, such as "path='a.csv', rate=0.1"."""
+    while isinstance(function, LimitedCalls | TimedCalls):
+        function = function._function
+    signature = signature_of(function)[0]
+    parameters = signature.parameters.values() if signature else ()
+    names = [one.name for one in parameters if one.kind <= one.POSITIONAL_OR_KEYWORD] + [""] * len(args)
+    pairs = [*zip(names, args, strict=False), *kwargs.items()]
+    return ", ".join(named(pairs[:MAX_ARGUMENTS]) + ["…"] * (len(pairs) > MAX_ARGUMENTS))
 
 
 def check_generator(function: object, call: Call, task: Running) -> None:

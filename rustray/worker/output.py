@@ -196,6 +196,10 @@ class TaskOutput:
         self._log = log = log or WorkerLog(os.dup(1))  # the user's code may redirect its own output
         self._streams = TaskStream("stdout", 1, log, main_task), TaskStream("stderr", 2, log, main_task)
 
+    @property
+    def stdout(self) -> TaskStream:
+        return self._streams[0]
+
     def install(self) -> None:
         sys.stdout, sys.stderr = self._streams
         unbuffer_c_output()

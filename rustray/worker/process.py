@@ -29,7 +29,7 @@ from rustray.client.session import Session, set_current
 from rustray.client.surroundings import Changes, Surroundings
 from rustray.console import wait_warnings
 from rustray.console.output import Output
-from rustray.errors import RuntimeEnvSetupError
+from rustray.errors import RuntimeEnvSetupError, sources
 from rustray.integrations.task_settings import task_settings
 from rustray.model.ids import LeaseNumber, is_internal_code
 from rustray.runtime_env import set_warning_filters
@@ -40,6 +40,7 @@ from rustray.wire.clock_file import STACK_SIGNAL, ClockFile, clock_path
 from rustray.wire.frames import Connection
 from rustray.wire.messages import FieldError, Invalid, client_node
 from rustray.wire.messages.node_zygote import NO_THREAD
+from rustray.wire.messages.queries import Debug, StillThere
 from rustray.wire.messages.specs import ActorSpec
 from rustray.wire.messages.tasks import (
     Call,
@@ -58,6 +59,7 @@ from rustray.worker import main_module
 from rustray.worker.actor import ActorHost
 from rustray.worker.channel import FLUSH_S, Channel, Inbox, OwnerChannel, SlotLending, running
 from rustray.worker.executor import Executor, Exit, Find, cancellation
+from rustray.worker.failures import kept_failures
 from rustray.worker.function_cache import FUNCTIONS_KEPT, LoadedFunctions
 from rustray.worker.inspection import read_stacks
 from rustray.worker.interruption import Interruption
@@ -130,8 +132,12 @@ class Worker:
             session, self._interruption, self._output, self._metrics, clocks=self._clocks
         )
         self._rest = Rest(
-            session.reactor, session.send, lambda: bool(self._running_tasks()) or awaits_results(session)
+            session.reactor,
+            session.send,
+            lambda: bool(self._running_tasks()) or awaits_results(session) or kept_failures.is_large,
         )
+        session.questions.on(Debug, lambda query, answer: answer(kept_failures.debug(query, self._output)))
+        session.questions.on(StillThere, lambda _query, _answer: None)
         session.on_tick.append(self._tick)
         session.on_end.append(lambda: os._exit(1))  # no process can receive the results
         wait_warnings.attach(session, self._waits_for_tasks, self._interruption.place)
@@ -183,6 +189,7 @@ class Worker:
         self._session.send(client_node.WorkerStarted())
         self._session.start(timeout=60.0)
         self._prepare_inspection()
+        kept_failures.worker = self._session.client
         os.register_at_fork(after_in_child=self._abandon)
         self._output.install()
         self._session.surroundings = Surroundings()
@@ -221,6 +228,7 @@ class Worker:
         queue = inbox.queue
         while True:
             if not queue and not inbox.creates_actor:
+                sources.remember_new()
                 self._flush()
                 self._node.leases.offer_idle()
                 while inbox.ending:
@@ -402,6 +410,8 @@ class Worker:
         now = time.monotonic()
         self._interruption.tick()
         self._clocks.tick()
+        kept_failures.tick(now)
+        sources.remember_new()
         self._collect_garbage()
         if self._executor.retiring and not self._is_needed():
             self._on_exit_when_idle()
@@ -472,7 +482,7 @@ class Worker:
 
     def _is_needed(self) -> bool:
         self._session.objects.settle_drops()
-        return bool(
+        return kept_failures.is_in_use or bool(
             len(self._session.objects) or self._session.tasks.children or self._channels or self._inbox.queue
         )
 
@@ -496,6 +506,8 @@ class Worker:
         self._session.send(client_node.Terminating())
         self._send_rest()
         self._functions = LoadedFunctions()  # functions may keep files open
+        kept_failures.actor = None
+        kept_failures.clear()
         finished = clean_up(self._actor)
         if self._actor is not None:
             self._output.end_of(self._actor.background)

@@ -270,7 +270,7 @@ def test_a_call_of_an_actor_whose_constructor_failed_shows_the_error(notebook: N
         "ActorDiedError                            Traceback (most recent call last)",
         "Cell In[N], line N",
         "rustray.get(broken.ask.remote())",
-        "-- in Broken.__init__(), worker process N",
+        "-- in Broken.__init__(x=N), worker process N",
         "Cell In[N], line N in __init__",
         "N / x",
         "ZeroDivisionError: division by zero",

@@ -85,7 +85,7 @@ class Querier(Protocol):
 
 
 class DriverQuery(Query[T_co]):
-    """From a worker to the driver of its job, inside `AskDriver`."""
+    """From a worker to the driver of its job, inside `AskDriver`. A debugger asks a worker in the same way."""
 
 
 class MainValue(DriverQuery[bytes | None]):
@@ -111,6 +111,25 @@ class SendProject(DriverQuery[bytes | None]):
     """The pickle of the `ProjectState`, or None if the job has no program. With `needs_files`, the files follow."""
 
     needs_files: bool
+
+
+class Debugged(NamedTuple):
+    """`output` has kinds and texts, as the output of a task. `lost` names the variables that were not kept whole."""
+
+    output: list[tuple[str, str]]
+    has_ended: bool
+    lost: list[str]
+
+
+class Debug(DriverQuery[Debugged]):
+    """Run a command of pdb in the frames that a worker has kept under this key. None opens the debugger."""
+
+    key: bytes
+    command: str | None
+
+
+class StillThere(DriverQuery[None]):
+    """The worker does not answer this. Its node answers with an error if the worker has ended."""
 
 
 # -- answered by the node ----------------------------------------------------------------------------------

@@ -114,6 +114,8 @@ class Call(_Part):
     """The limit of its running time in seconds, or 0."""
     earlier: dict[int | str, Count] | None = None
     """Arguments that are results of earlier tasks of this lease: their numbers, by position or keyword."""
+    observer: Count = 0
+    """The number of the profile that samples the task, 1 if it runs for a debugger, or 0."""
 
 
 KEPT_ANSWERS = 128

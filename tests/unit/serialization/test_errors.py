@@ -28,7 +28,8 @@ from rustray.errors import (
     exit_text,
 )
 from rustray.errors.error_packing import pack_error, pack_system_error, unpack_error
-from rustray.errors.task_error import plain_error, traceback_text
+from rustray.errors.frames import failed_frames, read_traceback
+from rustray.errors.task_error import plain_error
 
 
 def raised(error: BaseException) -> BaseException:
@@ -37,6 +38,10 @@ def raised(error: BaseException) -> BaseException:
         raise error
     except BaseException as caught:
         return caught
+
+
+def traceback_text(error: BaseException) -> str:
+    return read_traceback(error, failed_frames(error))[0]
 
 
 def travelled(error: BaseException, function_name: str = "f", **where: object) -> TaskError:

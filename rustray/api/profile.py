@@ -1,0 +1,45 @@
+"""`rustray.profile`."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterator
+
+from rustray.client.session import auto_init
+from rustray.console.output import PROFILE, output_of
+from rustray.console.profiles import Profile, new_profile
+from rustray.integrations.ipykernel import kernel_shell
+
+
+@contextlib.contextmanager
+def profile(*, show: bool = True) -> Iterator[Profile]:
+    """Sample the tasks that start and end in a `with` block. Then show one flame graph, and the hottest lines.
+
+    The profile covers tasks, calls of actors, maps and joblib, and the tasks that they submit, on all workers. It does
+    not cover this process. If the workers have py-spy and may use it, longer tasks also show their compiled functions.
+
+    Parameters
+    ----------
+    show: if False, show nothing at the end of the block.
+
+    Example
+    -------
+    with rustray.profile() as profile:
+        rustray.map(fit, files)
+    seconds, place, source = profile.lines()[0]
+    """
+    session, result, number = auto_init(), new_profile(), int.from_bytes(os.urandom(6)) | 1 << 48
+    profiles, kind = output_of(session).profiles, f"{PROFILE}{number}"
+    profiles[kind] = result._add
+    try:
+        with session.tasks.observed_by(number):
+            yield result
+    finally:
+        del profiles[kind]
+        if show and kernel_shell() is not None:
+            from IPython.display import display
+
+            display(result)
+        elif show:
+            print(result)

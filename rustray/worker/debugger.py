@@ -1,0 +1,72 @@
+"""pdb in the kept frames of a failure. It runs one command at a time, and returns the output."""
+
+from __future__ import annotations
+
+import io
+import pdb
+from dataclasses import dataclass, field
+from typing import Any
+
+from rustray.client.records import Running
+from rustray.errors.frames import FailedFrame
+from rustray.errors.sources import as_imported
+from rustray.model.ids import NO_CLIENT, ClientNumber
+from rustray.worker.channel import running
+from rustray.worker.output import TaskOutput
+
+
+@dataclass
+class _Collector:
+    """The `OutputChannel` of a command."""
+
+    client: ClientNumber = NO_CLIENT
+    lease: int = 0
+    resources: dict[str, float] = field(default_factory=dict)
+    output: list[tuple[str, str]] = field(default_factory=list)
+
+    def log(self, kind: str, text: str, number: int, pid: int = 0) -> None:
+        self.output.append((kind, text))
+
+    def flush(self) -> None: ...
+
+
+class Debugger(pdb.Pdb):
+    def __init__(self, frames: list[FailedFrame], output: TaskOutput) -> None:
+        super().__init__(stdin=io.StringIO(), stdout=output.stdout, nosigint=True, readrc=False)  # type: ignore[arg-type]
+        self._frames, self._output = frames, output
+        self.reset()
+        self.setup(None, None)
+
+    def get_stack(self, *_start: object) -> tuple[list[Any], int]:
+        return [(frame, frame.f_lineno) for frame in self._frames], len(self._frames) - 1
+
+    def canonic(self, filename: str) -> str:
+        return filename  # the name of a cell is not a path
+
+    def run_command(self, command: str | None) -> tuple[list[tuple[str, str]], bool]:
+        """Return the output, and whether the debugger has ended. Without a command, show the present frame."""
+        collector, has_ended = _Collector(), False
+        running.set(task := Running(collector, 0, "debugger"))
+        with as_imported(frame.f_code.co_filename for frame in self._frames):
+            if command is None:
+                self.print_stack_entry(self.stack[self.curindex])
+                self.do_list("")
+                self.lineno = None
+            else:
+                has_ended = bool(self.onecmd(self.precmd(command)))
+        self._output.end_of(task)
+        return collector.output, has_ended
+
+    def _end(self, _argument: str) -> bool:
+        """Leave the debugger. The task has ended, so it cannot continue."""
+        return True
+
+    def _refuse(self, _argument: str) -> None:
+        """This command is not available, because the task has ended."""
+        self.error("This command is not available, because the task has ended.")
+
+
+for _name in "c cont continue n next s step r return unt until q quit exit EOF".split():
+    setattr(Debugger, f"do_{_name}", Debugger._end)
+for _name in "b break tbreak cl clear commands debug interact j jump run restart".split():
+    setattr(Debugger, f"do_{_name}", Debugger._refuse)

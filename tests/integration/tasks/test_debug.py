@@ -1,0 +1,222 @@
+"""`rustray.debug` and `rustray.profile` in a program."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+import rustray
+from rustray.client.session import current
+from rustray.errors import ObjectLostError, OptionError, TaskError
+from rustray.wire.messages.queries import ListWorkers, StoreStats
+from tests.support import Gate, eventually, tick, ticks
+
+Debug = Callable[..., str]
+
+
+@pytest.fixture
+def debug(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Debug:
+    """Run the debugger with these lines of input, and return its prompts and its output."""
+
+    def run(subject: object, *lines: str) -> str:
+        remaining = iter([*lines, "q"])
+        monkeypatch.setattr("builtins.input", lambda prompt: print(prompt) or next(remaining))
+        rustray.debug(subject)
+        return capsys.readouterr().out
+
+    return run
+
+
+def divide(total, size):
+    rest = size - 3
+    return total / rest
+
+
+@rustray.remote
+def work(size, data=None):
+    size += 1
+    return divide(1234, size)
+
+
+def error_of(ref: rustray.ObjectRef) -> TaskError:
+    with pytest.raises(TaskError) as caught:
+        rustray.get(ref)
+    return caught.value
+
+
+def test_the_debugger_opens_in_the_failed_frame(debug: Debug) -> None:
+    error = error_of(work.remote(2))
+    assert str(error).startswith("work(size=2) failed")
+    commands = "p rest, total", "print('pid', os.getpid())", "ll", "up", "args", "where", "1 +", "jump 3", "c"
+    shown = debug(error, *commands)
+    for text in (
+        "-> return total / rest",
+        "(0, 1234)",
+        f"pid {error.pid}",
+        "def divide(",
+        "size = 3",
+        "SyntaxError",
+    ):
+        assert text in shown
+    assert "not available" in shown and shown.count("(Pdb)") == len(commands)
+    with pytest.raises(OptionError, match="failed task"):
+        rustray.debug(ValueError())
+
+
+def test_kept_frames_hold_no_object_and_no_open_file(debug: Debug, tmp_path: Path) -> None:
+    @rustray.remote
+    def write(array, refs):
+        file = open(tmp_path / "out", "w")
+        file.write("text")
+        raise ValueError
+
+    stored = rustray.put(np.arange(2e6))
+    used = current().requests.query(StoreStats())["used"]
+    ref = write.remote(stored, [stored])
+    rustray.wait([ref])
+    assert (tmp_path / "out").read_text() == "text"
+    del stored
+    eventually(lambda: current().requests.query(StoreStats())["used"] < used - 15e6)
+    shown = debug(ref, "p array[-1]", "p file")
+    assert (
+        "1999999.0" in shown and "<not kept: TextIOWrapper>" in shown and "only in part: refs, file" in shown
+    )
+    with pytest.raises(ObjectLostError, match="arguments of .*write.* were freed"):
+        debug(ref, "again")
+
+
+def test_a_repeated_call_keeps_everything(debug: Debug) -> None:
+    @rustray.remote
+    def read(path):
+        file = open(path)
+        raise ValueError(file.name)
+
+    ref = work.remote(read.remote(__file__))
+    assert "'r'" in debug(ref, "again", "p file.mode")
+
+
+def test_an_actor_is_debugged_while_it_runs_another_call(debug: Debug, tmp_path: Path) -> None:
+    @rustray.remote
+    class Model:
+        def __init__(self):
+            self.file = open(__file__)
+
+        async def fail(self, rate):
+            raise KeyError(rate * 2)
+
+        async def block(self, gate):
+            gate.wait()
+
+    model, gate = Model.remote(), Gate(tmp_path / "gate")
+    error = error_of(model.fail.remote(21))
+    running = model.block.remote(gate)
+    gate.wait_for_waiters()
+    assert "fail(rate=21)" in str(error) and "(21, False)" in debug(error, "p rate, self.file.closed")
+    gate.open()
+    rustray.get(running)
+
+
+def test_each_element_of_a_map_can_be_debugged(debug: Debug) -> None:
+    results = rustray.map(divide, range(100, 160), [4, 3, 5] * 20, errors="keep")
+    assert "divide(total=101, size=3)" in str(results.failed[0].error)
+    for (total, _size), error in results.failed[::10]:
+        # "y" runs the element again if its frames are gone. Otherwise it is an unknown variable.
+        assert f"total is {total}" in debug(error, "y", "print('total is', total)")
+    assert "total is 101" in debug(results, "y", "print('total is', total)")
+
+
+@pytest.mark.slow
+def test_a_call_whose_worker_has_ended_runs_again(debug: Debug, tmp_path: Path) -> None:
+    @rustray.remote(max_calls=1)
+    def flaky(path):
+        run = tick(path)
+        assert run > 2
+
+    error = error_of(flaky.remote(tmp_path / "runs"))
+    eventually(lambda: not any(row["pid"] == error.pid for row in current().requests.query(ListWorkers())))
+    assert "again? [y/N]" in debug(error, "n") and ticks(tmp_path / "runs") == 1
+    assert "run 2" in debug(error, "y", "print('run', run)")
+    assert "has not failed this time" in debug(error, "y")
+
+
+def test_a_generator_names_its_arguments() -> None:
+    @rustray.remote
+    def rows(count):
+        yield 1 / count
+
+    assert "rows(count=0)" in str(error_of(next(rows.remote(0))))
+
+
+def spin(seconds=0.05):
+    time.sleep(seconds)  # the slow line
+
+
+def test_a_profile_covers_tasks_actors_and_maps(capsys: pytest.CaptureFixture[str]) -> None:
+    @rustray.remote
+    class Sleeper:
+        async def wait(self):
+            await asyncio.sleep(0.05)
+
+    inner = rustray.remote(spin).options(name="inner")
+    outer = rustray.remote(lambda: rustray.get(inner.remote())).options(name="outer")
+    sleeper = Sleeper.remote()
+    before = rustray.remote(spin).options(name="before").remote()
+    with rustray.profile() as profile:
+
+        def is_complete() -> bool:  # on a busy machine, the sampler may miss a whole task
+            rustray.get([outer.remote(), sleeper.wait.remote(), before])
+            rustray.map(spin, [0.05], name="mapped")
+            return {(box.depth, box.function) for box in profile.boxes(0)} >= {
+                *((0, "inner"), (0, "outer"), (0, "mapped"), (1, "spin"), (1, "(await)"))
+            }
+
+        eventually(is_complete)
+    assert "before" not in {box.function for box in profile.boxes(0)}
+    assert any(
+        line.source.endswith("# the slow line") and "test_debug.py:" in line.place for line in profile.lines()
+    )
+    assert capsys.readouterr().out.startswith("Profile: ")
+    seconds = profile.seconds
+    ref = inner.remote()
+    assert rustray.get(ref) is None and profile.seconds == seconds and not str(rustray.logs(ref))
+
+
+@pytest.mark.slow
+def test_a_profile_covers_joblib() -> None:
+    import joblib
+
+    from rustray.util.joblib import register_ray
+
+    register_ray()
+    with rustray.profile(show=False) as profile, joblib.parallel_config("ray"):
+        run = joblib.Parallel(n_jobs=2)
+        eventually(lambda: run(joblib.delayed(spin)() for _ in range(4)) and "the slow line" in str(profile))
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+def test_py_spy_adds_compiled_functions() -> None:
+    if (
+        os.getuid()
+        or sys.version_info >= (3, 15)
+        or not shutil.which("py-spy", path=os.path.dirname(sys.executable))
+    ):
+        pytest.skip("needs py-spy, and the permission to trace a process")
+
+    def is_native() -> bool:
+        with rustray.profile(show=False) as profile:
+            rustray.get(rustray.remote(spin).remote(2))
+        return (
+            any("nanosleep" in box.function for box in profile.boxes())
+            and "slow line" in profile.lines()[0].source
+        )
+
+    assert any(is_native() for _ in range(3))
