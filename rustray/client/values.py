@@ -35,7 +35,7 @@ KEEP_SLOT_S = 0.1
 """Seconds for which a task keeps its slot while an existing argument is copied to its node."""
 MANY_WAITED = 16
 """`wait` keeps its list for the next call if at least this many refs are left."""
-KEEP_LIST_S = 1.0
+KEEP_LIST_S = 0.5
 
 
 def _error_of(entry: Entry, packed: bytes) -> Exception:
@@ -201,9 +201,10 @@ class Reader:
                 watched, self._last_list = self._last_list, None
         watched = watched or WaitList(self._table)
         try:
-            watched.keep_if_start_of(refs)
+            if watched.refs != (refs if len(refs) == len(watched.refs) else refs[: len(watched.refs)]):
+                watched.clear()
             while True:
-                if new := refs[len(watched.entries) :]:
+                if new := refs[len(watched.refs) :]:
                     if check:
                         check(new)
                     watched.add(new)
@@ -217,21 +218,22 @@ class Reader:
                 elif not watched.ready:
                     self._waits.poll_now()
                 self._waits.check_open()
-                if (parts := watched.take(refs)) is not None:
+                if (ready := watched.take()) is not None:
                     break
                 watched.clear()
         except BaseException:
             watched.clear()
             raise
+        rest = watched.refs.copy()
         with self._table.lock:
-            if check and len(watched.entries) >= MANY_WAITED and self._last_list is None:
+            if check and len(rest) >= MANY_WAITED and self._last_list is None:
                 self._last_list, self._last_wait = watched, time.monotonic()
             else:
                 watched.clear()
-        return parts
+        return ready, rest
 
     def tick(self, now: float) -> None:
-        """Forget an unused list, because its entries would keep the small values of deleted refs."""
+        """Forget an unused list, because it keeps objects alive that the program may have dropped."""
         with self._table.lock:
             if self._last_list is not None and now - self._last_wait > KEEP_LIST_S:
                 self._last_list.clear()

@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 
 SAMPLE_S = 0.5
 IDLE_SAMPLE_S = 4.0
-"""Seconds between two samples while no worker has a lease. A sample costs about a millisecond."""
+"""Seconds between two samples while all workers with a lease rest. A sample costs about a millisecond."""
 MACHINE_SAMPLES = 2
 """Samples between two measurements of disks, networks and CPU limits, which take longer than the rest."""
 
@@ -64,9 +64,9 @@ class Monitor:
 
     def tick(self, now: float) -> None:
         """Do the measurements that are due. Called ten times a second, or once a second while the node is idle."""
-        has_leases = any(worker.leases for worker in self._node.pool.workers.values())
+        is_active = self._node.leases.are_active
         self._node.memory.tick()
-        if now >= self._next_sample or (has_leases and now >= self._next_sample - IDLE_SAMPLE_S + SAMPLE_S):
+        if now >= self._next_sample or (is_active and now >= self._next_sample - IDLE_SAMPLE_S + SAMPLE_S):
             self._next_sample = now + IDLE_SAMPLE_S
             self._sample()
 

@@ -35,7 +35,7 @@ _MARSHAL_LISTS = frozenset(b"[()\xdb\xa8\xa9")
 
 def encode(messages: Sequence[Message] | Struct) -> bytes:
     try:
-        return msgspec.msgpack.encode(messages, enc_hook=_to_builtin)
+        return _encoder.encode(messages)
     except (UnicodeEncodeError, OverflowError):
         return marshal.dumps(to_plain(messages), _MARSHAL_VERSION)  # type: ignore[arg-type]
 
@@ -68,6 +68,10 @@ def _to_builtin(value: object) -> object:
     if builtin is value:
         raise TypeError(f"A message cannot contain {option_checks.type_text(value)}.")
     return builtin
+
+
+if HAS_MSGSPEC:
+    _encoder = msgspec.msgpack.Encoder(enc_hook=_to_builtin)
 
 
 def from_plain(plain: object, kind: type[T]) -> T:
