@@ -215,7 +215,7 @@ class Task:
         None  # until it is sent, the tasks of the same target that wait for its result
     )
     is_follower: bool = (
-        False  # whether it was ever sent before its arguments were ready: see `client.followers`
+        False  # whether it was ever sent before its arguments were ready: see `task_queue.Followers`
     )
     input: str | None = None  # what users see as the input of a cell or a batch, instead of the arguments
 

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from rustray.client.cancellation import Stop
-from rustray.client.followers import TINY_S
 from rustray.client.records import CANCELLED, ERROR, FAILED, FINISHED, SENT, VALUE, WAITING, Task
+from rustray.client.task_queue import TINY_S
 from rustray.errors.error_packing import pack_error
 from rustray.model.ids import ClientNumber
 from rustray.wire.messages.client_node import TasksWithdrawn
