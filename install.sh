@@ -10,7 +10,7 @@
 #
 # It uses the newest Python on PATH, from 3.11 to 3.15. The variable PYTHON chooses another one. pip downloads the packages
 # from its configured index. If Python's venv module is missing, apt-get installs it. `test` also installs Chromium; without
-# it, the browser tests are skipped. `test all` also installs Slurm, an SSH server, and with micromamba, Kubernetes and Helm.
+# it, the browser tests are skipped. `test all` also installs Slurm, an SSH server, nftables, and with micromamba, Kubernetes and Helm.
 # Only root can run their tests. `test all` fails if a package is missing. It needs Python 3.11 to 3.14, because some of
 # the libraries have no wheels for 3.15.
 set -euo pipefail
@@ -118,10 +118,13 @@ add_chromium() {
     add_packages chromium
 }
 
-# Installs the servers for tests/launchers.
+# Installs the servers for tests/launchers and tests/ssh.
 add_servers() {
     if ! command -v slurmctld >/dev/null; then add_packages slurmctld slurmd slurm-client; fi
     if ! command -v sshd >/dev/null; then add_packages openssh-server openssh-client; fi
+    if ! command -v nft >/dev/null || ! command -v ip >/dev/null || ! command -v tcsh >/dev/null; then
+        add_packages nftables iproute2 tcsh
+    fi
     PATH=$PATH:$PWD/$venv/kubernetes/bin
     if ! command -v kube-apiserver >/dev/null || ! command -v helm >/dev/null; then add_kubernetes; fi
 }
@@ -153,6 +156,16 @@ add_old_versions() {
     rm -rf "$folder"
     pip_install --no-deps --target "$folder" "$@"
     mkdir -p "$folder"
+    printf '%s' "$checksum" >"$folder/installed"
+}
+
+# The hosts of tests/ssh have no internet. Their package index has these wheels.
+add_ssh_wheels() {
+    local folder="$venv/ssh-wheels" checksum
+    checksum=$(cat pyproject.toml constraints.txt | cksum)
+    if [ "$(cat "$folder/installed" 2>/dev/null)" = "$checksum" ]; then return; fi
+    rm -rf "$folder"
+    "$venv/bin/python" -m pip wheel -qq --disable-pip-version-check -c constraints.txt --wheel-dir "$folder" . ipykernel uv
     printf '%s' "$checksum" >"$folder/installed"
 }
 
@@ -230,12 +243,13 @@ case "$*" in
         add_pytorch
         add_old_versions ipykernel-6.29 "ipykernel==6.29.*"
         add_old_versions lowest -r tests/lowest-versions.txt
+        add_ssh_wheels
         add_chromium
         add_servers
         failed=0
         run_tests --need-packages || failed=$?
         # pytest runs these tests only if their folders are named.
-        "$venv/bin/python" -m pytest --need-packages tests/engines tests/launchers || failed=$?
+        "$venv/bin/python" -m pytest --need-packages tests/engines tests/launchers tests/ssh || failed=$?
         exit "$failed"
         ;;
     *)

@@ -13,6 +13,7 @@ nav:
       - docs/how-to/large-data.md
       - docs/how-to/cores-and-gpus.md
       - docs/how-to/own-modules.md
+      - docs/how-to/ssh.md
       - docs/libraries.md
       - Keep results as named values: docs/objects.md
       - docs/cache.md

@@ -122,6 +122,8 @@ def init(
         - "host:port" or "host:port,host:port,...": the heads of a cluster in the network. The token is read from
           RUSTRAY_TOKEN or RUSTRAY_TOKEN_FILE, and certificates from the folder RUSTRAY_TLS_DIR.
         - a session folder, or the socket of a node.
+        - "ssh://[USER@]HOST[:PORT]": a server with an SSH login. This installs RustRay and this program's packages
+          there, and starts a cluster. Options follow as in "ssh://login?on=slurm&max=8". See docs/how-to/ssh.md.
         - "ray://HOST:PORT" or "dask://HOST:PORT": a cluster of Ray or Dask. "ray" and "dask" start a new cluster on
           this machine. If RAY_ADDRESS is set, "ray" connects to that cluster. See docs/engines.md.
     num_cpus, num_gpus, resources: resources of a new cluster; by default all resources of this machine.
@@ -152,7 +154,7 @@ def init(
     SessionError: this process is already connected, or the cluster does not answer.
     ClusterStartError: the new cluster did not start, or there is no cluster at `address`.
     VersionMismatchError: the cluster has another version of Python, or another build of RustRay.
-    AuthenticationError: the token is wrong.
+    AuthenticationError: the token is wrong, or ssh needs a login.
 
     Example
     -------
@@ -212,6 +214,7 @@ def init(
             if logging_config is not None:
                 logging_config.apply()
             return _context(session)
+        update_packages = None
         if address is None or address == "local":
             offered = processes.count_resources(num_cpus, num_gpus, resources)
             folder = processes.check_spilling_directory(spill_folder) if spill_folder else ""
@@ -220,13 +223,19 @@ def init(
             )
             _server = processes.start(settings)
             path = settings.socket
+        elif ssh_address := discovery.ssh_address(address):
+            from rustray.clusters.ssh.login import SshCluster
+
+            remote = SshCluster(ssh_address)
+            _server = remote.start_gateway()
+            path, update_packages = _server.socket, None if remote.target.python else remote.update_packages
         else:
             path = discovery.find_node(address) or ""
             if not path:
                 _server = discovery.start_gateway(address)
                 path = _server.socket
         try:
-            session = _connect(path, namespace, runtime_env, job_name, log_to_driver, terms)
+            session = _connect(path, namespace, runtime_env, job_name, log_to_driver, terms, update_packages)
         except BaseException:
             if _server is not None:
                 _server.stop()
@@ -310,6 +319,7 @@ def _connect(
     name: str,
     log_to_driver: bool,
     terms: dict[str, Any],
+    update_packages: Callable[[], int] | None = None,
 ) -> Session:
     raise_file_limit()  # not earlier, because the workers of a new server need the original limit
     sock = discovery.connect_to_node(path)
@@ -333,6 +343,7 @@ def _connect(
     session.info["runtime_env"] = hello["environment"]["runtime_env"]
     session.info["socket"] = path
     session.surroundings, session.has_own_server = surroundings, _server is not None
+    session.code.update_packages = update_packages
     session.info["given_env"] = runtime_env, []
     _attach(session, log_to_driver)
     if _server is None or isinstance(_server, processes.StartedProcess) and _server.settings.role == "node":

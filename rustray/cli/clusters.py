@@ -10,7 +10,7 @@ from collections.abc import Sequence
 import rustray.clusters
 from rustray.cli.common import add_name
 from rustray.clusters import discovery, registry
-from rustray.clusters.cluster import end_in_order, read_logs
+from rustray.clusters.cluster import end_in_order, read_logs, stop_on_server
 from rustray.clusters.registry import Process
 from rustray.errors import OptionError
 from rustray.text import counted
@@ -25,7 +25,8 @@ def add_commands(parser: Parser) -> None:
         "stop",
         run_stop,
         "Stop a cluster.",
-        "This stops its heads and nodes on this machine. Its processes on other machines continue.",
+        "This stops its heads and nodes on this machine. Its processes on other machines continue. "
+        "'rustray stop ssh://HOST' stops the clusters that rustray.init() has started on that server.",
     )
     alternatives = add_name(stop, "the only cluster")
     alternatives.add_argument("--address", metavar="HOST:PORT", help="the cluster with this head or node")
@@ -133,10 +134,16 @@ def run_scale(options: argparse.Namespace) -> int:
 
 def run_stop(options: argparse.Namespace) -> int:
     """Stop the chosen processes. Return 1 if some had to be killed."""
+    if (options.name or "").startswith(discovery.SSH):
+        print(stop_on_server(options.name))
+        return 0
     if options.name is not None:
         cluster = rustray.clusters.find(options.name)
         processes: Sequence[Process] = cluster.processes
         killed = cluster.stop(options.drain)
+        if processes and processes[0].ssh:
+            print(f"Stopped the cluster at {cluster.address}.")
+            return 0
         return _print_stopped(processes, killed, f" of the cluster {cluster.name!r}")
     processes = registry.processes() if options.all else _choose(options.address)
     if not processes:
@@ -164,7 +171,9 @@ def _choose(address: str | None) -> list[Process]:
             raise registry.no_cluster(address)
     else:
         clusters = {
-            title: group for title, group in registry.clusters().items() if group[0].role != "embedded"
+            title: group
+            for title, group in registry.clusters().items()
+            if group[0].role != "embedded" and not group[0].ssh
         }
         if len(clusters) > 1:
             names = "; ".join(sorted(clusters))

@@ -278,6 +278,8 @@ class CodePacker:
         self._edits: tuple[tuple[int, str], list[tuple[str, int]]] | None = None
         """The `_import_state`, and the modules that were edited then. None after a reload or a new cell."""
         self._path = list(sys.path)
+        self.update_packages: Callable[[], int] | None = None
+        """Installs the program's new packages for the workers, if they follow it. Returns the number of updates."""
 
     def watch_modules(self) -> Callable[[], None]:
         """Notice when the program edits its modules or adds folders for them. Return a function that stops this."""
@@ -304,7 +306,8 @@ class CodePacker:
         if self._modules is None or self._by_value:
             return [], []
         if self._edits is None or self._edits[0] != _import_state():
-            self._edits = _import_state(), self._modules.edited()
+            updates = 0 if self.update_packages is None else self.update_packages()
+            self._edits = _import_state(), self._modules.edited() + [("(packages)", updates)] * bool(updates)
         return self._modules.new_folders(), self._edits[1]
 
     def on_expiry(self, owner: Expiring) -> None:

@@ -395,10 +395,17 @@ class HeadContact:
         for notify in self.on_wait:
             notify(now, since)
 
+    @property
+    def link_problem(self) -> str:
+        """Why a gateway has no link to its server, or "". Only such a gateway reports no addresses of heads."""
+        return "" if self.lost_since is None or self._heads else self._reason.rstrip(".")
+
     def text(self, now: float) -> str:
         """Return how long there has been no head, the addresses tried and the last error; "" if there is a head."""
         if self.lost_since is None:
             return ""
+        if self.link_problem:
+            return self.link_problem
         return (
             f"the cluster has had no leading head for {now - self.lost_since:.0f} s (tried "
             f"{', '.join(self._heads)}; last error: {self._reason.rstrip('.')})"

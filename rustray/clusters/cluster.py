@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 
 from rustray.api.status import ClusterStatus, query_status
 from rustray.clusters import processes, registry
@@ -15,7 +16,7 @@ from rustray.clusters.connection import Contact, reach
 from rustray.clusters.processes import HeadSettings, NodeSettings, StartedProcess
 from rustray.clusters.registry import LABEL, Process
 from rustray.errors import ClusterStartError, OptionError
-from rustray.text import short_duration
+from rustray.text import counted, short_duration
 from rustray.text.table import html_table
 
 
@@ -40,9 +41,12 @@ class Cluster:
 
     @property
     def address(self) -> str:
-        """The addresses of the heads as "host:port,...". For the cluster of a notebook, this is its session folder."""
+        """The addresses of the heads as "host:port,...". For the cluster of a notebook, this is its session folder.
+
+        For a cluster on a server that a program of this machine uses, this is its address "ssh://...".
+        """
         first = self._members()[0]
-        return ",".join(first.heads) or first.folder
+        return first.ssh or ",".join(first.heads) or first.folder
 
     @property
     def token_file(self) -> str:
@@ -204,6 +208,10 @@ class Cluster:
         stop in time and were killed.
         """
         with registry.changing(self.name):
+            if (first := self._group[0]).ssh:
+                from rustray.clusters.ssh.login import stop_clusters
+
+                stop_clusters(first.ssh, first.ssh_cluster)
             return end_in_order(self.processes, drain)
 
     def row(self) -> dict[str, object]:
@@ -219,8 +227,8 @@ class Cluster:
         has_heads = self._group[0].role != "embedded"
         return [
             ("state", f"{state}: {remark}" if remark else state),
-            ("heads", str(self.heads) if has_heads else ""),
-            ("nodes", str(self.nodes)),
+            ("heads", str(self.heads) if has_heads and not self._group[0].ssh else ""),
+            ("nodes", "" if self._group[0].ssh else str(self.nodes)),
             ("address", self.address if has_heads else "notebook"),
             ("uptime", short_duration(time.time() - self.started)),
         ]
@@ -253,6 +261,8 @@ def health(group: Collection[Process]) -> tuple[str, str]:
         return "stopped", ""
     if registry.is_starting(running):
         return "starting", ""
+    if running[0].ssh:
+        return "running", running[0].waits
     heads = max(_count_heads(group), max(len(process.heads) for process in group))
     heads_down = _count_heads(group) - _count_heads(running)
     nodes = len(group) - _count_heads(group)
@@ -351,12 +361,14 @@ def check_counts(heads: int = 1, nodes: int = 1) -> None:
         raise OptionError(f"nodes={nodes!r}: use a number from 0 to {MAX_NODES}.")
 
 
-def start(name: str, node: registry.NodeTemplate, heads: int, nodes: int) -> None:
+def start(
+    name: str, node: registry.NodeTemplate, heads: int, nodes: int, head: HeadSettings | None = None
+) -> None:
     """Start a named cluster. If a process fails, the others are stopped. `rustray.clusters.start` lists the errors."""
     check_counts(heads, nodes)
     registry.check_name(name)
     with registry.changing(name), _undone_on_failure() as started:
-        head = HeadSettings(storage="state", cluster=name, node=node)
+        head = replace(head or HeadSettings(), storage="state", cluster=name, node=node)
         # Several heads need to know all addresses before they start. A single head takes any free port.
         settings = processes.new_heads([head.host] * heads, head) if heads > 1 else [head]
         with registry.naming():
@@ -411,3 +423,15 @@ def end_in_order(group: Sequence[Process], drain: bool = False) -> list[Process]
         killed += processes.end_processes(part, signal.SIGTERM, STOP_TIMEOUT_S)
     registry.sweep()
     return killed
+
+
+def stop_on_server(address: str) -> str:
+    """Stop all clusters that `init` has started at an address "ssh://...". Return a sentence for the user."""
+    from rustray.clusters.ssh.login import stop_clusters
+
+    count = stop_clusters(address)
+    return (
+        f"Stopped {counted(count, 'cluster')} at {address}."
+        if count
+        else f"No cluster is running at {address}."
+    )

@@ -221,6 +221,10 @@ class Daemon(Generic[S]):
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 
+    def report_progress(self, text: str) -> None:
+        """Let the starting program show a line. Call this before `report_ready`."""
+        print("progress", json.dumps(text), flush=True)
+
     def report_ready(self) -> None:
         # The starting program removes the folder only after a failed start. From now on, this process removes it.
         self._keeps_folder = False

@@ -22,6 +22,7 @@ from rustray.wire.security import (
 TOKEN_FILE_VARIABLE = "RUSTRAY_TOKEN_FILE"
 TLS_VARIABLE = "RUSTRAY_TLS_DIR"
 INSECURE_VARIABLE = "RUSTRAY_INSECURE"
+SSH = "ssh://"
 GATEWAY_TIMEOUT_S = 10.0
 CONNECT_TIMEOUT_S = 1.0
 
@@ -34,9 +35,16 @@ def find_node(address: str) -> str | None:
     - the name of a cluster, or "auto" for `registry.default_cluster`
     - a session folder, or the path of a socket
     - "host:port" of a node, or "host:port,..." of heads
+    - "ssh://..." of a cluster that a program of this machine uses
 
     Raises OptionError for a URL, and ClusterStartError if there is no such cluster.
     """
+    if address.startswith(SSH):
+        if group := find_processes(address):
+            return group[0].socket
+        raise ClusterStartError(
+            f"No program of this machine is connected to {address}. Connect with rustray.init()."
+        )
     if "://" in address:
         raise OptionError(
             f"The address {address!r} is a URL, which RustRay does not use. Use the name of a cluster on this machine, "
@@ -64,7 +72,7 @@ def find_processes(address: str) -> Sequence[Process]:
     return [
         process
         for process in registry.processes()
-        if address in (process.folder, process.socket)
+        if address in (process.folder, process.socket, process.ssh.partition("?")[0] or None)
         or (not process.gateway and heads & {process.address, *process.heads})
     ]
 
@@ -87,6 +95,11 @@ def find_remaining_server(notebook: str) -> processes.AdoptedServer | None:
         if process.notebook == notebook and process.alone and process.python == PYTHON:
             return processes.AdoptedServer(process)
     return None
+
+
+def ssh_address(address: str) -> str:
+    """Return "ssh://..." if this is the address or the name of a cluster behind an SSH login. Otherwise return ""."""
+    return address if address.startswith(SSH) else next((one.ssh for one in find_processes(address)), "")
 
 
 def start_gateway(address: str) -> processes.StartedProcess:

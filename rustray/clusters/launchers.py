@@ -35,6 +35,8 @@ T = TypeVar("T")
 
 CONFIGURATION = ("~/.config/rustray/launchers.toml", "/etc/rustray/launchers.toml")
 """Configuration files. A section of the first file replaces the section with the same name in the second."""
+PYTHON_VARIABLE = "RUSTRAY_PYTHON"
+"""Replaces the path of this interpreter. `ssh.bootstrap` sets it to a script that also finds RustRay's files."""
 COMMAND_TIMEOUT_S = 20.0
 SSH_TIMEOUT_S = 60.0  # includes the start of the node
 DRAIN_SIGNAL_S = 90
@@ -135,7 +137,7 @@ class Launcher:
 
     @property
     def _python(self) -> str:
-        return shlex.quote(self._target.python or sys.executable)
+        return shlex.quote(self._target.python or os.environ.get(PYTHON_VARIABLE) or sys.executable)
 
     def script(self) -> str:
         """Return what the launcher runs for each node."""

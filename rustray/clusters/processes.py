@@ -1,7 +1,8 @@
 """Starts the processes of a cluster: embedded servers, heads and nodes.
 
 Each process receives its settings as one line of JSON on its standard input, so that the token is not in its arguments.
-It answers with one line: "ready", or "error" and the error as JSON. `rustray.clusters.daemon` is the other side.
+It answers with one line: "ready", or "error" and the error as JSON. Lines with "progress" may come first.
+`rustray.clusters.daemon` is the other side.
 """
 
 from __future__ import annotations
@@ -128,6 +129,18 @@ class NodeSettings:
     role: ClassVar[str] = "node"
 
 
+@dataclass(slots=True)
+class SshSettings(NodeSettings):
+    """Settings of a gateway to the cluster at the address `ssh`. The heads and the token come from the server."""
+
+    ssh: str = ""
+    cluster: str = ""  # the cluster's name on this machine
+    ssh_cluster: str = ""  # its name on the server
+    packages: dict[str, str] = field(default_factory=dict)  # see `ssh.packages.installed`
+
+    module: ClassVar[str] = "rustray.node.ssh_gateway"
+
+
 Settings = ServerSettings | HeadSettings | NodeSettings
 
 
@@ -244,7 +257,9 @@ class StartedProcess:
     def wait_until_ready(self) -> None:
         """Wait for the answer. Raises an error of `rustray.errors` if the process could not start."""
         assert self.process.stdout is not None
-        answer, _space, details = self.process.stdout.readline().decode().strip().partition(" ")
+        while (line := self.process.stdout.readline().decode().strip()).startswith("progress "):
+            show_progress(json.loads(line.partition(" ")[2]))
+        answer, _space, details = line.partition(" ")
         if answer == "error":
             kind, message = json.loads(details)
             raise getattr(errors, kind, ClusterStartError)(message)
@@ -290,6 +305,11 @@ class StartedProcess:
                 with contextlib.suppress(BrokenPipeError):  # the process has not read all its settings
                     pipe.close()
         registry.remove_folder(self.folder)
+
+
+def show_progress(text: str) -> None:
+    """Print a line. The output of a script stays clean, and a notebook does not show the line as an error."""
+    print(text, file=sys.stdout if "ipykernel" in sys.modules else sys.stderr, flush=True)
 
 
 class AdoptedServer:

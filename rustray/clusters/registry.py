@@ -76,6 +76,8 @@ class Process(NamedTuple):
     socket: str = ""  # the socket to which drivers and workers connect, "" for a head
     gateway: bool = False  # whether this is a node without slots, for the drivers of this machine
     notebook: str = ""  # the notebook whose next kernel can use this embedded server again
+    ssh: str = ""  # the address "ssh://..." for which this gateway was started
+    ssh_cluster: str = ""  # the name of its cluster on the server
     python: str = ""  # the Python version
     name: str = ""  # the name of a node in the cluster, or "head-1", "head-2", ...
     number: int = 0  # the number of a node in the cluster
@@ -83,7 +85,7 @@ class Process(NamedTuple):
     storage: str = ""  # the folder with the state of a head
     leads: bool = False  # whether a head is the leader
     epoch: int = 0  # the number of a head's latest leadership
-    waits: str = ""  # why a head cannot vote yet
+    waits: str = ""  # why a head cannot vote yet, or why a gateway waits for ssh
     joined: bool = False  # whether a node is connected to the leader
     alone: bool = False  # whether an embedded server has lost its driver
     end: str = ""  # why the process has ended
@@ -150,7 +152,9 @@ def _registered() -> list[Process]:
 
 
 def clusters() -> dict[str, list[Process]]:
-    """Return the running clusters with their processes on this machine, the newest last. Gateways are left out.
+    """Return the running clusters with their processes on this machine, the newest last.
+
+    Gateways are left out, except running gateways of "ssh://". They stand for the cluster on the server.
 
     The key is the cluster's name. If it has none, the key is the list of its heads, or the folder of an embedded
     server. The processes include killed ones.
@@ -161,7 +165,7 @@ def clusters() -> dict[str, list[Process]]:
 def _group(registered: Sequence[Process]) -> dict[str, list[Process]]:
     groups: list[list[Process]] = []
     for process in registered:
-        if not process.gateway:
+        if not process.gateway or (process.ssh and process.is_running):
             group = next((group for group in groups if _belongs(process, group)), None)
             if group is None:
                 groups.append(group := [])
@@ -171,7 +175,10 @@ def _group(registered: Sequence[Process]) -> dict[str, list[Process]]:
 
 def _belongs(process: Process, group: Collection[Process]) -> bool:
     return any(
-        process.folder == other.folder or not set(process.heads).isdisjoint(other.heads) for other in group
+        process.ssh_cluster == other.ssh_cluster and process.cluster == other.cluster
+        if process.ssh or other.ssh  # the address of a head on a server means something else here
+        else process.folder == other.folder or not set(process.heads).isdisjoint(other.heads)
+        for other in group
     )
 
 

@@ -3,7 +3,7 @@
 `get` prints a warning
 
 - after half a second if no node has the required resources,
-- after 3 seconds if the cluster has no leading head,
+- after 3 seconds if the cluster has no leading head, or a gateway waits for ssh,
 - after 10 seconds if other jobs or actors hold the required resources.
 
 The warnings add no work to submitting tasks or waiting for them. The session's regular tick checks the waiting callers.
@@ -80,7 +80,7 @@ class WaitWarnings:
         with session.objects.lock:
             stuck = {task.target.key: task for task in session.backend.without_worker()}
         self._stuck_since = {key: self._stuck_since.get(key, now) for key in stuck}
-        if stuck and session.head.lost_since is not None:
+        if (stuck and session.head.lost_since is not None) or session.head.link_problem:
             self.on_head_wait(now, self._waiting_since)
             return
         for after_s in (INFEASIBLE_S, HELD_S):
@@ -97,7 +97,7 @@ class WaitWarnings:
             text = (
                 f"{head.text(now)}. Running tasks continue. New tasks and actors start once there is a head"
             )
-            self._warn(head.lost_since, text)
+            self._warn((head.lost_since, head.link_problem), head.link_problem or text)
 
     def _ask(self, key: bytes, task: Task, after_s: float) -> None:
         """Ask the head why a task has not started, without waiting for the answer."""

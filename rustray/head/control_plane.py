@@ -30,7 +30,7 @@ from rustray.scheduler import events
 from rustray.scheduler.core import Scheduler
 from rustray.wire.boundary import ErrorBoundary
 from rustray.wire.messages import Dispatcher, Message, client_node, node_head
-from rustray.wire.messages.queries import GetIdleState
+from rustray.wire.messages.queries import GetIdleState, SetIdleLimit
 
 
 class Head:
@@ -99,6 +99,7 @@ class Head:
 
         self.idle_stop = IdleStop(shared, idle_s)
         self.queries.handlers.on(GetIdleState, lambda _query, answer: answer(self.idle_stop.state()))
+        self.queries.handlers.on(SetIdleLimit, self.idle_stop.on_limit)
 
         on = self.handlers.on
         on(client_node.Ask, self.queries.on_ask)

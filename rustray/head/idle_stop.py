@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from rustray.head import records
-from rustray.head.commits import Part, Shared
+from rustray.head.commits import Part, Responder, Shared
 from rustray.model.ids import is_internal_name
 from rustray.text import counted
-from rustray.wire.messages.queries import IdleState
+from rustray.wire.messages.queries import IdleState, SetIdleLimit
 
 
 class IdleStop(Part):
@@ -33,6 +33,10 @@ class IdleStop(Part):
         if self._limit_s and self._users():
             self._since = now
         self.is_due |= 0 < self._limit_s < now - self._since
+
+    def on_limit(self, query: SetIdleLimit, answer: Responder) -> None:
+        self._limit_s, self._since = query.limit_s, self._now()
+        answer(None)
 
     def state(self) -> IdleState:
         return IdleState(self._limit_s, max(0.0, self._since + self._limit_s - self._now()), self._users())

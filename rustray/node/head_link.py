@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from rustray.errors import RustRayError
 from rustray.node import head_session as decided
-from rustray.wire.channels import BuildRefused, Channel, ChannelRefused, TokenRefused, dial
+from rustray.wire.channels import BuildRefused, Channel, ChannelRefused, Dial, TokenRefused, dial
 from rustray.wire.messages import Message
 from rustray.wire.messages.directions import HeadToNode, NodeToHead
 from rustray.wire.messages.node_head import Joined
@@ -31,11 +31,17 @@ class HeadLink:
     """The channel to the head, and the timer of the `HeadSession`."""
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, node: NodeProcess, addresses: Sequence[str], security: Security
+        self,
+        loop: asyncio.AbstractEventLoop,
+        node: NodeProcess,
+        addresses: Sequence[str],
+        security: Security,
+        through: Dial | None = None,
     ) -> None:
         self._loop = loop
         self._node = node
         self._security = security
+        self._open = through or dial
         self.session = decided.HeadSession(addresses, node.join_message)
         self._channel: Channel | None = None
         self._dialling: asyncio.Task[None] | None = None
@@ -133,7 +139,7 @@ class HeadLink:
         try:
             # Open a separate TCP connection. After a network failure, an existing connection may pause for as long as
             # the failure lasted, and the head would remove the node meanwhile.
-            channel = await dial(address, None, self._security, DIAL_S, bulk=True, accepts=HeadToNode)
+            channel = await self._open(address, None, self._security, DIAL_S, bulk=True, accepts=HeadToNode)
         except ChannelRefused as error:
             differs = {TokenRefused: "token", BuildRefused: "version"}.get(type(error), "")
             self._act(self.session.on_refused(time.monotonic(), str(error), differs))

@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from rustray.grpc_api.service import GrpcServer
     from rustray.node.head_link import HeadLink
     from rustray.node.monitor import Monitor
-    from rustray.wire.channels import Channel
+    from rustray.wire.channels import Channel, Dial
     from rustray.wire.security import Security
 
 log = logging.getLogger(__name__)
@@ -106,13 +106,14 @@ class NodeProcess(Daemon[NodeSettings]):
         self._host = NodeHost(self.loop, settings, zygote_pid, zygote_socket)
         self._monitor: Monitor | None = None
         self._security: Security
+        self._dial: Dial | None = None
+        """Replaces `channels.dial`."""
         self._grpc: GrpcServer | None = None
         self._link: HeadLink | None = None
         self._first_join: asyncio.Future[None] = self.loop.create_future()
 
-    async def begin(self) -> None:
+    async def _listen(self) -> None:
         from rustray.grpc_api.service import GrpcServer
-        from rustray.node.head_link import HeadLink
         from rustray.wire.security import Security, check_bind, reachable_address, reachable_host, source_host
 
         settings = self.settings
@@ -123,7 +124,13 @@ class NodeProcess(Daemon[NodeSettings]):
         self._grpc = GrpcServer(settings.socket, self._security, self._on_channel)
         bound = await self._grpc.start(host, settings.port)
         self._address = self._own_address = reachable_address(bound, settings.heads[0])
-        self._link = HeadLink(self.loop, self, settings.heads, self._security)
+
+    async def begin(self) -> None:
+        from rustray.node.head_link import HeadLink
+
+        settings = self.settings
+        await self._listen()
+        self._link = HeadLink(self.loop, self, settings.heads, self._security, self._dial)
         self._link.start()
         try:
             await asyncio.wait_for(asyncio.shield(self._first_join), settings.join_timeout)
@@ -196,7 +203,7 @@ class NodeProcess(Daemon[NodeSettings]):
         from rustray.node.monitor import Monitor
         from rustray.wire.channels import dial
 
-        open_channel = partial(dial, security=self._security, timeout=DIAL_S)
+        open_channel = partial(self._dial or dial, security=self._security, timeout=DIAL_S)
         neighbours = Neighbours(self.loop, number, nodes, open_channel, link.on_epoch)
         on_driver_gone = self._stop_if_lonely if self._gateway else lambda: None
         agent = self._host.make_agent(self._name, neighbours, link.send, on_driver_gone)
@@ -212,12 +219,16 @@ class NodeProcess(Daemon[NodeSettings]):
 
     def on_head_lost(self, reason: str) -> None:
         """No head answers. The link searches for one."""
-        assert self._link is not None
         if not self._reported_lost:
             self._reported_lost = True
             self.update_registry(joined=False)
         if self._host.agent is not None:
-            self._host.agent.outage.on_lost(reason, self._link.session.addresses)
+            self._host.agent.outage.on_lost(*self._describe_outage(reason))
+
+    def _describe_outage(self, reason: str) -> tuple[str, Sequence[str]]:
+        """Return the reason and the addresses of the heads, for the messages of clients."""
+        assert self._link is not None
+        return reason, self._link.session.addresses
 
     def on_removed(self, reason: str) -> None:
         if self._gateway:

@@ -75,7 +75,7 @@ def attach() -> Attached:
     SessionError, ClusterStartError: connecting to a cluster failed.
     """
     found: list[tuple[CellClient, CellState]] = []
-    for client in earlier_clients(notebook_session()):
+    for client in earlier_clients(notebook_session(resumes=True)):
         try:
             # The earlier kernel has already shown the results of the other cells.
             found += [

@@ -173,7 +173,7 @@ def _restore(variables: dict[str, object], names: Sequence[str]) -> None:
 
     If only other notebooks have stored a value for one of `names`, use the newest value and print its origin.
     """
-    session = notebook_session()
+    session = notebook_session(resumes=True)
     notebook = notebook_path() or session.info["namespace"]
     stored = {row.name: row for row in list_names()}
     own = {name: row.origins[notebook] for name, row in stored.items() if notebook in row.origins}

@@ -16,10 +16,12 @@ from rustray.api.connect import init_again, is_initialized
 from rustray.api.connect import shutdown as disconnect_process
 from rustray.client.session import Session, auto_init, current, current_or_none, forbid_auto_init
 from rustray.clusters import Cluster, discovery, registry
+from rustray.clusters.cluster import stop_on_server
 from rustray.clusters.registry import ADDRESS_VARIABLE, MAX_NAME
 from rustray.console import cells
 from rustray.errors import ClusterStartError, OptionError, RustRayError, VersionMismatchError
 from rustray.integrations.ipykernel import is_restarting, kernel_shell
+from rustray.notebook import ssh
 from rustray.text import counted, short_duration
 from rustray.wire.builds import changed_files
 
@@ -29,8 +31,13 @@ DEFAULT_NAME = "notebook"
 """The name of the cluster if the name of the notebook is unknown."""
 
 
-def init(address: str = "", name: str = "", new: bool = False, num_cpus: float | None = None) -> None:
+def init(
+    address: str = "", name: str = "", new: bool = False, num_cpus: float | None = None, **ssh_options: object
+) -> None:
     """Connect the notebook to a cluster, or start one, and print the result. See `%rustray init --help`."""
+    if address.startswith(discovery.SSH) and num_cpus is not None:
+        ssh_options["num_cpus"], num_cpus = num_cpus, None
+    address = ssh.with_options(address, ssh_options)
     has_options = new or num_cpus is not None
     if is_initialized():  # users run the first cell of a notebook many times
         print(already_connected(address or name, has_options))
@@ -63,6 +70,8 @@ def init(address: str = "", name: str = "", new: bool = False, num_cpus: float |
         ) from None
     if not (chosen or name or is_previous):
         _name_own_cluster(notebook)
+    if notebook:
+        ssh.remember(notebook, chosen and discovery.ssh_address(chosen))
     _print_connection(time.perf_counter() - started, connected_cluster() if chosen or name else None)
     if name and not chosen:
         print(f"The new cluster runs until you stop it: %rustray stop {name}")
@@ -120,6 +129,8 @@ def _connect(address: str, namespace: str | None) -> None:
 
 def _print_connection(duration: float, cluster: Cluster | None) -> None:
     on_cluster = "" if cluster is None else f" on cluster {cluster.name}"
+    if cluster is not None and cluster.address.startswith(discovery.SSH):
+        on_cluster = f" on {_server_of(cluster.address)}"
     if any(node["Alive"] for node in core.nodes()):
         cpus = core.cluster_resources().get("CPU", 0)
         cores = f"{cpus:g} CPU{'' if cpus == 1 else 's'}"
@@ -129,11 +140,14 @@ def _print_connection(duration: float, cluster: Cluster | None) -> None:
     print(f"RustRay is connected{on_cluster}. The cluster has no nodes yet. Add one: rustray scale 1{option}")
 
 
-def notebook_session() -> Session:
-    """Return the session of this process. If there is none, connect as `%rustray init` does."""
+def notebook_session(resumes: bool = False) -> Session:
+    """Return the session of this process. If there is none, connect as `%rustray init` does.
+
+    If the caller `resumes` the work of an earlier kernel that has used a server, connect to that server.
+    """
 
     def open_session() -> Session:
-        init()
+        init(ssh.remembered(notebook_path()) if resumes else "")
         return current()
 
     return auto_init(open_session)
@@ -158,18 +172,33 @@ def already_connected(address: str, has_options: bool = False) -> str:
     else:
         connected = f"the cluster at {','.join(heads)}" if heads else "its own cluster"
     message = f"RustRay is already connected to {connected}"
-    own_addresses = {"", "auto", *heads, *([cluster.name] if cluster is not None else ())}
-    if own_addresses.isdisjoint(address.split(",")):
+    own_addresses = {"", "auto", *heads, *([cluster.name, cluster.address] if cluster is not None else ())}
+    if (
+        cluster is not None
+        and address != cluster.address
+        and _server_of(address) == _server_of(cluster.address)
+    ):
+        has_options = "?" in address
+    elif own_addresses.isdisjoint([address, *address.split(",")]):
         return f"{message}, not to {address}. To change the cluster, run %rustray shutdown first."
     if has_options:
         return f"{message}. The options were ignored. To use them, run %rustray shutdown first."
     return f"{message}."
 
 
+def _server_of(address: str) -> str:
+    return address.partition("?")[0]
+
+
 def stop(name: str = "") -> None:
     """Stop the cluster with this name, or the notebook's cluster, and print what was stopped."""
     connected = connected_cluster()
     cluster = connected
+    if name.startswith(discovery.SSH):
+        if connected is not None and _server_of(connected.address) == _server_of(name):
+            disconnect_process()
+        print(stop_on_server(name))
+        return
     if name:
         try:
             cluster = clusters.find(name)
@@ -187,7 +216,8 @@ def stop(name: str = "") -> None:
         print("No cluster is running.")
         return
     parts = [counted(cluster.heads, "head")] if cluster.heads else []
-    parts.append(counted(cluster.nodes, "node"))  # count before the cluster stops
+    is_remote = cluster.address.startswith(discovery.SSH)
+    parts.append(cluster.address if is_remote else counted(cluster.nodes, "node"))  # before the cluster stops
     if connected is not None and connected.name == cluster.name:
         disconnect_process()
     killed = cluster.stop()

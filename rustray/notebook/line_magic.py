@@ -42,18 +42,33 @@ init = RUSTRAY.add_command(
     connect.init,
     "Connect to a cluster, or start one.",
     "Without arguments it connects to the newest cluster on this machine. If none is running, it starts one for this "
-    "notebook.",
+    "notebook.\n\nssh://HOST installs RustRay and this notebook's packages on a server, and starts a cluster there. "
+    "With --on, arguments after '--' are options of sbatch: %rustray init ssh://login --on slurm -- --partition=gpu",
     python="rustray.init()",
     live_names={"address": CLUSTERS, "name": CLUSTERS},
 )
 init.add_argument(
-    "address", nargs="?", metavar="ADDRESS", help="a cluster's name, HOST:PORT of its heads, or 'auto'"
+    "address",
+    nargs="?",
+    metavar="ADDRESS",
+    help="a cluster's name, HOST:PORT of its heads, 'auto', or ssh://[USER@]HOST[:PORT]",
 )
 init.add_argument(
     "--name", metavar="NAME", help="use the cluster with this name; start it if it is not running"
 )
 init.add_argument("--num-cpus", type=int, metavar="N", help="start a cluster with this many CPUs")
 init.add_argument("--new", action="store_true", help="start a new cluster even if others are running")
+init.add_argument("--python", metavar="PATH", help="with ssh://: use this environment of the server")
+init.add_argument(
+    "--on", metavar="WHERE", help="with ssh://: slurm, or a section of the server's launchers.toml"
+)
+init.add_argument(
+    "--max", type=int, metavar="N", help="with --on: start up to N nodes while tasks wait (default 1)"
+)
+init.add_argument(
+    "--idle", metavar="TIME", help="with ssh://: stop the cluster after this idle time, such as 2h"
+)
+init.rest = "argument"
 
 RUSTRAY.add_command(
     "attach",
@@ -70,7 +85,9 @@ stop = RUSTRAY.add_command(
     python="rustray.clusters.find(NAME).stop()",
     live_names={"name": CLUSTERS},
 )
-stop.add_argument("name", nargs="?", metavar="NAME", help="default: the cluster of this notebook")
+stop.add_argument(
+    "name", nargs="?", metavar="NAME", help="a name or ssh://HOST; default: the cluster of this notebook"
+)
 
 dashboard = RUSTRAY.add_command(
     "dashboard",

@@ -61,7 +61,9 @@ class OtherMachines:
                 elif machine.view != file_system_view():
                     if all(other.versions != machine.versions for other in self._others):
                         self._others.append(machine)
-            if self._others:  # also without a new node, because a notebook imports most packages after `init`
+            # Also without a new node, because a notebook imports most packages after `init`. If packages follow the
+            # program, the installation names what is missing.
+            if self._others and self._session.code.update_packages is None:
                 self._show_differences()
 
     def _show_differences(self) -> None:

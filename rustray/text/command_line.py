@@ -36,6 +36,7 @@ class Parser(argparse.ArgumentParser):
     commands: the parsers of its subcommands, by name.
     live_names: the names that completion offers for an argument: {argument: a kind of `notebook.commands.names`}.
     takes_expression: whether its argument is Python code. `parse_line` returns the code unchanged.
+    rest: the key under which `parse_line` returns the words after "--"; "" if they are normal arguments.
     """
 
     def __init__(
@@ -56,6 +57,7 @@ class Parser(argparse.ArgumentParser):
         self.commands: Mapping[str, Parser] = {}
         self.live_names: Mapping[str, str] = {}
         self.takes_expression = False
+        self.rest = ""
 
     def add_command(
         self,
@@ -128,7 +130,10 @@ def parse_line(parser: Parser, line: str) -> dict[str, Any] | None:
             parser.error(f"{error} in {line!r}")
     if parser.commands and not words:
         words = ["--help"]
+    options = {}
+    if command is not None and command.rest and "--" in words:
+        words, options[command.rest] = words[: words.index("--")], words[words.index("--") + 1 :]
     try:
-        return vars(parser.parse_args(words))
+        return vars(parser.parse_args(words)) | options
     except SystemExit:  # after --help
         return None

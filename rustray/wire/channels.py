@@ -17,7 +17,7 @@ import logging
 import re
 import socket
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, NamedTuple
 
 import grpc
@@ -312,6 +312,7 @@ async def dial(
     *,
     bulk: bool = False,
     accepts: type[Message] = NodeToNode,
+    via: str = "",
 ) -> Channel:
     """Open a channel to the server at `address`. Raises ChannelUnavailable, ChannelRefused or OptionError.
 
@@ -321,14 +322,17 @@ async def dial(
     timeout: seconds within which the server must accept the channel.
     bulk: use a separate TCP connection.
     accepts: the direction of the server's messages.
+    via: a target of gRPC that forwards connections to `address`, such as "unix:PATH".
     """
     split_address(address)
     options: list[tuple[str, int | str]] = [*_CLIENT_OPTIONS, ("grpc.use_local_subchannel_pool", int(bulk))]
     if security.ca is None:
-        connection = grpc.aio.insecure_channel(address, options=options)
+        connection = grpc.aio.insecure_channel(via or address, options=options)
     else:
         options.append(("grpc.ssl_target_name_override", TLS_NAME))
-        connection = grpc.aio.secure_channel(address, _client_credentials(security.ca), options=options)
+        connection = grpc.aio.secure_channel(
+            via or address, _client_credentials(security.ca), options=options
+        )
     call = connection.stream_stream(_METHOD)(
         metadata=(("authorization", security.authorization), (_VERSION_KEY, BUILD))
     )
@@ -363,6 +367,10 @@ async def dial(
     _tasks.add(task)
     task.add_done_callback(_tasks.discard)
     return channel
+
+
+Dial = Callable[..., Coroutine[object, object, Channel]]
+"""A function with the parameters of `dial`."""
 
 
 def _as_dict(metadata: grpc.aio.Metadata | None) -> dict[str, bytes]:

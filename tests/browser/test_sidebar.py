@@ -180,19 +180,42 @@ def test_connecting_needs_an_open_notebook(lab: Lab, page: Page, cluster: Cluste
     expect(cell_with(page, "%rustray init")).to_be_visible()
 
 
+def test_a_server_over_ssh(lab: Lab, page: Page, cluster: Cluster) -> None:
+    def answer(route: Route) -> None:
+        (row,) = route.fetch().json()
+        route.fulfill(json=[{**row, "heads": 0, "address": "ssh://-box?idle=2h"}])
+
+    write_notebook(lab.notebooks / "server.ipynb")
+    page.route("**/rustray/api/clusters?*", answer)
+    page.goto(lab.page("server", "server.ipynb"))
+    expect(page.locator(".jp-Notebook")).to_be_visible()
+    sidebar = open_sidebar(page)
+    sidebar.get_by_role("button", name="Use a server over SSH").click()
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_label("Server", exact=True).fill("-login")  # the kernel refuses this name, and runs no ssh
+    dialog.get_by_label("Nodes on").fill("slurm")
+    dialog.get_by_label("Most nodes").fill("8")
+    dialog.get_by_role("button", name="Connect").click()
+    cell = cell_with(page, "%rustray init ssh://-login --on slurm --max 8")
+    expect(output_of(cell)).to_contain_text("'ssh://-login?on=slurm&max=8' is not a valid address")
+    expect(card(sidebar, "shown")).to_contain_text("over SSH")
+    card(sidebar, "shown").get_by_role("button", name="Connect notebook").click()
+    expect(cell_with(page, "%rustray init ssh://-box?idle=2h")).to_be_visible()
+
+
 def test_sidebar_can_be_used_with_the_keyboard(lab: Lab, page: Page, cluster: Cluster) -> None:
     page.goto(lab.page("keys"))
     sidebar = open_sidebar(page)
     shown = card(sidebar, "shown")
     expect(shown.get_by_role("button", name="Add a node")).to_be_visible()
     buttons = re.findall(r"- button\b(.*)", sidebar.aria_snapshot())
-    assert len(buttons) == 14 and all(BUTTON_NAME.match(button) for button in buttons), buttons
+    assert len(buttons) == 18 and all(BUTTON_NAME.match(button) for button in buttons), buttons
     page.get_by_role("tab", name="Launcher").wait_for()
     # The launcher takes the focus once, after it was opened.
     expect(page.locator(".jp-Launcher :focus, .jp-Launcher:focus")).to_have_count(1)
     sidebar.get_by_role("button", name="Start a cluster").focus()
     reached = []
-    for _ in range(6):
+    for _ in range(7):
         page.keyboard.press("Tab")
         reached.append(page.evaluate("document.activeElement.textContent"))
         outline, element = page.evaluate(FOCUS)

@@ -19,7 +19,7 @@ from tests.support.notebook import Notebook
 pytestmark = pytest.mark.slow
 
 RESTART = "Now restart the kernel"
-HOW_TO = sorted((ROOT / "docs/how-to").glob("*.md"))
+HOW_TO = sorted(page for page in (ROOT / "docs/how-to").glob("*.md") if page.stem != "ssh")  # see tests/ssh
 
 
 def cells_of(page: str) -> list[tuple[str, str]]:

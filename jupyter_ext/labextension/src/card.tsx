@@ -3,7 +3,7 @@
 import * as React from 'react';
 import { Feed, ISummary } from './feed';
 import { PANELS } from './panels';
-import { ICluster, RustRayServer } from './server';
+import { ICluster, isOverSsh, RustRayServer } from './server';
 import { Sparkline } from './sparkline';
 
 const GIB = 2 ** 30;
@@ -134,11 +134,12 @@ function useSummary(server: RustRayServer, name: string, isWanted: boolean): ISu
   return summary;
 }
 
-function size({ heads, nodes }: ICluster, summary: ISummary | null): JSX.Element {
+function size(cluster: ICluster, summary: ISummary | null): JSX.Element {
+  const { heads, nodes } = cluster;
   const cpus = summary?.cluster.cpus[0];
   const parts = [
     heads > 1 ? `${heads} heads` : '',
-    counted(nodes, 'node'),
+    isOverSsh(cluster) ? 'over SSH' : counted(nodes, 'node'),
     cpus === undefined ? '' : counted(cpus, 'CPU')
   ];
   return <span>{parts.filter(Boolean).join(' · ')}</span>;

@@ -9,9 +9,9 @@ import { Widget } from '@lumino/widgets';
 import { connect } from './connect';
 import { DashboardTab, tabId } from './dashboard';
 import { PANELS } from './panels';
-import { ICluster, RustRayServer, Theme } from './server';
+import { ICluster, isOverSsh, RustRayServer, Theme } from './server';
 import { Sidebar } from './sidebar';
-import { askForLaunch, askForOptions } from './start_dialog';
+import { askForLaunch, askForOptions, askForServer } from './start_dialog';
 
 export namespace CommandIDs {
   export const show = 'rustray:show';
@@ -20,6 +20,7 @@ export namespace CommandIDs {
   export const scale = 'rustray:scale';
   export const launch = 'rustray:launch';
   export const connect = 'rustray:connect';
+  export const ssh = 'rustray:ssh';
   export const dashboard = 'rustray:dashboard';
 }
 
@@ -97,22 +98,33 @@ export function addCommands({ app, server, sidebar, notebooks, tabs, theme }: IP
     }
   });
 
+  const connectNotebook = async (ask: () => Promise<string | null>): Promise<void> => {
+    const panel = notebooks.currentWidget;
+    if (panel === null) {
+      show();
+      clusters.report('No notebook is open. Open a notebook and try again.');
+      return;
+    }
+    clusters.report('');
+    const cluster = await ask();
+    if (cluster !== null) {
+      shell.activateById(panel.id);
+      await connect(panel, cluster);
+    }
+  };
+
   commands.addCommand(CommandIDs.connect, {
     label: 'Connect Notebook to Cluster',
-    execute: async args => {
-      const panel = notebooks.currentWidget;
-      if (panel === null) {
-        show();
-        clusters.report('No notebook is open. Open a notebook and try again.');
-        return;
-      }
-      clusters.report('');
-      const cluster = await select(args, 'Connect notebook to');
-      if (cluster !== null) {
-        shell.activateById(panel.id);
-        await connect(panel, cluster.name);
-      }
-    }
+    execute: args =>
+      connectNotebook(async () => {
+        const cluster = await select(args, 'Connect notebook to');
+        return cluster && (isOverSsh(cluster) ? cluster.address : cluster.name);
+      })
+  });
+
+  commands.addCommand(CommandIDs.ssh, {
+    label: 'Connect Notebook to Server over SSH…',
+    execute: () => connectNotebook(askForServer)
   });
 
   commands.addCommand(CommandIDs.dashboard, {

@@ -13,12 +13,16 @@ export function connects(source: string): boolean {
   );
 }
 
-/** Return the code of a new cell, or change the code of a cell that connects. Comments and options are kept. */
+/**
+ * Return the code of a new cell, or change the code of a cell that connects. Comments and options are kept.
+ *
+ * @param cluster - a name, or "ssh://HOST" with its options.
+ */
 export function connectingCode(cluster: string, source = '%load_ext rustray\n%rustray init'): string {
   const lines = source.split('\n');
   const inits = lines.filter(line => INIT.test(line.trim()));
   const meant = inits.find(line => INIT.exec(line.trim())![1].split(/[\s=]+/).includes(cluster));
-  const init = meant ?? `%rustray init --name ${cluster}`;
+  const init = cluster.startsWith('ssh://') ? `%rustray init ${cluster}` : (meant ?? `%rustray init --name ${cluster}`);
   const rest = lines.map(line => (line === inits[0] ? init : line));
   const code = rest.filter((line, at) => !INIT.test(line.trim()) || at === rest.indexOf(init));
   return code.some(line => LOAD.test(line.trim())) ? code.join('\n') : ['%load_ext rustray', ...code].join('\n');

@@ -28,6 +28,7 @@ const plugin: JupyterFrontEndPlugin<void> = {
     const notebook = () => notebooks.currentWidget?.context.localPath ?? '';
     const sidebar = new Sidebar(server, notebook, {
       start: () => void commands.execute(CommandIDs.start),
+      ssh: () => void commands.execute(CommandIDs.ssh),
       stop: name => void commands.execute(CommandIDs.stop, { name }),
       scale: (name, nodes) => void commands.execute(CommandIDs.scale, { name, nodes }),
       launch: name => void commands.execute(CommandIDs.launch, { name }),

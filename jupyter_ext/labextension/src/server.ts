@@ -18,6 +18,11 @@ export interface ICluster {
   launches: string[];
 }
 
+/** Whether the cluster is on a server with an SSH login. It is listed while a program of this machine uses it. */
+export function isOverSsh(cluster: ICluster): boolean {
+  return cluster.address.startsWith('ssh://');
+}
+
 export interface ILaunchOptions {
   nodes: number;
   /** "slurm", "ssh:HOST,HOST", "kubernetes", or a section of launchers.toml. */

@@ -1,6 +1,6 @@
 // The sidebar: a card for each cluster, or a button to start one.
 
-import { ReactWidget, refreshIcon, addIcon, UseSignal } from '@jupyterlab/ui-components';
+import { ReactWidget, refreshIcon, addIcon, terminalIcon, UseSignal } from '@jupyterlab/ui-components';
 import { Signal } from '@lumino/signaling';
 import * as React from 'react';
 import { Card, IActions } from './card';
@@ -8,11 +8,13 @@ import { Clusters } from './clusters';
 import { rustrayIcon } from './icon';
 import { RustRayServer } from './server';
 
+const SSH = 'Use a server over SSH';
+
 export class Sidebar extends ReactWidget {
   constructor(
     private server: RustRayServer,
     private notebook: () => string,
-    private actions: IActions & { start(): void }
+    private actions: IActions & { start(): void; ssh(): void }
   ) {
     super();
     this.id = 'rustray-sidebar';
@@ -55,6 +57,9 @@ export class Sidebar extends ReactWidget {
           <button className="rr-Icon" title="Start a cluster" aria-label="Start a cluster" onClick={this.actions.start}>
             <addIcon.react tag="span" />
           </button>
+          <button className="rr-Icon" title={SSH} aria-label={SSH} onClick={this.actions.ssh}>
+            <terminalIcon.react tag="span" />
+          </button>
           <button className="rr-Icon" title="Refresh" aria-label="Refresh" onClick={() => void clusters.poll()}>
             <refreshIcon.react tag="span" />
           </button>
@@ -80,6 +85,11 @@ export class Sidebar extends ReactWidget {
           <button className="rr-Button rr-mod-main" onClick={this.actions.start}>
             Start a cluster
           </button>
+          <p>
+            <button className="rr-Link" onClick={this.actions.ssh}>
+              {SSH}
+            </button>
+          </p>
         </div>
       );
     }

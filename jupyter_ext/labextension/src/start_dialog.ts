@@ -1,4 +1,4 @@
-// The dialogs with the options of a new cluster, and of nodes on other machines.
+// The dialogs with the options of a new cluster, of nodes on other machines, and of a server with an SSH login.
 
 import { Dialog } from '@jupyterlab/apputils';
 import { Widget } from '@lumino/widgets';
@@ -114,6 +114,42 @@ class LaunchForm extends Widget implements Dialog.IBodyWidget<ILaunchOptions> {
   getValue(): ILaunchOptions {
     const value = (name: string) => this.node.querySelector<HTMLInputElement>(`input[name=${name}]`)!.value.trim();
     return { on: value('on'), nodes: Number(value('nodes')), arguments: value('arguments') };
+  }
+}
+
+/** Ask the user for a server. Resolves to the arguments of `%rustray init`, or to null if the user cancels. */
+export async function askForServer(): Promise<string | null> {
+  const result = await new FormDialog({
+    title: 'Connect notebook to a server',
+    body: new ServerForm(),
+    buttons: [Dialog.cancelButton(), Dialog.okButton({ label: 'Connect' })],
+    focusNodeSelector: 'input[name=host]'
+  }).launch();
+  return result.button.accept ? result.value : null;
+}
+
+class ServerForm extends Widget implements Dialog.IBodyWidget<string> {
+  constructor() {
+    super();
+    this.addClass('rr-Form');
+    const field = (name: string, label: string, attributes: string) =>
+      `<label>${label}<input name="${name}" ${attributes} autocomplete="off" spellcheck="false"></label>`;
+    this.node.innerHTML = [
+      field('host', 'Server', 'required pattern="\\S+" placeholder="user@host, as for ssh"'),
+      field('python', 'Python on the server', 'placeholder="a copy of this environment"'),
+      field('on', 'Nodes on', 'placeholder="the server itself, or: slurm"'),
+      field('max', 'Most nodes there', 'type="number" min="1" max="100" placeholder="1"'),
+      field('idle', 'Stop when idle for', 'placeholder="1h"')
+    ].join('');
+  }
+
+  getValue(): string {
+    const [host, ...options] = [...this.node.querySelectorAll('input')];
+    const words = options
+      .map(({ name, value }) => [name, value.trim()])
+      .filter(([, value]) => value)
+      .map(([name, value]) => `--${name} ${/\s/.test(value) ? JSON.stringify(value) : value}`);
+    return [`ssh://${host.value.replace(/^ssh:\/\//, '')}`, ...words].join(' ');
   }
 }
 

@@ -550,6 +550,12 @@ class GetIdleState(HeadQuery[IdleState]):
     """When the cluster stops by itself."""
 
 
+class SetIdleLimit(HeadQuery[None]):
+    """Stop the cluster after this idle time, or never if it is 0. The limit ends with the head's process."""
+
+    limit_s: Number
+
+
 class ListHeads(HeadQuery[list[HeadRow]]):
     """The state of all heads. The first row is the leader, which answers."""
 

@@ -9,7 +9,7 @@ from rustray.model.ids import CELL_SERVER_PREFIX
 from rustray.model.option_checks import time_span
 from rustray.wire.messages.client_node import KillActor
 from rustray.wire.messages.node_head import EndJob
-from rustray.wire.messages.queries import GetIdleState
+from rustray.wire.messages.queries import GetIdleState, SetIdleLimit
 from tests.support.head import Bench, ask_head
 
 
@@ -25,7 +25,7 @@ def after(bench: Bench, seconds: float) -> str:
 )
 def test_the_time_counts_only_while_nothing_needs_the_cluster(name: str, user: str) -> None:
     bench = Bench()
-    bench.head.idle_stop._limit_s = 60.0
+    ask_head(bench.head, SetIdleLimit(60.0))
     assert after(bench, 100) == "after 1 min idle; now needed by 1 program"
     actor, _lease = bench.alive(detached=True, registered=name)
     bench.send(EndJob(1))

@@ -20,6 +20,8 @@ ONE_SYSTEM = re.compile(
     )\b""",
     re.VERBOSE,
 )
+SENT_ALONE = ROOT / "rustray/clusters/ssh/bootstrap.py"
+"""This file runs on a server before RustRay is installed there, so it cannot import `rustray.system`."""
 
 
 def test_other_packages_use_nothing_that_only_one_system_has() -> None:
@@ -27,7 +29,7 @@ def test_other_packages_use_nothing_that_only_one_system_has() -> None:
         f"{path.relative_to(ROOT)}: {match[0]}"
         for package in ("rustray", "jupyter_ext/rustray_jupyter")
         for path in (ROOT / package).rglob("*.py")
-        if path.parent != ROOT / "rustray/system"
+        if path.parent != ROOT / "rustray/system" and path != SENT_ALONE
         for match in ONE_SYSTEM.finditer(path.read_text())
     ]
     assert not uses, "Move this code to rustray/system:\n" + "\n".join(uses)

@@ -1,0 +1,325 @@
+"""The first step on the server: install RustRay and the laptop's packages, and then become the far end.
+
+The laptop sends this file to any Python of the server. So it uses only the standard library, and only Python 3.6.
+
+Messages are lines of JSON. Those of the server begin with `MARK`, because start files of the shell may print text.
+The laptop sends a request: see `login.Login`. The server sends "note" for the user, "needs" for data that the laptop
+then sends, and finally "error" or "result". If nothing is missing, this takes no further round trip.
+
+The folder `ROOT` contains uv, a folder "env-ID" for each environment, and a folder for each cluster. That folder has
+RustRay's files, the certificates, and the script "python", which runs the environment's Python with these files.
+"""
+
+import base64
+import configparser
+import contextlib
+import fcntl
+import glob
+import hashlib
+import io
+import json
+import os
+import platform
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import tempfile
+from typing import Any, Dict, Iterator, List, Tuple
+
+MARK = "@rustray "
+ROOT = os.path.expanduser(f"~/.rustray/ssh-{platform.machine()}")  # machines can share the home folder
+INDEX_TIMEOUT_S = 20
+WITHOUT_INDEX = (
+    "If the server needs a mirror, set index-url in its ~/.config/pip/pip.conf. If it cannot reach any index, copy an "
+    "environment with your packages and RustRay's dependencies there, and give its Python: --python PATH."
+)
+
+Message = Dict[str, Any]
+
+
+class SetupError(Exception):
+    """The text is for the user."""
+
+
+class NoIndexError(SetupError):
+    """The package index does not answer."""
+
+
+def send(**message: object) -> None:
+    print(f"\n{MARK}{json.dumps(message)}", flush=True)
+
+
+def receive() -> Message:
+    message: Message = json.loads(sys.stdin.buffer.readline().decode())
+    return message
+
+
+def main() -> None:
+    request = receive()
+    send(started=True)
+    script = os.path.join(ROOT, request["cluster"], "python")
+    try:
+        if request["action"] == "stop":
+            return send(result={"stopped": stop(request["cluster"])})
+        if request["action"] != "rejoin":
+            prepare(request, script)
+        if request["action"] == "install":
+            return send(result={})
+        os.execv(script, [script, "-P", "-m", request["module"], json.dumps(request)])
+    except (SetupError, OSError) as error:
+        send(error=re.sub(r"://[^/\s]*@", "://", str(error)))  # the URL of an index can contain a password
+
+
+def stop(pattern: str) -> int:
+    """Stop clusters, each with its own build of RustRay. Return how many were running."""
+    folders = map(os.path.dirname, glob.glob(os.path.join(glob.escape(ROOT), pattern, "python")))
+    commands = [
+        [f"{folder}/python", "-P", "-m", "rustray", "stop", os.path.basename(folder)] for folder in folders
+    ]
+    return sum(b"Stopped" in subprocess.run(command, stdout=subprocess.PIPE).stdout for command in commands)
+
+
+def prepare(request: Message, script: str) -> None:
+    """Install what is missing, and name the packages that cannot be installed."""
+    environment = Environment(request)
+    needs = {"files": not os.path.exists(script), "packages": not environment.is_current()}
+    if any(needs.values()):
+        markers = {"sys_platform": sys.platform, "platform_system": platform.system()}
+        markers["platform_machine"] = platform.machine()
+        send(needs=needs, markers=markers, versions=environment.versions)
+        answer = receive()  # before the lock, because a laptop that has disappeared never answers
+        with locked():
+            if needs["packages"] and not environment.is_current():
+                environment.update(answer["plan"])
+            if not os.path.exists(script):
+                install_files(answer["files"], script, environment)
+    environment.report_missing()
+
+
+@contextlib.contextmanager
+def locked() -> Iterator[None]:
+    for folder in (os.path.dirname(ROOT), ROOT):
+        os.makedirs(folder, 0o700, exist_ok=True)
+    with open(os.path.join(ROOT, "lock"), "w") as lock:
+        with contextlib.suppress(OSError):  # some network file systems have no locks
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+def write(path: str, content: bytes, mode: int = 0o600) -> None:
+    with open(os.open(f"{path}.new", os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode), "wb") as file:
+        file.write(content)
+    os.replace(f"{path}.new", path)
+
+
+def install_files(archive: str, script: str, environment: "Environment") -> None:
+    folder = os.path.dirname(script)
+    shutil.rmtree(folder, ignore_errors=True)  # without the script, the folder is incomplete
+    import zipfile
+
+    zipfile.ZipFile(io.BytesIO(base64.b64decode(archive))).extractall(folder)
+    modules, programs = f"{folder}:{environment.folder}/additions", os.path.dirname(environment.python)
+    lines = [
+        "#!/bin/sh",
+        f"export PYTHONPATH={shlex.quote(modules)}${{PYTHONPATH:+:$PYTHONPATH}} PATH={shlex.quote(programs)}:$PATH",
+        f"export RUSTRAY_PYTHON={shlex.quote(script)}",
+        f'exec {shlex.quote(environment.python)} "$@"\n',
+    ]
+    write(script, os.fsencode("\n".join(lines)), 0o700)
+
+
+class Environment:
+    """A virtual environment with the laptop's packages, or the user's own environment, which is never changed.
+
+    For the user's own environment, RustRay's missing dependencies are installed in the subfolder "additions". The file
+    "state.json" has the "stamp" of the laptop's packages, the "pins" that were tried, and the "missing" packages.
+    """
+
+    def __init__(self, request: Message) -> None:
+        self.folder = os.path.join(ROOT, f"env-{request['environment']}")
+        self.python = os.path.join(self.folder, "bin", "python")
+        self.versions: Dict[str, str] = {}
+        self._request, self._stamp, self._uv = request, request["stamp"], ""
+        self._state = os.path.join(self.folder, "state.json")
+        if request["python"]:
+            version = f"{sys.version_info[0]}.{sys.version_info[1]}"
+            if version != request["version"]:
+                raise SetupError(
+                    f"{sys.executable} is Python {version}, but your program runs Python {request['version']}. Use the "
+                    "same minor version for both, because functions are sent as byte code."
+                )
+            from importlib import metadata
+
+            for name in request["dependencies"]:
+                with contextlib.suppress(metadata.PackageNotFoundError):
+                    self.versions[name] = metadata.version(name)
+            self.python, self._stamp = sys.executable, repr([self._stamp, self.versions])
+
+    def _read_state(self) -> Message:
+        if not os.path.exists(self._state) or not os.path.exists(self.python):
+            return {"stamp": "", "pins": {}, "missing": {}}
+        with open(self._state) as file:
+            return dict(json.load(file))
+
+    def is_current(self) -> bool:
+        return bool(self._read_state()["stamp"] == self._stamp)
+
+    def update(self, plan: Message) -> None:
+        """Carry out a `packages.Plan`. Packages are never removed, so the user can add some by hand."""
+        state, pins = self._read_state(), plan["pins"]
+        new = [name for name in pins if state["pins"].get(name) != pins[name]]
+        if not os.path.exists(self.python):
+            self._create()
+        os.makedirs(self.folder, exist_ok=True)
+        if new:
+            send(note=f"installing {', '.join(new) if len(new) < 6 else f'{len(new)} packages'}")
+        try:
+            failed = self._install([pins[name] for name in new if pins[name]])
+            target = ["--target", f"{self.folder}/additions"] if self._request["python"] else []
+            problem = self._pip(target, plan["additions"])
+        except NoIndexError as error:
+            if not state["stamp"]:
+                raise
+            return send(note=f"not installed: {', '.join(new)}. {error}")  # the next connection tries again
+        if problem:
+            raise SetupError(
+                f"Packages that this platform needs cannot be installed. {WITHOUT_INDEX}\n{problem}"
+            )
+        missing = {name: text for name, text in state["missing"].items() if name in pins and name not in new}
+        for name in [name for name in new if not pins[name] or pins[name] in failed]:
+            origin = plan["origins"][name]
+            missing[name] = [f"{pins[name] or name}{f' ({origin})' if origin else ''}", self._record(name)]
+        write(self._state, json.dumps({"stamp": self._stamp, "pins": pins, "missing": missing}).encode())
+
+    def _record(self, name: str) -> List[str]:
+        """Return the metadata folders of a package. They change if the user installs the package by hand."""
+        paths = glob.glob(f"{glob.escape(self.folder)}/lib/*/site-packages/*.dist-info")
+        return [
+            path
+            for path in paths
+            if re.sub(r"[_.]+", "-", os.path.basename(path).split("-")[0].lower()) == name
+        ]
+
+    def report_missing(self) -> None:
+        missing = self._read_state()["missing"]
+        texts = [text for name, (text, record) in missing.items() if record == self._record(name)]
+        if texts:
+            install = f"{self._find_uv()} pip install --python {self.python} PACKAGE"
+            send(
+                note=f"these packages cannot be installed from the server's package index: {', '.join(texts)}. If your "
+                f"tasks need one of them, run this on the server, which also shows the reason: {install}\n"
+                "Or use an environment that exists there: --python PATH"
+            )
+
+    def _create(self) -> None:
+        version = self._request["version"]
+        self._find_uv()
+        send(note=f"creating an environment with Python {version} in {self.folder}")
+        shutil.rmtree(self.folder, ignore_errors=True)  # its Python was removed from the server
+        status, output = self._run_uv(["venv", "--no-project", "--python", version, self.folder])
+        if status:
+            raise SetupError(
+                f"Your program runs Python {version}. This version is not in the server's PATH, and uv cannot download "
+                f"it. Add it to PATH in the server's ~/.bashrc, give an environment with --python PATH, or run your "
+                f"program with the server's Python {platform.python_version()}.\n{output}"
+            )
+
+    def _install(self, pins: List[str]) -> List[str]:
+        """Install packages, and return those that have failed. uv installs all or none, so a group is then halved."""
+        only_wheels = ["--no-build"] if len(pins) > 1 else []  # so a long build that fails runs only once
+        if not self._pip(["--no-deps", *only_wheels], pins):
+            return []
+        half = len(pins) // 2
+        return self._install(pins[:half]) + self._install(pins[half:]) if half else pins
+
+    def _pip(self, options: List[str], requirements: List[str]) -> str:
+        """Run `uv pip install`. Return its output after a failure, or "". Raises NoIndexError."""
+        if not requirements:
+            return ""
+        arguments = ["pip", "install", "--python", self.python, *options, "-r", "-"]
+        status, output = self._run_uv(arguments, "\n".join(requirements))
+        if (
+            status
+            and re.search(r"Failed to fetch:? `?http", output)
+            and not any(" @ " in one for one in requirements)
+        ):
+            raise NoIndexError(f"The server cannot reach its package index. {WITHOUT_INDEX}\n{output}")
+        if status and re.search("No space left|[Qq]uota exceeded", output):
+            raise SetupError(
+                f"There is no room for the packages in {ROOT}. Make it a link to another disk.\n{output}"
+            )
+        return output if status else ""
+
+    def _run_uv(self, arguments: List[str], text: str = "") -> Tuple[int, str]:
+        # uv ignores the configuration of pip, and by default also the certificates of the system.
+        variables = {"UV_NATIVE_TLS": "1", "UV_SYSTEM_CERTS": "1", **os.environ, "NO_COLOR": "1"}
+        if configured_index():
+            variables["UV_DEFAULT_INDEX"] = configured_index()
+        lines = []
+        with tempfile.TemporaryFile() as source:
+            source.write(text.encode())
+            source.seek(0)
+            command = [self._find_uv(), *arguments]
+            with subprocess.Popen(
+                command, stdin=source, stderr=subprocess.PIPE, env=variables, cwd=ROOT
+            ) as uv:
+                for line in uv.stderr or ():
+                    lines.append(line.decode(errors="replace").rstrip())
+                    if lines[-1].lstrip().startswith(("Downloading", "Building")):
+                        send(note=f"  {lines[-1].strip()}")
+        return uv.returncode, "\n".join(lines[-15:])
+
+    def _find_uv(self) -> str:
+        own = os.path.join(ROOT, "uv")
+        self._uv = (
+            self._uv
+            or shutil.which("uv", path=f"{ROOT}:{os.environ.get('PATH', '')}:{ROOT}/../../.local/bin")
+            or ""
+        )
+        if not self._uv:
+            send(note="downloading uv, which installs the packages")
+            write(own, download_uv(), 0o700)
+        return self._uv or own
+
+
+def configured_index() -> str:
+    """Return the URL of the package index that the server's user has set for uv or pip, or ""."""
+    settings = configparser.RawConfigParser(strict=False)
+    folders = ["/etc/xdg/pip", "/etc", "~/.pip", "~/.config/pip"]
+    files = [os.path.expanduser(f"{folder}/pip.conf") for folder in folders]
+    with contextlib.suppress(configparser.Error):  # pip would refuse the file, too
+        settings.read([*files, os.environ.get("PIP_CONFIG_FILE", "")])
+    urls = [os.environ.get(name) for name in ("UV_DEFAULT_INDEX", "UV_INDEX_URL", "PIP_INDEX_URL")]
+    urls += [settings.get(section, "index-url", fallback="") for section in ("install", "global")]
+    return next(filter(None, urls), "")
+
+
+def download_uv() -> bytes:
+    """Return the newest uv for this platform from the package index. The server may have no pip."""
+    import zipfile
+    from urllib.parse import urljoin
+    from urllib.request import urlopen
+
+    page = f"{(configured_index() or 'https://pypi.org/simple').rstrip('/')}/uv/"
+    system = "macosx" if sys.platform == "darwin" else "manylinux" if platform.libc_ver()[0] else "musllinux"
+    link = (
+        rf'href="([^"#]*uv-(\d+)\.(\d+)\.(\d+)-py3-none-[^"#]*{system}[^"#]*_{platform.machine()}[^"#]*\.whl)'
+    )
+    try:
+        with urlopen(page, timeout=INDEX_TIMEOUT_S) as answer:
+            wheels = re.findall(link + r"(?:#sha256=(\w+))?", answer.read().decode())
+        url, *_version, digest = max(wheels, key=lambda wheel: [int(part) for part in wheel[1:4]])
+        with urlopen(urljoin(answer.geturl(), url), timeout=INDEX_TIMEOUT_S) as answer:
+            content = answer.read()
+        if digest not in ("", hashlib.sha256(content).hexdigest()):
+            raise ValueError("the file has the wrong checksum")
+        archive = zipfile.ZipFile(io.BytesIO(content))
+        return archive.read(next(name for name in archive.namelist() if name.endswith("scripts/uv")))
+    except Exception as error:  # urllib, http and zipfile have many classes of errors
+        raise NoIndexError(f"uv cannot be downloaded from {page}: {error}. {WITHOUT_INDEX}") from error
+
+
+if __name__ == "__main__":
+    main()

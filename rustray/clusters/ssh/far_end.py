@@ -1,0 +1,147 @@
+"""The server's end of the link. It finds or starts the cluster, and then carries the connections of one gateway.
+
+The cluster always uses TLS, also on the loopback interface. While the laptop is away, nobody listens at the gateway's
+port. Another user of the server could take it, and without TLS the nodes would send that user the token.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import fcntl
+import json
+import os
+import signal
+import socket
+import sys
+from functools import partial
+
+import rustray.clusters
+from rustray.clusters import cluster, processes, registry
+from rustray.clusters.launchers import LaunchTarget
+from rustray.clusters.registry import Process
+from rustray.clusters.ssh.bootstrap import ROOT, Message, send
+from rustray.clusters.ssh.streams import BEAT_S, Connection, Streams
+from rustray.errors import ClusterStartError, RustRayError
+from rustray.text import short_duration
+from rustray.wire.messages.queries import SetIdleLimit
+from rustray.wire.security import CA_FILE, Security, join_address, split_address
+
+IDLE_S = 3600.0
+
+
+def main() -> None:
+    """`bootstrap` passes the request as an argument. It contains no secret."""
+    request = json.loads(sys.argv[1])
+    try:
+        head = find_again(request) if request["action"] == "rejoin" else find_or_start(request)
+        if head is None:
+            return send(error="the cluster has stopped.", stopped=True)
+        asyncio.run(serve(head, request))
+    except (RustRayError, OSError) as error:
+        send(error=str(error))
+
+
+def _running_head(name: str) -> Process | None:
+    group = registry.clusters().get(name, ())
+    return next((process for process in group if process.role == "head" and process.is_running), None)
+
+
+def find_again(request: Message) -> Process | None:
+    if request["hostname"] != socket.gethostname():  # one name can stand for several login nodes
+        raise ClusterStartError(
+            f"ssh has reached {socket.gethostname()}, but the cluster is on {request['hostname']}"
+        )
+    head = _running_head(request["cluster"])
+    return head if head is not None and head.folder == request["folder"] else None
+
+
+def find_or_start(request: Message) -> Process:
+    name, on, address = request["cluster"], request["on"], request["address"]
+    num_cpus = 0 if on and request["num_cpus"] is None else request["num_cpus"]  # a login node runs no tasks
+    with registry.locked(
+        f"start-{name}", registry.CHANGE_TIMEOUT_S, "Another program is starting the cluster"
+    ):
+        head = _running_head(name) or _start(name, on, num_cpus, request["idle_s"])
+    is_local = split_address(head.address)[0] == "127.0.0.1"
+    if (on and is_local) or num_cpus not in (None, head.node["resources"]["CPU"]):
+        raise ClusterStartError(
+            f"the cluster is running with other options. To change them, stop it first: %rustray stop {address}"
+        )
+    if request["idle_s"] is not None:
+        with rustray.clusters.contact(name) as contact:
+            contact.query(SetIdleLimit(request["idle_s"]))
+    if on:
+        rustray.clusters.find(name).scale(0, on=on, max_nodes=request["max"], arguments=request["arguments"])
+    if any(other != name and other.startswith(name.rpartition("-")[0]) for other in registry.clusters()):
+        send(
+            note="a cluster with another build of RustRay is still running. Only that build can attach its cells. It "
+            f"stops when it is idle. To stop all your clusters there: %rustray stop {address}"
+        )
+    return head
+
+
+def _start(name: str, on: str, num_cpus: int | None, idle_s: float | None) -> Process:
+    cluster.end_in_order(registry.clusters().get(name, ()))  # the nodes of a head that was killed
+    tls = os.path.join(ROOT, name, "tls")
+    if not os.path.exists(os.path.join(tls, CA_FILE)):
+        from rustray.clusters import certificates
+
+        certificates.make(tls, ())
+    node = cluster.node_settings(num_cpus, 0 if on else None, None, None, None)
+    host = LaunchTarget.read(on).own_host() if on else "127.0.0.1"
+    cluster.start(name, node, 1, 1, processes.HeadSettings(host, tls_folder=tls, idle_s=IDLE_S))
+    if idle_s is None:
+        send(
+            note=f"started a cluster. It stops {short_duration(IDLE_S)} after its last use; --idle changes this."
+        )
+    return registry.clusters()[name][0]
+
+
+async def serve(head: Process, request: Message) -> None:
+    """Listen for the gateway, and carry its connections until the link ends or the head stops."""
+    host = split_address(head.address)[0]
+    port = request.get("listen") or processes.free_ports(1)[0]
+    _replace_earlier(os.path.join(head.folder, f"link-{request['gateway']}"))
+    streams = Streams(await _standard_streams(), lambda to: asyncio.open_connection(*split_address(to)), 2)
+    server = await asyncio.start_server(partial(streams.carry, ""), host, port)
+    security = Security.load(head.token, head.tls_folder)
+    access = {
+        "heads": head.heads,
+        "token": head.token,
+        "tls": [(pem or b"").decode() for pem in (security.ca, security.cert, security.key)],
+        "address": join_address(host, port),
+        "rejoin": {"hostname": socket.gethostname(), "folder": head.folder, "listen": port},
+    }
+    send(result=access)
+    running = asyncio.create_task(streams.run())
+    while head.is_running and not running.done():
+        await asyncio.wait([running], timeout=BEAT_S)
+    server.close()
+
+
+async def _standard_streams() -> Connection:
+    loop, reader = asyncio.get_running_loop(), asyncio.StreamReader()
+    await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), open(os.dup(0), "rb"))
+    output = open(os.dup(1), "wb")
+    transport, protocol = await loop.connect_write_pipe(lambda: asyncio.StreamReaderProtocol(reader), output)
+    return reader, asyncio.StreamWriter(transport, protocol, None, loop)
+
+
+def _replace_earlier(path: str) -> None:
+    """End the previous far end of this gateway. After a change of address, sshd keeps it, and it still has the port.
+
+    Each far end locks the file and writes its pid into it. So the pid in a locked file is still valid.
+    """
+    lock = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        with contextlib.suppress(ProcessLookupError, ValueError):  # it has just ended, or just started
+            os.kill(int(os.pread(lock, 20, 0)), signal.SIGKILL)
+        fcntl.flock(lock, fcntl.LOCK_EX)
+    os.pwrite(lock, b"%20d" % os.getpid(), 0)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,174 @@
+"""`%rustray init ssh://HOST` in real kernels, on a laptop behind NAT. The account on the server starts empty."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+
+import pytest
+
+from tests.launchers.conftest import require
+from tests.ssh.hosts import PIP_INSTALL, PYTHON, Hosts, LaptopNotebook
+from tests.support import Gate, eventually, ticks
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+HELPER = """
+import os, socket, time
+
+def scaled(x):
+    return socket.gethostname(), x * int(open("factor.txt").read())
+
+def count(path):
+    with open(path, "a") as file:
+        file.write(".")
+
+def wait(gate):
+    count(f"{gate}.waited")
+    while not os.path.exists(gate):
+        time.sleep(0.02)
+"""
+RUSTRAY = f"{PYTHON} -m rustray"
+
+
+def open_notebook(hosts: Hosts, name: str) -> LaptopNotebook:
+    notebook = LaptopNotebook(hosts, name)
+    hosts.write(notebook.folder / "helper.py", HELPER)
+    hosts.write(notebook.folder / "factor.txt", "10")
+    notebook.ok("%load_ext rustray\nimport helper")
+    return notebook
+
+
+@pytest.fixture(scope="module")
+def first(hosts: Hosts) -> Iterator[tuple[LaptopNotebook, str]]:
+    """The notebook that connects first, and the output of its `init`."""
+    notebook = open_notebook(hosts, "study")
+    try:
+        yield notebook, notebook.ok("%rustray init ssh://srv1 --num-cpus 2")
+    finally:
+        notebook.close()
+
+
+@pytest.fixture
+def notebook(first: tuple[LaptopNotebook, str]) -> LaptopNotebook:
+    first[0].ok("%rustray init ssh://srv1")
+    return first[0]
+
+
+def test_one_line_leads_to_a_map_with_a_module_and_a_data_file(first: tuple[LaptopNotebook, str]) -> None:
+    notebook, printed = first
+    assert re.search(
+        r"downloading uv(.|\n)*installing \d+ packages(.|\n)*ready with 2 CPUs on ssh://srv1", printed
+    )
+    assert "package index: special==2.0+cpu (a special build). " in printed, printed
+    notebook.ok(
+        "%%remote --map 'x in range(3)' -o values\nopen(f'out{x}.txt', 'w').write('!')\nhelper.scaled(x)"
+    )
+    assert notebook.ok("list(values)") == "[('srv1', 0), ('srv1', 10), ('srv1', 20)]"
+    eventually(lambda: len(list(notebook.folder.glob("out?.txt"))) == 3)
+
+
+def test_later_packages_and_upgrades_follow(hosts: Hosts, notebook: LaptopNotebook) -> None:
+    cell = "%%remote\nimport tiny\ntiny.VERSION"
+    assert notebook.ok(cell) == "'1.0'"
+    for name in ("tiny", "later"):
+        hosts.publish(hosts.build(name, "1.1"))
+    hosts("run", "laptop", f"{PIP_INSTALL} tiny==1.1 later")
+    assert re.fullmatch(r"(?s)srv1: installing later, tiny\n.*'1\.1'", notebook.ok(cell))
+    assert notebook.ok("rustray.get(rustray.remote(lambda: __import__('later').VERSION).remote())") == "'1.1'"
+
+
+def test_the_cluster_is_listed_and_its_token_is_in_no_command_line(
+    hosts: Hosts, notebook: LaptopNotebook
+) -> None:
+    (row,) = json.loads(hosts("run", "laptop", f"{RUSTRAY} list --json"))
+    assert (row["state"], row["address"].partition("?")[0]) == ("running", "ssh://srv1")
+    assert re.search(r"srv1 +alive", hosts("run", "laptop", f"{RUSTRAY} status ssh://srv1"))
+    assert re.search(r"(?s)srv1.*Stops +after 1 h idle", notebook.ok("%rustray status"))
+    token = hosts("run", "srv1", "cat /tmp/rustray-*/*/state/token").strip()
+    assert len(token) == 64
+    for host in ("laptop", "srv1"):
+        assert token not in hosts.processes(host)
+
+
+def test_work_continues_during_a_cut_and_after_a_new_address(hosts: Hosts, notebook: LaptopNotebook) -> None:
+    notebook.ok(
+        "class Counter(list):\n    def add(self):\n        return self.append(0) or len(self)\n"
+        "counter = rustray.remote(num_cpus=0)(Counter).remote()\n"
+        "made, sent = rustray.remote(lambda: bytes(3_000_000)).remote(), rustray.put(bytes(2_000_000))\n"
+        "rustray.get(counter.add.remote()), rustray.wait([made])"
+    )
+    gate = Gate(hosts.shared / "cut")
+    cell = notebook.start(
+        "%%remote --map 'x in range(6)' -o squares\nhelper.wait('/mnt/cut')\nhelper.count('/mnt/done')\nx * x"
+    )
+    gate.wait_for_waiters()
+    hosts("link", "laptop", "down")
+    try:
+        gate.open()
+        eventually(lambda: ticks(hosts.shared / "done") == 6)
+        eventually(
+            lambda: "waiting for ssh" in hosts("run", "laptop", "cat /tmp/rustray-*/*/cluster.json"), pause=1
+        )
+        notebook.read_text("rustray: waiting for ssh: ")
+        hosts("move")
+    finally:
+        hosts("link", "laptop", "up")
+    assert not notebook.finish(cell).error
+    lengths = "len(rustray.get(made)), rustray.get(rustray.remote(lambda x: len(x)).remote(sent))"
+    state = notebook.ok(f"list(squares), rustray.get(counter.add.remote()), {lengths}")
+    assert state.endswith("([0, 1, 4, 9, 16, 25], 2, 3000000, 2000000)")
+    assert ticks(hosts.shared / "done") == 6
+    assert "TLS" not in hosts("run", "laptop", "cat /tmp/rustray-*/*/logs/node.log")
+
+
+@pytest.mark.parametrize("crash", [False, True])
+def test_a_new_kernel_attaches_without_init(hosts: Hosts, notebook: LaptopNotebook, crash: bool) -> None:
+    gate = Gate(hosts.shared / f"attach{crash}")
+    notebook.ok(
+        f"%%remote -b --map 'x in range(3)' -o late{crash}\nhelper.wait('/mnt/attach{crash}')\nhelper.scaled(x)"
+    )
+    gate.wait_for_waiters()
+    notebook.restart(crash)
+    eventually(lambda: "ssh" not in hosts.processes("laptop"), pause=0.2)
+    gate.open()
+    printed = notebook.ok("%load_ext rustray\nimport helper\n%rustray attach")
+    assert "on ssh://srv1" in printed and "installing" not in printed
+    assert notebook.ok(f"list(late{crash})").endswith("[('srv1', 0), ('srv1', 10), ('srv1', 20)]")
+
+
+def test_two_notebooks_share_the_cluster_until_one_stops_it(hosts: Hosts, notebook: LaptopNotebook) -> None:
+    other = open_notebook(hosts, "other")
+    try:
+        assert "other options" in other.run("%rustray init ssh://srv1 --on slurm").error
+        assert "installing" not in other.ok("%rustray init ssh://srv1")
+        hosts.write(other.folder / "factor.txt", "7")
+        cell = "%%remote\nhelper.scaled(1)"
+        assert (notebook.ok(cell), other.ok(cell)) == ("('srv1', 10)", "('srv1', 7)")
+        assert hosts.processes("srv1").count("rustray-head") == 1
+        assert "Stopped the cluster srv1-" in other.ok("%rustray stop")
+    finally:
+        other.close()
+    eventually(lambda: "rustray" not in hosts.processes("srv1"), pause=0.2)
+    notebook.wait_until(lambda: notebook.ok("rustray.is_initialized()") == "False")
+    assert "No cluster is running at ssh://srv1" in notebook.ok("%rustray stop ssh://srv1")
+
+
+def test_slurm_behind_a_login_node(hosts: Hosts) -> None:
+    require("slurmctld", "slurmd", "sbatch")
+    hosts.start_slurm()
+    notebook = open_notebook(hosts, "hpc")
+    try:
+        notebook.ok("%rustray init ssh://login --on slurm --max 2 -- --comment=mine")
+        notebook.ok("%%remote --map 'x in range(4)' -o values\nhelper.scaled(x)")
+        assert notebook.ok("[(host[0], value) for host, value in values]") == str(
+            [("c", 10 * x) for x in range(4)]
+        )
+        assert hosts("run", "login", "squeue -h -o %k").split() in (["mine"], ["mine", "mine"])
+        large = "rustray.remote(lambda x: x * 2).remote(rustray.put(bytes(1_000_000)))"
+        assert notebook.ok(f"len(rustray.get({large}))").endswith("2000000")
+        notebook.ok("%rustray stop")
+        eventually(lambda: not hosts("run", "login", "squeue -h"), pause=0.5)
+    finally:
+        notebook.close()

@@ -1,0 +1,73 @@
+"""`rustray.init("ssh://HOST")` in scripts: other accounts and platforms, and what can go wrong."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.ssh.hosts import PYTHON, Hosts
+from tests.support import ROOT, eventually
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+WHERE = """
+import getpass, rustray, sys
+rustray.init(sys.argv[1])
+print(*rustray.get(rustray.remote(lambda x: (getpass.getuser(), sys.prefix, len(x))).remote(bytes(3_000_000))))
+"""
+
+
+def run(hosts: Hosts, address: str, variables: str = "", status: int = 0) -> str:
+    hosts.write(hosts.home("laptop") / "scripts/where.py", WHERE)
+    return hosts("run", "laptop", f"cd scripts && {variables} {PYTHON} where.py '{address}'", status=status)
+
+
+@pytest.fixture(scope="module")
+def bob(hosts: Hosts) -> str:
+    """The address of an account with tcsh, a start file that prints text, and an environment without msgspec."""
+    key = (hosts.folder / "etc/ann.pub").read_text()
+    (hosts.home("srv1", "bob") / ".ssh/authorized_keys").write_text(key)
+    (hosts.home("srv1", "bob") / ".tcshrc").write_text("echo Welcome\necho -n 'no end of line'\n")
+    wheels = "$(ls /mnt/wheels/*linux*.whl /mnt/wheels/{cloudp,pa,pys,typing}* | grep -Ev '/(uv|msgspec|debugpy)-')"
+    python = hosts.variables["HOSTS_PYTHON"]
+    install = f"/mnt/uv pip install -q --python 'my env' --no-index --no-deps {wheels}"
+    hosts("run", "bob@srv1", f"/mnt/uv venv -q --python {python} 'my env' && {install}")
+    return "ssh://bob@srv1:22?python=~/my env/bin/python&num_cpus=1"
+
+
+def test_an_existing_environment_from_a_mac_beside_another_user(hosts: Hosts, bob: str) -> None:
+    shutil.copytree(ROOT / "tests/macos/imitation", hosts.shared / "macos")
+    assert "ann /home/ann/.rustray/ssh-" in run(hosts, "ssh://srv1")
+    assert "bob /home/bob/my env 3000000" in run(hosts, bob, "PYTHONPATH=/mnt/macos")
+    assert not list(hosts.home("srv1", "bob").glob("my env/lib/*/site-packages/msgspec*"))
+    assert "Stopped 1 cluster" in hosts("run", "laptop", f"{PYTHON} -m rustray stop ssh://srv1")
+    assert "rustray-head" in hosts.processes("srv1", "bob")
+
+
+def test_a_new_build_starts_beside_the_old_cluster(hosts: Hosts, bob: str) -> None:
+    run(hosts, bob)
+    added: Path = hosts.packages / "rustray/added.py"
+    added.write_text("")
+    try:
+        printed = run(hosts, bob)
+        assert "another build of RustRay is still running" in printed and "bob /home/bob/my env" in printed
+    finally:
+        added.unlink()
+    assert "Stopped 2 clusters" in hosts("run", "laptop", f"{PYTHON} -m rustray stop '{bob}'")
+    eventually(lambda: "rustray" not in hosts.processes("srv1", "bob"), pause=0.2)
+
+
+def test_a_needed_login_is_named(hosts: Hosts) -> None:
+    assert "AuthenticationError: A login to bob@srv2 is needed" in run(hosts, "ssh://bob@srv2", status=1)
+    hosts.write(
+        hosts.home("laptop") / ".ssh/config", "Host new\nHostName srv2\nUserKnownHostsFile /dev/null\n"
+    )
+    assert "AuthenticationError: ssh does not know the key of new" in run(hosts, "ssh://new", status=1)
+
+
+def test_a_server_without_a_package_index_names_the_way_out(hosts: Hosts) -> None:
+    hosts.write(hosts.home("srv2") / ".pip/pip.conf", "[global]\nindex-url = http://index:9/simple\n")
+    printed = run(hosts, "ssh://srv2", status=1)
+    assert "uv cannot be downloaded from http://index:9/simple/uv/" in printed and "--python PATH" in printed
