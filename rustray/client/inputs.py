@@ -51,9 +51,9 @@ def input_text(args: Sequence[object], kwargs: Mapping[str, object]) -> str:
     return ", ".join(parts + ["…"] * (len(parts) < len(args) + len(kwargs)))
 
 
-def outline(value: Value) -> Any:
+def outline(value: Value | None) -> Any:
     """Return the builtin parts of a packed value, with names in place of the other parts."""
-    if isinstance(value, Stored):
+    if value is None or isinstance(value, Stored):  # None: the argument of an ended task was freed
         return _unread("ObjectRef")()
     if len(data := value.pickle if isinstance(value, Pickled) else value) <= MAX_PICKLE:
         try:

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from rustray.client.cancellation import Stop, unfinished_tasks
+from rustray.client.inputs import input_of
 from rustray.client.records import (
     CANCELLED,
     FAILED,
@@ -109,3 +110,13 @@ def test_the_invariants_hold_after_random_events(bench: Bench, seed: int) -> Non
         check_session(session, tasks)
     session.close()
     assert all(task.ended for task in tasks)
+
+
+def test_a_failed_task_is_reported_after_its_argument_was_freed(bench: Bench) -> None:
+    session = bench.session
+    task = session.tasks.submit(
+        bench.target, "", (session.writer.put(1),), {}, 1, 0, False, nothing
+    )._entry.task
+    bench.worker().send(TasksDone([TaskAnswer(task.number, ERROR)], 0.0))
+    session.objects.settle_drops()
+    assert task.deps[0][1].payload is None and "ObjectRef" in input_of(task)
