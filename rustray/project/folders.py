@@ -70,7 +70,8 @@ def module_roots() -> list[Root]:
     roots = [Root(os.path.normpath(entry), "*") for entry in entries if not is_installed("", entry)]
     by_value = cloudpickle.list_registry_pickle_by_value()
     for name, module in list(sys.modules.items()):
-        file = getattr(getattr(module, "__dict__", {}).get("__spec__"), "origin", None) or ""
+        spec = getattr(module, "__dict__", {}).get("__spec__")
+        file = getattr(spec, "name", None) == name and getattr(spec, "origin", None) or ""  # not an alias
         if os.path.isabs(file) and not (is_installed(name, file) or name in by_value or name == "__main__"):
             folder = os.path.normpath(root_of(name, file))
             roots.append(Root(folder, os.path.relpath(file, folder)))  # even if it is ignored

@@ -112,7 +112,9 @@ def prepare(env: RuntimeEnv, session_dir: str) -> PreparedEnv:
     for tool in env.keys() & {"pip", "uv"}:
         prepared["packages"] = [tool, *env[tool]["packages"]]
         paths = (local[1] for local in map(_LOCAL_PATH.match, prepared["packages"]) if local)
-        prepared["package_copies"] = {path: copy(path, is_package=True) for path in paths}
+        prepared["package_copies"] = {
+            path: copy(path, is_package=True) for path in paths if os.path.exists(path)
+        }
     return prepared
 
 
@@ -178,8 +180,7 @@ def apply(env: PreparedEnv, folder: str = "", report: Callable[[str], None] = la
 
         lines = list(env["packages"])
         for at, local in enumerate(map(_LOCAL_PATH.match, lines)):
-            if local:
-                path = local[1]
+            if local and (path := local[1]) in env["package_copies"]:
                 lines[at] = lines[at].replace(path, f"{env['package_copies'][path]}/{os.path.basename(path)}")
         environment = install_once(lines, folder, report)
         installed.append(packages_folder(environment))
@@ -268,20 +269,24 @@ def _packages(tool: str, value: object, folder: str) -> dict[str, list[str]]:
 
 
 def _requirements(tool: str, lines: Iterable[str], folder: str) -> Iterator[str]:
-    """Yield the lines with those of included files. Local packages get absolute paths, without "-e"."""
+    """Yield the lines with those of included files. Local packages get absolute paths, without "-e".
+
+    A path that does not exist here stays as it is, because the nodes may have it.
+    """
     for line in lines:
         line = re.sub(r"(^|\s)#.*", "", line.replace("${RAY_RUNTIME_ENV_CREATE_WORKING_DIR}", folder)).strip()
-        if included := re.fullmatch(r"(?:-r|--requirement)[ =]*((?![ =]|\w+://).+)", line):
-            with open(path := _path(tool, os.path.join(folder, included[1]))) as file:
+        option = re.fullmatch(r"(-[rcf]|--requirement|--constraint|--find-links)[ =]*(.+)", line)
+        package = _LOCAL_PACKAGE.fullmatch(line)
+        name = option[2] if option else package[1] if package else ""
+        if not name or not os.path.exists(path := os.path.realpath(os.path.join(folder, name))):
+            yield from filter(None, [line])
+        elif option is None:
+            yield path + (package and package[2] or "")
+        elif (letter := option[1].lstrip("-")[0]) != "r":
+            yield f"-{letter} {path}"
+        else:
+            with open(path) as file:
                 yield from _requirements(tool, file, os.path.dirname(path))
-        elif option := re.fullmatch(
-            r"(?:-([cf])|--(c)onstraint|--(f)ind-links)[ =]*((?![ =]|\w+://).+)", line
-        ):
-            yield f"-{option[1] or option[2] or option[3]} {_path(tool, os.path.join(folder, option[4]))}"
-        elif local := _LOCAL_PACKAGE.fullmatch(line):
-            yield _path(tool, os.path.join(folder, local[1])) + (local[2] or "")
-        elif line:
-            yield line
 
 
 _LOCAL_PATH = re.compile(r"(?:-[cf] )?(/[^\[]*)")

@@ -212,7 +212,7 @@ def test_requirements_name_files_of_the_project(project: Path, session: str) -> 
     (project / "logs/more.txt").write_text("-e ../pkg[fast]  # ours\n-c a.log\n")
     (project / "x-1-py3-none-any.whl").touch()
     lines = ["emcee>=3", "-r ${RAY_RUNTIME_ENV_CREATE_WORKING_DIR}/logs/more.txt", "x-1-py3-none-any.whl"]
-    lines += ["y @ https://host/y.whl", "-r https://host/more.txt"]
+    lines += ["y @ https://host/y.whl", "-r https://host/more.txt", "/only/on/nodes.whl"]
     env = RuntimeEnv(pip=lines, working_dir=project)
     local = [f"{project}/pkg[fast]", f"-c {project}/logs/a.log", f"{project}/x-1-py3-none-any.whl"]
     assert env["pip"]["packages"] == ["emcee>=3", *local, *lines[3:]]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import sys
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -71,3 +72,8 @@ def test_unused_copies_keep_only_the_files_of_tasks(tmp_path: Path, monkeypatch:
     left = {str(path.relative_to(files.projects_folder())) for path in tmp_path.resolve().rglob("p/*")}
     assert left == {"recent/files/p/sent", "written/files/p/result"}
     assert not Path(copies["old"].top).parent.exists()
+
+
+def test_another_name_of_an_installed_module_adds_no_folder(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "alias", sys.modules["_pytest.main"])
+    assert not [root for root in folders.module_roots() if "_pytest" in root.folder]
