@@ -118,7 +118,7 @@ def test_values_that_are_used_longer_than_their_refs():
 
 
 def test_a_get_that_is_interrupted_before_it_reads(monkeypatch):
-    def interrupted(_segment):
+    def interrupted(*_arguments):
         raise KeyboardInterrupt
 
     ref = big.remote()
