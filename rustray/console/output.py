@@ -41,7 +41,7 @@ class Output:
         self.logs = TaskLogs()
         self.bars = bars.OpenBars()
         self.profiles: dict[str, Callable[[str, int], None]] = {}  # by kind
-        self.has_logs = has_logs
+        self.has_logs = self._is_driver = has_logs
 
     def take(self, task: Task | None, kind: str, text: str, pid: int, name: str | None = None) -> None:
         """Receive output. `name` is the function's name if the task is not known, and "" for lines of RustRay."""
@@ -50,7 +50,7 @@ class Output:
         if kind.startswith(PROFILE):
             if (add := self.profiles.get(kind)) is not None:
                 return add(text, pid)
-            if self.has_logs:  # the block has ended; only workers pass samples on
+            if self._is_driver:  # the block has ended; only workers pass samples on
                 return
         if task is not None and self.has_logs:
             self.logs.add(task.number, kind, text, pid)

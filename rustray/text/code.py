@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
 from rustray.errors.error_packing import read_summary
 from rustray.errors.task_error import is_rustray_file, is_standard_file
-
-_FRAME = re.compile(r'^  File "(.*)", line (\d+), in (.*)$', re.MULTILINE)
 
 
 class Kind(NamedTuple):
@@ -36,5 +33,4 @@ def place_of(frames: Sequence[tuple[str, object, str]]) -> str:
 
 def kind_of(error: bytes) -> Kind:
     summary = read_summary(error)
-    frames = _FRAME.findall(summary.traceback or summary.message)  # the message of a timeout has the frames
-    return Kind(summary.type_name.rpartition(".")[2], place_of(frames))
+    return Kind(summary.type_name.rpartition(".")[2], place_of(summary.frames))

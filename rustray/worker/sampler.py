@@ -26,6 +26,7 @@ from rustray.console.output import PROFILE
 from rustray.errors.sources import as_imported
 from rustray.errors.task_error import Frame, is_own_file, is_rustray_file, is_standard_file
 from rustray.integrations.py_spy import Recording, Stack
+from rustray.model.ids import is_internal_code
 from rustray.worker.time_limits import frame_of
 
 EVERY_S = 0.002
@@ -61,7 +62,7 @@ class Sampler:
 
     def begin(self, task: Running) -> None:
         """Sample the code that the calling function runs, until `end`."""
-        if task.observer == DEBUGGER:
+        if task.observer == DEBUGGER or is_internal_code(task.name):
             return
         now = time.perf_counter()
         with self._lock:

@@ -68,6 +68,7 @@ def test_a_cell_shows_its_profile(notebook: Notebook, options: str) -> None:
         return next((data for data in shown.displays if "time.sleep" in data["text/plain"]), None)
 
     data = eventually(profile)
+    assert "CellServer" not in data["text/plain"]
     assert "]:3 " in data["text/plain"] and "or 1 &lt; 2" in data["text/html"]
 
 
