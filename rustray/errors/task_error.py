@@ -219,7 +219,7 @@ def is_standard_file(file: str) -> bool:
 def is_own_file(file: str) -> bool:
     """Return whether this is a Python file or a cell of the user."""
     is_library = is_rustray_file(file) or is_standard_file(file) or "-packages" in file
-    return not is_library and file.endswith((".py", "]", ">"))
+    return not is_library and file.endswith((".py", "]", ">")) and file != "<string>"  # generated code
 
 
 def user_stack(frames: list[Frame]) -> list[Frame]:

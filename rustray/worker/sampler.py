@@ -129,6 +129,8 @@ def _shown(stack: Stack) -> list[tuple[str, int, str, str]]:
     del frames[MAX_DEPTH // 2 : -MAX_DEPTH // 2]
     lines = []
     for file, line, function in frames:
+        if function == "<module>" and file.endswith("__init__.py") and not is_own_file(file):
+            return [*lines, (file, 0, f"import {os.path.basename(os.path.dirname(file))}", "")]
         source = linecache.getline(file, line).strip() if is_own_file(file) else ""
         lines.append((file, line if is_own_file(file) else 0, function.rpartition("<locals>.")[2], source))
     return lines
