@@ -26,6 +26,7 @@ from rustray import serialization
 from rustray.api.functions import changed_surroundings, class_environment, placement_fields
 from rustray.client.arguments import PackedArguments
 from rustray.client.functions import OF_EVERY_ACTOR, Method
+from rustray.client.imports import import_key
 from rustray.client.records import Entry, failed_argument, returns_of, with_dependencies
 from rustray.client.session import Session, auto_init, current
 from rustray.errors import OptionError, PendingCallsLimitExceeded
@@ -251,7 +252,7 @@ def create_actor(
     env, env_key = class_environment(session, options.runtime_env, is_internal=ids.is_internal_code(cls.name))
     if session.project.before_submit is not None and not ids.is_internal_code(cls.name):
         session.project.before_submit()
-    handle = describe_handle(cls, options)
+    handle, place = describe_handle(cls, options), changed_surroundings(session)
     spec: ActorSpec = {
         "name": cls.name,
         "registered": options.name or "",
@@ -265,7 +266,8 @@ def create_actor(
         "resources": options.resource_request(),
         "runtime_env": env,
         "env_key": env_key,
-        "surroundings": changed_surroundings(session),
+        "import_key": import_key(place, code.pickle),
+        "surroundings": place,
         "project": session.project.packed,
         "code": code.pickle,
         "handle": handle,

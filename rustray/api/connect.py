@@ -15,6 +15,7 @@ from rustray import runtime_env as runtime_envs
 from rustray import serialization
 from rustray.api import debug
 from rustray.api.functions import driver_environment
+from rustray.client.imports import ImportReporter
 from rustray.client.node_backend import NodeBackend
 from rustray.client.session import Session, current, current_or_none, is_connected, set_auto_init, set_current
 from rustray.client.surroundings import Surroundings
@@ -345,6 +346,7 @@ def _connect(
     session.surroundings, session.has_own_server = surroundings, _server is not None
     session.code.update_packages = update_packages
     session.info["given_env"] = runtime_env, []
+    session.on_tick.append(ImportReporter(session.send, surroundings).tick)
     _attach(session, log_to_driver)
     if _server is None or isinstance(_server, processes.StartedProcess) and _server.settings.role == "node":
         from rustray.project.program import ProgramFiles  # an embedded server has no other machines

@@ -15,6 +15,7 @@ from rustray import serialization
 from rustray.client import session as this_process
 from rustray.client import surroundings
 from rustray.client.functions import Code, LimitedCalls, TimedCalls, signature_of
+from rustray.client.imports import import_key
 from rustray.client.objects import ObjectRef
 from rustray.client.records import ConcurrencyLimit, Target, num_returns_of, returns_of
 from rustray.client.session import Session
@@ -253,6 +254,7 @@ def scheduling_class(
         "resources": resources,
         "runtime_env": env,
         "env_key": env_key,
+        "import_key": import_key(place, code.pickle),
         **places,
     }
     return session.backend.function(

@@ -245,11 +245,11 @@ _INSTALLED = (sys.prefix, sys.base_prefix, os.path.dirname(os.__file__), _PACKAG
 
 def is_installed(name: str, file: str) -> bool:
     """Return whether pip or Python has installed this module."""
-    return file.startswith(_INSTALLED) or _has_packages(root_of(name, file))
+    return file.startswith(_INSTALLED) or has_packages(root_of(name, file))
 
 
 @functools.cache
-def _has_packages(folder: str) -> bool:
+def has_packages(folder: str) -> bool:
     """Return whether pip has installed packages in this folder, for example with --user or --target."""
     with contextlib.suppress(OSError):
         return any(entry.endswith(".dist-info") for entry in os.listdir(folder))

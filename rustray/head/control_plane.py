@@ -105,6 +105,7 @@ class Head:
         on(client_node.Ask, self.queries.on_ask)
         on(node_head.StartJob, jobs.on_start_job)
         on(node_head.EndJob, lambda message, _node: jobs.end(message.job))
+        on(client_node.ProgramImports, jobs.on_imports)
         on(node_head.ClientGone, self._on_client_gone)
         on(client_node.AddClass, leases.on_class)
         on(client_node.ClassesUnused, lambda message, node: leases.on_unused(node, message.keys))

@@ -16,11 +16,14 @@ from rustray.model.rows import EstimateRow
 from rustray.scheduler import events
 from rustray.wire.codec import from_plain
 from rustray.wire.messages import FieldError
-from rustray.wire.messages.client_node import MeasuredRunTimes
+from rustray.wire.messages.client_node import MeasuredRunTimes, ProgramImports
 from rustray.wire.messages.node_head import EndJob, JobInfo, JobStarted, StartJob, WorkerMemory
 from rustray.wire.messages.specs import ClassSpec, JobOptions
 
 log = logging.getLogger(__name__)
+
+EARLY_NODES = 8
+"""So many nodes import the packages of a job in advance. The others begin with their first worker of the job."""
 
 
 class Jobs(Part):
@@ -37,6 +40,7 @@ class Jobs(Part):
         self._on_actor_killed = on_actor_killed
         self._ended: set[JobNumber] = set()
         """Ended jobs that the scheduler still has, because a detached actor may submit tasks."""
+        self._imports: dict[JobNumber, ProgramImports] = {}
 
     def restore(self) -> None:
         """Add the jobs of the replicated state to the scheduler of a new leader."""
@@ -94,7 +98,21 @@ class Jobs(Part):
             link.jobs.add(job)
             environment = marshal.loads(record.driver_info)
             link.send(JobInfo(job, record.client, record.namespace, environment, record.end is not None))
+            if job in self._imports:
+                link.send(self._imports[job])
         return True
+
+    def on_imports(self, message: ProgramImports, _node: str) -> None:
+        job = message.job
+        if job not in self._state.jobs or self._state.jobs[job].end is not None:
+            return
+        self._imports[job] = message
+        links = (link for link in self._nodes.by_name.values() if not link.info["gateway"])
+        for index, link in enumerate(links):
+            if job in link.jobs:
+                link.send(message)
+            elif index < EARLY_NODES:
+                self.introduce(link, job)
 
     def end(self, job: JobNumber, cause: str = "its driver has ended") -> None:
         """End a job and its actors, except detached ones."""
@@ -103,6 +121,7 @@ class Jobs(Part):
             for actor in result.get("killed", ()):
                 self._on_actor_killed(actor)
             self._ended.add(job)
+            self._imports.pop(job, None)
             for link in self._nodes.by_name.values():
                 if job in link.jobs:
                     link.jobs.discard(job)

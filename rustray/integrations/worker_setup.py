@@ -22,13 +22,15 @@ def install(
     current_task: Callable[[], object],
     import_joblib_backend: Callable[[], object],
 ) -> None:
-    """Call this once in each worker. `host` describes the parameters."""
+    """Call this in each worker and warm zygote. `host` describes the parameters."""
     host.is_worker, host.publish, host.current_task = True, publish, current_task
     host.import_joblib_backend = import_joblib_backend
     # Other renderers of Plotly send 5 MB of JavaScript with the first figure.
     os.environ.setdefault("PLOTLY_RENDERER", "plotly_mimetype")
     os.environ.setdefault("BOKEH_SIMPLE_IDS", "no")  # so that figures of several workers can be in one layout
     builtins.display = display  # type: ignore[attr-defined]  # as in a notebook, where it needs no import
+    if any(isinstance(finder, AfterImport) for finder in sys.meta_path):
+        return  # the worker has inherited the hook
     calls: dict[str, Callable[[], None]] = {
         name: partial(_after_library, name) for name in (*cell_settings.MODULES, *WITH_WORKER_SETUP)
     }

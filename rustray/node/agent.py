@@ -149,6 +149,7 @@ class NodeAgent:
         on(client_node.DriverAnswer, lambda message, _client: send(message.client, message.answer))
         on(client_node.AddClass, self.classes.on_class)
         on(client_node.ClassesUnused, self.classes.on_unused)
+        on(client_node.ProgramImports, self.jobs.report_imports)
         on(client_node.NeedLeases, self.classes.on_demand)
         on(client_node.ReturnLease, self._on_return)
         on(client_node.SlotLent, self.leases.on_slot_lent)
@@ -196,6 +197,7 @@ class NodeAgent:
         on(node_head.JobRefused, self._on_job_refused)
         on(node_head.JobInfo, self.jobs.on_job)
         on(node_head.EndJob, lambda message: self.jobs.on_ended(message.job))
+        on(client_node.ProgramImports, self.jobs.on_imports)
         on(client_node.AddClass, classes.add)
         on(
             node_head.ClassRefused,
@@ -444,6 +446,7 @@ class NodeAgent:
         for client in list(self.clients.connected.values()):
             if client.peer is not None:
                 client.peer.close()
+        self.pool.warm.end_all()
         self.memory.close()
         self.relays.close()
         self.durable.close()

@@ -14,6 +14,7 @@ from rustray.errors.error_packing import pack_system_error
 from rustray.model.ids import NO_JOB, NODE_SHIFT, ClientNumber, JobNumber, LeaseNumber, NodeNumber, node_of
 from rustray.model.inspection import Inspection
 from rustray.node.neighbours import Neighbours
+from rustray.system.processes import private_memory
 from rustray.wire.frames import SHORTAGE_PAUSE_S, Connection, ConnectionClosed, InvalidFrame
 from rustray.wire.messages import Message
 from rustray.wire.messages.client_node import ActorDead, Answer, AskDriver, SessionEnded, Stacks
@@ -75,14 +76,25 @@ class WorkerProcess:
     idle_since: float = 0.0
     retired_at: float = -inf  # when it was last asked to end because it is idle
     is_retiring: bool = False  # it has not refused that
+    import_key: bytes = b""  # of its warm zygote, if it has one
+    preloaded_s: float = 0.0  # the CPU time of the imports of that zygote
+    package_folders: dict[str, object] = field(
+        default_factory=dict
+    )  # their versions at its start, if it is warm
     # The following fields are for `node.memory`. Sizes are in bytes.
     key: bytes = b""  # the class of its latest lease
     task_since: float = 0.0  # about when its task has started
     size: int = 0
+    inherited: int = 0  # the memory that it shares with its warm zygote, which is no part of `size`
     family_size: int = 0  # with its children, if it has any
     baseline: int = 0  # the part of `size` that other classes have left behind
     grew_at: float = 0.0
     grew_to: int = 0
+
+    def measure(self) -> int:
+        """Return the bytes that the process has added to those of its zygote, or 0 if it is ending."""
+        size = private_memory(self.pid)
+        return size and max(1, size - self.inherited)
 
     def exit_reason(self, exit_code: int) -> tuple[str, str]:
         """Return (kind, text) for the end of the process. The text completes the sentence "the worker ..."."""

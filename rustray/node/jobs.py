@@ -12,7 +12,13 @@ from rustray.model.ids import ClientNumber, JobNumber
 from rustray.node.clients import Clients, Setting, WorkerProcess
 from rustray.node.environments import local_environment, remove_variables, save_variables
 from rustray.node.worker_pool import WorkerPool
-from rustray.wire.messages.client_node import AddClass, ClassesUnused, ClassInfeasible, NeedLeases
+from rustray.wire.messages.client_node import (
+    AddClass,
+    ClassesUnused,
+    ClassInfeasible,
+    NeedLeases,
+    ProgramImports,
+)
 from rustray.wire.messages.directions import NodeToHead
 from rustray.wire.messages.node_head import EndJob, JobInfo, JobStarted, KnownClass
 
@@ -59,6 +65,14 @@ class NodeJobs:
         if job.number not in self.by_number:
             self.by_number[job.number] = replace(job, environment=local_environment(job.environment))
 
+    def report_imports(self, message: ProgramImports, client: ClientNumber) -> None:
+        self._head(replace(message, job=self._clients.connected[client].job))
+
+    def on_imports(self, message: ProgramImports) -> None:
+        job = self.by_number.get(message.job)
+        if job is not None and not job.ended:
+            self._pool.preload(job, message)
+
     def on_driver_gone(self, number: JobNumber) -> None:
         self._head(EndJob(number))
         self.on_ended(number)
@@ -69,6 +83,7 @@ class NodeJobs:
         if job is None or job.ended:
             return
         job.ended = True
+        self._pool.warm.end(number)
         for worker in list(self._pool.workers.values()):
             if worker.setting.job == number and not self._serves_detached(worker):
                 self._end_worker(worker)

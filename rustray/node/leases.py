@@ -19,6 +19,7 @@ from rustray.node.clients import Client, Clients, Setting, WorkerProcess
 from rustray.node.jobs import NodeJobs, NodeTaskClasses
 from rustray.node.neighbours import Neighbours
 from rustray.node.relays import Relays
+from rustray.node.warm_workers import suits
 from rustray.node.worker_pool import WorkerPool
 from rustray.system.processes import has_file_lock
 from rustray.wire.messages import client_node, node_head
@@ -101,12 +102,15 @@ class WorkerLeases:
         share = spec["resources"].get("GPU", 0.0)
         gpus = self._gpus.take(number, share)
         setting = Setting(job, spec["env_key"], max(1, int(spec["resources"].get("CPU", 1))), gpus, share)
-        worker = self._pool.take_idle(setting, lambda worker: bool(client) or self._may_host(worker))
+        zygote = self._pool.warm.find(setting, spec)
+        worker = self._pool.take_idle(
+            setting, lambda worker: suits(worker, spec, zygote) and (bool(client) or self._may_host(worker))
+        )
         if worker is None:
             info = self._jobs.by_number[job]
             if spec.get("runtime_env") is not None:
                 info = replace(info, environment={**info.environment, "runtime_env": spec["runtime_env"]})
-            worker = self._pool.start(setting, info)
+            worker = self._pool.start(setting, info, zygote)
         worker.leases[number] = client
         self._pool.assign(worker, key)
         self.here[number] = WorkerLease(worker, client, key)

@@ -1,7 +1,8 @@
 """Measures the memory of the workers for the scheduler (`scheduler.memory`), and frees memory when it runs out.
 
-Idle workers end first, then the youngest task that can run again, then other tasks, and actors last. Otherwise the
-system would choose a process, perhaps the notebook. The system may still be faster: such a kill counts like our own.
+Idle workers and warm zygotes end first, then the youngest task that can run again, then other tasks, and actors last.
+Otherwise the system would choose a process, perhaps the notebook. The system may still be faster: such a kill counts
+like our own.
 """
 
 from __future__ import annotations
@@ -129,7 +130,7 @@ class MemoryGuard:
         if free <= 0 or any(worker.size > SMALL_BYTES for worker in growing):
             while spare and sum(worker.size for worker in spare) > free:
                 self._pool.retire(spare.pop(0))
-        if free <= 0:
+        if free <= 0 and not self._pool.warm.end_all():
             self._kill_one(now)
         until_full = free / FILLS_PER_S / max(1, len(tasks))
         pause = min(max(until_full, FASTEST_S), REPORT_S if growing or not tasks else STEADY_S)
@@ -152,7 +153,7 @@ class MemoryGuard:
                 families[worker] = [worker.pid, *children]
             else:
                 worker.family_size = 0
-            size = max(private_memory(worker.pid), worker.family_size) if worker.pid else 0
+            size = max(worker.measure(), worker.family_size) if worker.pid else 0
             if not size and worker.pid:
                 continue  # the process is ending, and `on_exited` needs its last size
             if not size or size > worker.grew_to * 1.02 + (1 << 20):
@@ -173,7 +174,7 @@ class MemoryGuard:
     def _own_bytes(self) -> int:
         pids = {os.getpid(), *(driver.spec.get("pid", 0) for driver in self._clients.drivers())}
         workers = sum(worker.size for worker in self._pool.workers.values())
-        return workers + sum(map(private_memory, pids)) + self._store_bytes()
+        return workers + self._pool.warm.size + sum(map(private_memory, pids)) + self._store_bytes()
 
     def _count_kernel_kills(self, now: float) -> None:
         before, self._kernel_kills = self._kernel_kills, oom_kills()

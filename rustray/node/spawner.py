@@ -20,6 +20,8 @@ import socket
 from dataclasses import dataclass
 from typing import Protocol
 
+from msgspec.structs import replace
+
 from rustray.errors import exit_text
 from rustray.model.ids import ClientNumber
 from rustray.node import zygote
@@ -94,11 +96,19 @@ class Spawner:
 
     # -- requests from the node ------------------------------------------------------------------------
 
-    def fork(self, fork: node_zygote.Fork, fd: int) -> None:
-        """Start a process for a worker. `fd` is its end of the socket to the node. The caller closes `fd`."""
+    def fork(self, fork: node_zygote.Fork, fd: int, adoption: int | None = None) -> None:
+        """Start a process for a worker. `fd` is its end of the socket to the node. The caller closes the descriptors.
+
+        With the socket `adoption`, the first attempt takes the process from a warm zygote: see `zygote.adopt`.
+        """
         request = self._requests[fork.worker] = _PendingWorker(fork, os.dup(fd))
         if self._timer is None:
-            self._send(request)
+            self._send(request, adoption)
+
+    def preload(self, preload: node_zygote.Preload, fd: int) -> None:
+        """Start a warm zygote with this socket to the node. If that fails, the socket is closed."""
+        if self._zygote is not None:
+            self._zygote.send(preload, fds=[fd])
 
     def on_started(self, worker: ClientNumber) -> None:
         """The worker reads its socket from now on."""
@@ -157,10 +167,13 @@ class Spawner:
         if request is not None:
             os.close(request.sock)
 
-    def _send(self, request: _PendingWorker) -> None:
+    def _send(self, request: _PendingWorker, adoption: int | None = None) -> None:
         if self._zygote is not None:
             request.sent = True
-            self._zygote.send(request.fork, fds=[request.sock])
+            if adoption is None:
+                self._zygote.send(request.fork, fds=[request.sock])
+            else:
+                self._zygote.send(replace(request.fork, is_warm=True), fds=[request.sock, adoption])
 
     # -- failed attempts -------------------------------------------------------------------------------
 

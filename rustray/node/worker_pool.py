@@ -25,14 +25,15 @@ from typing import NamedTuple
 from rustray.model.ids import ClientNumber, JobNumber
 from rustray.node.clients import Clients, Setting, WorkerProcess
 from rustray.node.spawner import Spawner
+from rustray.node.warm_workers import JobZygote, WarmZygotes
 from rustray.node.zygote import JOB_VARIABLE
 from rustray.system.children import signal_group
 from rustray.system.files import write_private
-from rustray.system.processes import private_memory
 from rustray.wire.clock_file import add_suspension, clock_path, read_deadline
-from rustray.wire.messages.client_node import Resting, RetireWorker, Terminate
+from rustray.wire.messages.client_node import ProgramImports, Resting, RetireWorker, Terminate
 from rustray.wire.messages.node_head import JobInfo
 from rustray.wire.messages.node_zygote import Fork
+from rustray.wire.messages.specs import Environment
 
 log = logging.getLogger(__name__)
 
@@ -92,6 +93,7 @@ class WorkerPool:
         self._clients = clients
         self._connect = connect
         self.logs = logs
+        self.warm = WarmZygotes(spawner)
         self._idle: dict[Setting, list[WorkerProcess]] = {}
         self._keep = keep
         self.workers: dict[ClientNumber, WorkerProcess] = {}
@@ -100,31 +102,43 @@ class WorkerPool:
         self._one_ended = asyncio.Event()
         self._unforked: dict[WorkerProcess, tuple[Fork, socket.socket]] = {}
 
-    def start(self, setting: Setting, job: JobInfo) -> WorkerProcess:
+    def start(self, setting: Setting, job: JobInfo, zygote: JobZygote | None = None) -> WorkerProcess:
         """Start a worker. It can receive tasks immediately: its sockets keep them until the process reads them."""
         client = self._clients.new_number()
         clock = clock_path(os.path.dirname(self.logs.folder), client)
         worker = WorkerProcess(client, setting, self.logs.path(client), clock)
         ours, theirs = socket.socketpair()
-        env = worker_variables(os.environ, job.environment["env"])
-        threads = str(setting.threads)
-        for name in THREAD_VARIABLES:
-            env.setdefault(name, threads)
-        gpus: list[int | str] = [DEVICES[gpu] if gpu < len(DEVICES) else gpu for gpu in setting.gpus]
-        devices = ",".join(map(str, gpus)) or VISIBLE_DEVICES
-        if devices is None:
-            env.pop("CUDA_VISIBLE_DEVICES", None)
-        else:
-            env["CUDA_VISIBLE_DEVICES"] = devices
-        env[JOB_VARIABLE] = self._name_of(setting.job)
         self.workers[client] = worker
+        gpus = _gpu_names(setting)
         self._connect(worker, ours, job, gpus)
-        self._unforked[worker] = Fork(client, job.driver, {**job.environment, "env": env}, worker.log), theirs
+        fork = Fork(client, job.driver, self._environment(setting, job), worker.log)
+        if zygote is not None:
+            with theirs:
+                zygote.fork(worker, fork, theirs.fileno())
+            return worker
+        self._unforked[worker] = fork, theirs
         for other in self._idle_workers() if gpus else ():
             if _share_a_gpu(worker, other):
                 self.retire(other)
         self._fork()
         return worker
+
+    def _environment(self, setting: Setting, job: JobInfo) -> Environment:
+        env = worker_variables(os.environ, job.environment["env"])
+        threads = str(setting.threads)
+        for name in THREAD_VARIABLES:
+            env.setdefault(name, threads)
+        devices = ",".join(map(str, _gpu_names(setting))) or VISIBLE_DEVICES
+        if devices is None:
+            env.pop("CUDA_VISIBLE_DEVICES", None)
+        else:
+            env["CUDA_VISIBLE_DEVICES"] = devices
+        env[JOB_VARIABLE] = self._name_of(setting.job)
+        return {**job.environment, "env": env}
+
+    def preload(self, job: JobInfo, imports: ProgramImports) -> None:
+        """Import modules in advance for the workers of a job that have one thread and no GPU."""
+        self.warm.preload(imports, self._environment(Setting(job.number, b"", 1, ()), job))
 
     def _fork(self) -> None:
         """Start the processes whose GPUs are free."""
@@ -140,7 +154,7 @@ class WorkerPool:
         """The worker has a new lease of this class."""
         worker.task_since = worker.grew_at = time.monotonic()
         if worker.key != key and worker.used and worker.pid:
-            worker.size = worker.baseline = private_memory(worker.pid)
+            worker.size = worker.baseline = worker.measure()
         worker.key, worker.used = key, True
 
     # -- idle workers ----------------------------------------------------------------------------------
@@ -172,6 +186,7 @@ class WorkerPool:
 
     def make_room(self) -> None:
         """Retire one worker, because the system allows no additional processes and another worker must start."""
+        self.warm.end_all()
         idle = [worker for worker in self._idle_workers() if worker.pid]
         if idle:
             self.retire(idle[0])
@@ -346,6 +361,10 @@ class WorkerPool:
                 signal_group(worker.pid)  # the processes that its tasks have started
             self._fork()
         return worker
+
+
+def _gpu_names(setting: Setting) -> list[int | str]:
+    return [DEVICES[gpu] if gpu < len(DEVICES) else gpu for gpu in setting.gpus]
 
 
 def _share_a_gpu(worker: WorkerProcess, other: WorkerProcess) -> bool:

@@ -4,6 +4,8 @@ It has imported everything that a worker needs, has a single thread, and holds n
 milliseconds, and shares the memory of the imported modules. Workers are children of the zygote, so the system reports
 their end to the zygote. The zygote also adopts and kills processes that tasks have left behind.
 
+A job may also have a warm zygote, which has imported its packages: see `node.warm_zygote`.
+
 On macOS a fork is not safe, so each worker replaces itself with a new interpreter.
 """
 
@@ -19,6 +21,7 @@ import signal
 import socket
 import sys
 import tempfile
+from collections.abc import Callable, Mapping
 from typing import NoReturn
 
 from rustray.errors import RustRayError
@@ -43,9 +46,12 @@ from rustray.wire.frames import SHORTAGE_PAUSE_S, Connection, ConnectionClosed
 from rustray.wire.messages import node_zygote
 from rustray.wire.messages.client_node import ActorLog, SetupFailed
 from rustray.wire.messages.directions import NodeToClient
+from rustray.wire.messages.specs import Environment
 
 JOB_VARIABLE = "RUSTRAY_JOB"
 """An environment variable with the session folder and the job of a process. Child processes inherit it."""
+ADOPTION_S = 1.0
+"""Seconds after which a worker starts cold, if its warm zygote has not forked it. A fork takes about 20 ms."""
 
 
 def start() -> tuple[int, socket.socket]:
@@ -129,6 +135,8 @@ class Zygote:
                 match message:
                     case node_zygote.Fork():
                         self._fork(message)
+                    case node_zygote.Preload():
+                        self._preload(message)
                     case node_zygote.Reap():
                         self._reap(message.pid)
                     case node_zygote.KillLeftovers():
@@ -151,20 +159,39 @@ class Zygote:
         fd = self._connection.fds.popleft()
         zygote = os.getpid()
         try:
-            pid = os.fork()
+            pid = (fork.is_warm and adopt(self._connection.fds.popleft())) or self._fork_child()
         except OSError as error:
             os.close(fd)
             self._connection.send([node_zygote.NotForked(fork.worker, error.errno or errno.EAGAIN)])
             return
         if pid == 0:
-            signal.set_wakeup_fd(-1)
-            os.close(self._wake_reader)
-            os.close(self._wake_writer)
-            os.close(self._connection.sock.detach())
-            _become_worker(fd, fork, zygote)
+            become_worker(fd, fork, zygote)
         os.close(fd)
         self._workers[pid] = fork.worker
         self._connection.send([node_zygote.Forked(fork.worker, pid)])
+
+    def _preload(self, preload: node_zygote.Preload) -> None:
+        fd, zygote = self._connection.fds.popleft(), os.getpid()
+        try:
+            pid = self._fork_child()
+        except OSError:
+            pid = -1  # the node sees that the socket is closed
+        if pid == 0:
+            from rustray.node import warm_zygote
+
+            warm_zygote.run(fd, preload, zygote)
+        os.close(fd)
+
+    def _fork_child(self) -> int:
+        """Like `os.fork`, but the child has no descriptors and signal handlers of the zygote."""
+        pid = os.fork()
+        if pid == 0:
+            signal.set_wakeup_fd(-1)
+            signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+            os.close(self._wake_reader)
+            os.close(self._wake_writer)
+            os.close(self._connection.sock.detach())
+        return pid
 
     def _reap(self, pid: int) -> None:
         reap(pid)
@@ -198,8 +225,53 @@ class Zygote:
                 self._ended_jobs.remove(job)
 
 
-def _become_worker(fd: int, fork: node_zygote.Fork, zygote: int) -> NoReturn:
-    """Run a worker in this fork. `fd` is the socket to the node, and `zygote` is the pid of the parent process."""
+def adopt(fd: int) -> int:
+    """Return the pid of the worker that a warm zygote forks, or 0 if there is none. Closes the socket `fd`.
+
+    The worker's parent ends at once, so the worker becomes a child of this process. It sends its pid, and starts only
+    after the answer. So there are never two processes for one worker.
+    """
+    with socket.socket(fileno=fd) as sock, contextlib.suppress(OSError):
+        sock.settimeout(ADOPTION_S)
+        if pid := sock.recv(32):
+            sock.send(b"!")
+            return int(pid)
+    return 0
+
+
+def ask_for_adoption(fd: int) -> None:
+    with socket.socket(fileno=fd) as sock, contextlib.suppress(OSError):
+        sock.send(b"%d" % os.getpid())
+        if sock.recv(1):
+            return
+    os._exit(0)
+
+
+def redirect(output: int) -> None:
+    """Write all output to this descriptor, and close it. Read no input."""
+    null = os.open(os.devnull, os.O_RDONLY)
+    for source, target in ((null, 0), (output, 1), (output, 2)):
+        os.dup2(source, target)
+    os.close(null)
+    os.close(output)
+
+
+def enter(place: Environment) -> None:
+    """Use the variables and the folders of a job."""
+    os.environ.clear()
+    os.environ.update(place["env"])
+    sys.path[:] = place["sys_path"]
+    with contextlib.suppress(OSError):  # the driver's folder was deleted
+        os.chdir(place["cwd"])
+
+
+def become_worker(
+    fd: int, fork: node_zygote.Fork, zygote: int, finds_same_modules: Callable[[], bool] | None = None
+) -> NoReturn:
+    """Run a worker in this fork. `fd` is the socket to the node, and `zygote` is the pid of the parent process.
+
+    A fork of a warm zygote passes `finds_same_modules`, which checks the final `sys.path`.
+    """
     place = fork.environment
     try:
         die_with_parent()
@@ -208,23 +280,12 @@ def _become_worker(fd: int, fork: node_zygote.Fork, zygote: int) -> NoReturn:
         set_process_title("rustray-worker")
         raise_oom_score()
         os.setpgid(0, 0)  # processes that a task starts are killed with the worker
-        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-        null = os.open(os.devnull, os.O_RDONLY)
-        os.dup2(null, 0)
-        os.close(null)
         try:
             log = os.open(fork.log, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
         except OSError:  # the disk is full: the worker runs without a log
             log = os.open(os.devnull, os.O_WRONLY)
-        os.dup2(log, 1)
-        os.dup2(log, 2)
-        os.close(log)
-        hash_seed = os.environ.get("PYTHONHASHSEED", "")
-        os.environ.clear()
-        os.environ.update(place["env"])
-        sys.path[:] = place["sys_path"]
-        with contextlib.suppress(OSError):  # the driver's folder was deleted
-            os.chdir(place["cwd"])
+        redirect(log)
+        enter(place)
         filters, variables = place["warnings"], {}
         if place["runtime_env"]:
             from rustray import runtime_env
@@ -248,14 +309,13 @@ def _become_worker(fd: int, fork: node_zygote.Fork, zygote: int) -> NoReturn:
             node.sock.close()
         if "PYTHONWARNINGS" in variables:
             filters = None  # the new interpreter reads the variable
-        if not is_fork_safe() or any(
-            name.startswith(_READ_AT_START) for name in variables.keys() - {"PYTHONPATH"}
-        ):
-            os.environ["PYTHONHASHSEED"] = variables.get("PYTHONHASHSEED", hash_seed) or "random"
+        if needs_interpreter(variables) or (finds_same_modules is not None and not finds_same_modules()):
+            os.environ["PYTHONHASHSEED"] = variables.get("PYTHONHASHSEED", _HASH_SEED) or "random"
             _start_interpreter(fd, {"build": BUILD, "fd": fd, "sys_path": sys.path, "filters": filters})
         from rustray.worker import process
 
-        process.main(fd, sys.path, filters)
+        # In a warm zygote, the imported packages have added their own filters.
+        process.main(fd, sys.path, filters if finds_same_modules is None else None)
     except SystemExit:
         raise  # the interpreter exits normally, so it flushes and closes open files
     except BaseException:
@@ -268,6 +328,14 @@ def _become_worker(fd: int, fork: node_zygote.Fork, zygote: int) -> NoReturn:
 
 _READ_AT_START = ("PYTHON", "LD_", "DYLD_", "MALLOC_", "GLIBC_TUNABLES")
 """Prefixes of variables that Python or the C library reads only when a program starts."""
+_HASH_SEED = os.environ.get("PYTHONHASHSEED", "")
+
+
+def needs_interpreter(variables: Mapping[str, str]) -> bool:
+    """Return whether a worker with these variables of a runtime environment cannot be a plain fork."""
+    return not is_fork_safe() or any(
+        name.startswith(_READ_AT_START) for name in variables.keys() - {"PYTHONPATH"}
+    )
 
 
 def _start_interpreter(fd: int, settings: dict[str, object]) -> NoReturn:

@@ -11,11 +11,13 @@ The zygote uses this module, so it does not import psutil: all workers would inh
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
 import signal
+import socket
 import sys
 import time
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterator
 
 END_S = 5.0
 """Seconds after which `end_children` stops waiting. A process may be blocked in the kernel."""
@@ -84,6 +86,21 @@ def _prctl(option: int, value: int) -> None:
 def die_with_parent() -> None:
     """Let the kernel kill this process when its parent ends. On other systems, the closed socket ends it."""
     _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+
+
+@contextlib.contextmanager
+def die_with_peer(sock: socket.socket) -> Iterator[None]:
+    """During this block, let Linux kill this process group when the socket closes or receives data."""
+    flags = fcntl.fcntl(sock, fcntl.F_GETFL)
+    if sys.platform == "linux":
+        fcntl.fcntl(sock, fcntl.F_SETOWN, -os.getpgrp())
+        fcntl.fcntl(sock, fcntl.F_SETSIG, signal.SIGKILL)
+        fcntl.fcntl(sock, fcntl.F_SETFL, flags | os.O_ASYNC)
+    with contextlib.suppress(BlockingIOError):  # the socket is still open
+        sock.recv(1, socket.MSG_DONTWAIT)
+        os.killpg(0, signal.SIGKILL)
+    yield
+    fcntl.fcntl(sock, fcntl.F_SETFL, flags)
 
 
 def raise_oom_score() -> None:

@@ -192,3 +192,12 @@ def unbuffer_c_output() -> None:
         0,
     )
     os.environ.setdefault("GFORTRAN_UNBUFFERED_PRECONNECTED", "y")
+
+
+def file_version(path: str | bytes) -> object:
+    """Return a value that changes when a file or the list of a folder changes. None if the path does not exist."""
+    try:
+        status = os.stat(path)
+    except OSError:
+        return None
+    return status.st_mtime_ns, status.st_size, status.st_ino

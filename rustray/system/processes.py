@@ -261,3 +261,40 @@ def own_memory() -> int:
 def peak_memory() -> int:
     """Return the largest value of `own_memory` since the start of this process."""
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
+
+
+def cpu_time(pid: int) -> float:
+    """Return the CPU seconds that a process has used. 0 if they are unknown."""
+    with contextlib.suppress(OSError), open(f"/proc/{pid}/stat", "rb") as file:
+        return sum(map(int, file.read().rpartition(b")")[2].split()[11:13])) / os.sysconf("SC_CLK_TCK")
+    return 0.0
+
+
+def waited_for_cpu() -> float:
+    """Return the seconds for which the main thread was ready to run, but had no CPU. 0 if they are unknown."""
+    with contextlib.suppress(OSError), open("/proc/self/schedstat", "rb") as file:
+        return int(file.read().split()[1]) / 1e9
+    return 0.0
+
+
+def held_resources() -> dict[str, object]:
+    """Return what this process holds that its forks would lose or share. Only Linux supports this.
+
+    A GPU in use is an open file. The threads of jemalloc are left out, because jemalloc works without them in a fork.
+    """
+    threads = 0
+    for thread in os.listdir("/proc/self/task"):
+        with (
+            contextlib.suppress(OSError),
+            open(f"/proc/self/task/{thread}/comm") as file,
+        ):  # it may have ended
+            threads += file.read() != "jemalloc_bg_thd\n"
+    with open("/proc/self/maps", "rb") as maps:
+        shared = maps.read().count(b" rw-s ")
+    files = os.listdir("/proc/self/fd")
+    return {
+        "threads": threads,
+        "open files": files,
+        "shared memory": shared,
+        "processes": descendants(os.getpid()),
+    }

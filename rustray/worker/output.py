@@ -84,8 +84,8 @@ class TaskStream(io.TextIOBase):
     ) -> None:
         self._stream = stream
         self._fd = fd
-        self._log = log
-        self._main_task = main_task
+        self.log = log
+        self.main_task = main_task
         self._lock = threading.RLock()  # a signal handler may print
         self.tasks: dict[tuple[int, int], _Printed] = {}
         self.name = f"<{stream}>"
@@ -107,9 +107,9 @@ class TaskStream(io.TextIOBase):
         return self._fd
 
     def write(self, text: str) -> int:
-        task = running.get() or self._main_task()
+        task = running.get() or self.main_task()
         if task is None:
-            self._log.write(text)
+            self.log.write(text)
         else:
             self.write_for(task, text)
         return len(text)
@@ -124,7 +124,7 @@ class TaskStream(io.TextIOBase):
                 self._send(printed, lines)
 
     def flush(self) -> None:
-        task = running.get() or self._main_task()
+        task = running.get() or self.main_task()
         if task is not None:
             self.flush_of(task)
 
@@ -163,11 +163,11 @@ class TaskStream(io.TextIOBase):
         if printed.limit.allows(time.monotonic(), len(text), text.count("\n")):
             task.channel.log(self._stream, text, task.number)
         else:
-            self._log.write(text)
+            self.log.write(text)
 
     def _report_hidden(self, printed: _Printed, now: float) -> None:
         if (hidden := printed.limit.report(now)) is not None:
-            place = f"{self._log.path()} on {socket.gethostname()}"
+            place = f"{self.log.path()} on {socket.gethostname()}"
             report = f"... {counted(*hidden)} only in the worker's log, {place} ...\n"
             printed.task.channel.log("stderr", report, printed.task.number)
 
@@ -201,6 +201,11 @@ class TaskOutput:
         return self._streams[0]
 
     def install(self) -> None:
+        if isinstance(sys.stdout, TaskStream) and isinstance(sys.stderr, TaskStream):
+            # The streams of a warm zygote stay in use, because its modules may have kept them, as log handlers do.
+            self._streams = sys.stdout, sys.stderr
+            for stream in self._streams:
+                stream.log, stream.main_task = self._log, self._main_task
         sys.stdout, sys.stderr = self._streams
         unbuffer_c_output()
         worker_setup.install(self.publish, running.get, lambda: __import__("rustray.util.joblib"))

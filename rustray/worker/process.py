@@ -193,8 +193,11 @@ class Worker:
         os.register_at_fork(after_in_child=self._abandon)
         self._output.install()
         self._session.surroundings = Surroundings()
-        self._state = ProcessState(self._session.surroundings, self._session.info)
-        if self._session.info["is_elsewhere"]:
+        info = self._session.info
+        self._state = ProcessState(
+            self._session.surroundings, info.get("runtime_env") or {}, bool(info.get("gpus"))
+        )
+        if info["is_elsewhere"]:
             from rustray.project.worker import WorkerFiles
 
             self._executor.files = WorkerFiles(self._session, self._log)
@@ -538,15 +541,20 @@ def main(fd: int, sys_path: Sequence[str], filters: Sequence[Any] | None) -> NoR
 
     `fd` is its socket to the node. `filters` are the warning filters of the program, None to keep the present ones.
     """
+    sys.path[:] = sys_path
+    prepare(filters)
+    Worker(socket.socket(fileno=fd)).run()
+
+
+def prepare(filters: Sequence[Any] | None) -> None:
+    """Let this process look like a worker to the libraries that it will import."""
     faulthandler.enable()
     sys.argv = ["rustray-worker"]
-    sys.path[:] = sys_path
     if hasattr(time, "tzset"):
         time.tzset()  # the variable TZ may differ from the node's
     if filters is not None:
         set_warning_filters(filters)
     main_module.install()
-    Worker(socket.socket(fileno=fd)).run()
 
 
 # The end of a worker process. Like a Python program, it ends the threads, runs exit functions and destructors, and ends

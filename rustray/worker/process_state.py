@@ -22,7 +22,7 @@ from rustray.errors import RuntimeEnvSetupError
 from rustray.integrations.asyncio import forget_closed_loop
 from rustray.integrations.random_seeds import RandomSeeds
 from rustray.integrations.task_settings import task_settings
-from rustray.wire.messages.specs import SessionInfo
+from rustray.runtime_env import PreparedEnv
 
 after_task: list[Callable[[], object]] = []
 """Functions that are called once, after the result of the current task is packed."""
@@ -31,16 +31,15 @@ after_task: list[Callable[[], object]] = []
 class ProcessState:
     """The state of this process before each task. Create it in the main thread.
 
-    `start` has the working directory and the variables of the job. `info` is the `Session.info` of this worker.
+    `start` has the working directory and the variables of the job. `env` is the worker's runtime environment.
     """
 
-    def __init__(self, start: Surroundings, info: SessionInfo) -> None:
+    def __init__(self, start: Surroundings, env: PreparedEnv, has_gpus: bool = False) -> None:
         self._start = start
         self._folder, self._variables = start.folder, start.variables
         self._searches_folder = False
-        env = info.get("runtime_env") or {}
         self._has_working_dir = bool(env.get("cwd"))
-        self._fixed = {*env.get("env_vars", ()), *(["CUDA_VISIBLE_DEVICES"] if info.get("gpus") else ())}
+        self._fixed = {*env.get("env_vars", ()), *(["CUDA_VISIBLE_DEVICES"] if has_gpus else ())}
         """The variables that the options of the task have set. They take precedence over the program's variables."""
         self._handlers = {number: signal.getsignal(number) for number in signal.valid_signals()}
         self._revision = surroundings.revision

@@ -282,7 +282,7 @@ class Store:
 def installed(kernel: Kernel, dial: Callable[..., Any]) -> Iterator[None]:
     """Let the modules of nodes and clients use `kernel`, and `dial` for channels."""
     from rustray.client import actors, leases, task_queue
-    from rustray.node import agent, client_messages, head_link, relays, worker_pool
+    from rustray.node import agent, client_messages, clients, head_link, relays, worker_pool
     from rustray.node import leases as node_leases
     from rustray.wire import page
 
@@ -315,8 +315,8 @@ def installed(kernel: Kernel, dial: Callable[..., Any]) -> Iterator[None]:
             socket=socket,
             time=time,
             signal_group=kernel.signal_group,
-            private_memory=lambda _pid: 1 << 20,
         )
+        put(clients, private_memory=lambda _pid: 1 << 20)
         put(leases, socket=socket, time=time, Connection=Connection)
         put(task_queue, time=time)
         put(leases, time=time)

@@ -26,6 +26,7 @@ from rustray.wire.messages.queries import AnyDriverQuery, AnyQuery
 from rustray.wire.messages.specs import (
     ActorSpec,
     Amounts,
+    Changes,
     ClassSpec,
     InGroup,
     JobSpec,
@@ -134,6 +135,16 @@ class AddClass(ClientToNode, Reported, HeadToNode):
     spec: ClassSpec
     job: JobNumber = NO_JOB
     client: ClientNumber = NO_CLIENT
+
+
+class ProgramImports(ClientToNode, Reported, HeadToNode):
+    """The installed modules that a driver uses. Nodes import them for its workers. `key` is a hash of `changes`."""
+
+    modules: list[str]
+    own: list[str]  # the program's own packages; another machine may have installed packages with these names
+    changes: Changes
+    key: bytes
+    job: JobNumber = NO_JOB
 
 
 class ClassesUnused(ClientToNode, Reported, HeadToNode, NodeToClient):

@@ -141,6 +141,7 @@ class ClassSpec(PlacingSpec):
     resources: Amounts
     env_key: bytes
     runtime_env: NotRequired[PreparedEnv | None]
+    import_key: NotRequired[bytes]  # see `client.imports.import_key`
     function: NotRequired[bytes]
     limit: NotRequired[int | None]  # the option `max_concurrency` of a function
 

@@ -1,0 +1,45 @@
+"""Tools for programs that test warm workers. Importing this module turns them on."""
+
+from __future__ import annotations
+
+import os
+import sys
+import textwrap
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import rustray
+from rustray.client import imports
+from tests.support import WAIT_S, eventually
+
+os.environ[imports.SWITCH_VARIABLE] = "1"
+imports.QUIET_S = 0.1
+
+SITE = Path("site-packages").absolute()
+
+
+def install(in_workers_only: bool = False, **sources: str) -> None:
+    """Write modules to a folder that looks as if pip had installed them."""
+    (SITE / "packages-1.dist-info").mkdir(parents=True, exist_ok=True)
+    if str(SITE) not in sys.path:
+        sys.path.append(str(SITE))
+    for name, source in sources.items():
+        code = textwrap.dedent(source)
+        if in_workers_only:
+            code = f"import sys\nif sys.argv == ['rustray-worker']: exec({code!r})"
+        (SITE / f"{name}.py").write_text(code)
+
+
+def in_new_worker(function: Callable[..., Any], *arguments: object, **options: Any) -> Any:
+    """Run a task whose worker ends after it."""
+    return rustray.get(rustray.remote(max_calls=1, **options)(function).remote(*arguments))
+
+
+def preloaded(*names: str, **options: Any) -> list[str]:
+    """Return those of the modules that a new worker has before its first task."""
+    return in_new_worker(lambda: [name for name in names if name in sys.modules], **options)
+
+
+def wait_until_preloaded(name: str, **options: Any) -> None:
+    eventually(lambda: preloaded(name, **options), timeout=8 * WAIT_S, pause=0.3)
