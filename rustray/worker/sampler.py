@@ -127,7 +127,7 @@ def _shown(stack: Stack) -> list[tuple[str, int, str, str]]:
     ]
     frames = list(dropwhile(lambda one: one.file and (is_standard_file(one.file) or not one.line), frames))
     del frames[MAX_DEPTH // 2 : -MAX_DEPTH // 2]
-    lines = []
+    lines: list[tuple[str, int, str, str]] = []
     for file, line, function in frames:
         if function == "<module>" and file.endswith("__init__.py") and not is_own_file(file):
             return [*lines, (file, 0, f"import {os.path.basename(os.path.dirname(file))}", "")]
