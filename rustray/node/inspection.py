@@ -83,11 +83,13 @@ class Inspector:
         if worker.stacks is None or worker.stacks.done():
             worker.stacks = asyncio.get_running_loop().create_future()
             self._clients.send(worker.client, ShowStacks())
-        answer, threads = worker.stacks, []
+        answer, threads, is_continued = worker.stacks, [], worker.suspended
         async with self._continued(worker):
             await asyncio.wait([answer], timeout=ANSWER_S)
             self._clients.receive_all(worker.client)  # this process may have been too busy to read the answer
-            if not answer.done() and not worker.exited:
+            if worker.suspended and not is_continued:
+                worker.inspection = None  # it was suspended just now, so the next request must ask again
+            elif not answer.done() and not worker.exited:
                 threads = await asyncio.to_thread(request_stacks, worker.clock, worker.receiver)
         stacks = answer.result() if answer.done() else Stacks([], threads)
         running_s = {task.task: time.time() - task.start for task in self._metrics.running_on(worker.client)}
