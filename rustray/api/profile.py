@@ -8,8 +8,9 @@ from collections.abc import Iterator
 
 from rustray.client.session import auto_init
 from rustray.console.output import PROFILE, output_of
-from rustray.console.profiles import Profile, new_profile
+from rustray.console.profiles import Profile
 from rustray.integrations.ipykernel import kernel_shell
+from rustray.wire.messages.queries import ReportProfile
 
 
 @contextlib.contextmanager
@@ -29,7 +30,7 @@ def profile(*, show: bool = True) -> Iterator[Profile]:
         rustray.map(fit, files)
     seconds, place, source = profile.lines()[0]
     """
-    session, result, number = auto_init(), new_profile(), int.from_bytes(os.urandom(6)) | 1 << 48
+    session, result, number = auto_init(), Profile(), int.from_bytes(os.urandom(6)) | 1 << 48
     profiles, kind = output_of(session).profiles, f"{PROFILE}{number}"
     profiles[kind] = result._add
     try:
@@ -37,6 +38,8 @@ def profile(*, show: bool = True) -> Iterator[Profile]:
             yield result
     finally:
         del profiles[kind]
+        if session.ended is None:
+            session.requests.notify_head(ReportProfile(result._row()))
         if show and kernel_shell() is not None:
             from IPython.display import display
 

@@ -8,9 +8,11 @@ import sys
 from collections import defaultdict
 from collections.abc import Iterator
 from html import escape
+from time import time as now
 from typing import NamedTuple
 
 from rustray.errors.task_error import SourceLine, is_own_file
+from rustray.model.rows import ProfileRow
 from rustray.text import colours, counted, duration
 from rustray.text.table import html_table
 
@@ -84,6 +86,11 @@ class Profile:
         """Return the flame graph. Each box is followed by the functions that it calls, the slowest first."""
         return list(_boxes(self._stacks.copy(), 0, 0.0, min_share * self.seconds))
 
+    def _row(self) -> ProfileRow:
+        """Return what the dashboard shows."""
+        boxes = [(box.depth, box.start, box.seconds, _label(box), box.colour) for box in self.boxes()]
+        return ProfileRow(time=now(), seconds=self.seconds, boxes=boxes, lines=[*self.lines()[:SHOWN_LINES]])
+
     def _title(self) -> str:
         if not self._stacks:
             return "The profile is empty: no task has run for a few milliseconds and ended inside the block."
@@ -147,17 +154,3 @@ def _boxes(stacks: dict[Stack, float], depth: int, start: float, least: float) -
             yield Box(depth, start, seconds, function, file, is_own_file(file))
             yield from _boxes(inner, depth + 1, start, least)
             start += seconds
-
-
-_last: Profile | None = None
-
-
-def last_profile() -> Profile | None:
-    """Return the newest profile of this process, or None. It grows until its block has ended."""
-    return _last
-
-
-def new_profile() -> Profile:
-    global _last
-    _last = Profile()
-    return _last

@@ -13,7 +13,6 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from types import FrameType
 
-from rustray.client.inputs import input_text
 from rustray.client.objects import ObjectRef
 from rustray.client.records import Running
 from rustray.client.session import current
@@ -22,6 +21,7 @@ from rustray.errors.task_error import is_rustray_file, is_standard_file
 from rustray.model import ids
 from rustray.model.inspection import StackLine, TaskView, ThreadStack, user_lines
 from rustray.wire.messages.client_node import Stacks
+from rustray.worker.executor import arguments_text
 from rustray.worker.time_limits import current_frames
 
 MAX_STACKS = 100
@@ -67,18 +67,20 @@ def _view_of(frames: list[FrameType], lines: list[StackLine]) -> TaskView | None
     if not isinstance(task := variables.get("task"), Running):
         return None
     text = task.input
-    if text is None:  # the variables do not exist while the arguments are read, or while the result is packed
-        text = input_text(variables.get("args", ()), variables.get("kwargs", {}))
+    if text is None and {"function", "args", "kwargs"} <= variables.keys():  # only while the function runs
+        text = arguments_text(variables["function"], variables["args"], variables["kwargs"])
     awaits, call = [], _called_by_user(frames)
     for value in list(call.f_locals.values()) if call is not None and lines else ():
         for ref in value if type(value) in (list, tuple) else (value,):
+            if len(awaits) == MAX_AWAITED:
+                break
             if isinstance(ref, ObjectRefGenerator):
                 awaits.append(ids.task_id(current().client, ref.task.number))
             elif isinstance(ref, ObjectRef) and not ref._entry.ready:
                 awaits.append(ref.hex())
     needs_all = call is None or call.f_code.co_name != "wait"
     task_id = ids.task_id(task.channel.client, task.number)
-    return TaskView(task_id, text, lines, list(dict.fromkeys(awaits))[:MAX_AWAITED], needs_all)
+    return TaskView(task_id, text or "", lines, list(dict.fromkeys(awaits)), needs_all)
 
 
 def _called_by_user(frames: list[FrameType]) -> FrameType | None:

@@ -32,6 +32,7 @@ from rustray.console.output import Output
 from rustray.errors import RuntimeEnvSetupError, sources
 from rustray.integrations.task_settings import task_settings
 from rustray.model.ids import LeaseNumber, is_internal_code
+from rustray.model.inspection import ThreadStack
 from rustray.runtime_env import set_warning_filters
 from rustray.serialization.hooks import opened_files
 from rustray.system.memory import return_free_memory
@@ -154,7 +155,13 @@ class Worker:
         )
 
     def _on_show_stacks(self, _message: client_node.ShowStacks) -> None:
-        self._session.send(read_stacks(() if self._actor is None else self._actor.coroutines()))
+        try:
+            stacks = read_stacks(() if self._actor is None else self._actor.coroutines())
+        except Exception as error:  # the task changes its values meanwhile, and looking at it must not end it
+            stacks = client_node.Stacks(
+                [], [ThreadStack(f"Cannot read the stacks: {error!r}. Try again.", [])]
+            )
+        self._session.send(stacks)
 
     def _waits_for_tasks(self) -> bool:
         """Return whether to warn about long waits. The cell server has its own warnings."""

@@ -6,6 +6,7 @@ import asyncio
 import ctypes
 import os
 import threading
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -16,7 +17,7 @@ from rustray.api import progress
 from rustray.api.explanation import Explanation
 from rustray.client.session import current
 from rustray.dashboard.diagnosis_tables import details_html
-from rustray.wire.messages.queries import ListErrors, ListTaskEvents, ListWorkerLoads
+from rustray.wire.messages.queries import LastProfile, ListErrors, ListTaskEvents, ListWorkerLoads
 from tests.support import WAIT_S, Gate, eventually, run_program
 
 
@@ -206,6 +207,14 @@ def test_a_progress_bar_names_its_straggler(gate: Gate, monkeypatch: pytest.Monk
     gate.open()
     rustray.get(ref)
     eventually(lambda: "1 of 1 done" in shown[-1])
+
+
+@pytest.mark.slow
+def test_the_dashboard_gets_the_last_profile() -> None:
+    with rustray.profile(show=False) as profile:
+        rustray.get(rustray.remote(lambda: time.sleep(0.3)).remote())
+    last = eventually(lambda: current().requests.query(LastProfile()))
+    assert last is not None and last["seconds"] == profile.seconds and last["lines"] == profile.lines()
 
 
 def test_errors_are_grouped_with_an_example_after_their_refs_are_gone() -> None:
