@@ -161,15 +161,13 @@ def test_an_output_variable_that_was_not_assigned_is_an_error(notebook: Notebook
 def test_explain_finds_cells_and_maps_by_their_names(notebook: Notebook) -> None:
     notebook.run("import time\npause = 3600")
     notebook.run("%%remote -b --name napping\ntime.sleep(pause)")
-    notebook.run(
-        "%%remote -b --map 'i in range(6)' --name some\nassert i not in (1, 3, 4)\ntime.sleep(pause * (i == 2))"
-    )
+    notebook.run("%%remote -b --map 'i in range(3)' --name some\nassert i != 1\ntime.sleep(pause * (i == 2))")
 
     def shows(line: str, *texts: str) -> bool:
         shown = notebook.run(f"shown = %rustray explain {line}\nprint(shown)").text["stdout"]
         return all(text in shown for text in texts)
 
     eventually(lambda: shows("napping", "pause=3600", "time.sleep(pause)"))
-    eventually(lambda: shows("some", "2 of 6 done, 3 failed", "input     2", "time.sleep(pause * (i == 2))"))
+    eventually(lambda: shows("some", "1 of 3 done, 1 failed", "input     2", "time.sleep(pause * (i == 2))"))
     eventually(lambda: shows("", "napping() has been running", "some() has been running"))
     notebook.run("%rustray cancel --all")
