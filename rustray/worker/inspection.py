@@ -69,7 +69,7 @@ def _view_of(frames: list[FrameType], lines: list[StackLine]) -> TaskView | None
     text = task.input
     if text is None and {"function", "args", "kwargs"} <= variables.keys():  # only while the function runs
         text = arguments_text(variables["function"], variables["args"], variables["kwargs"])
-    awaits, call = [], _called_by_user(frames)
+    awaits, call = list[str](), _called_by_user(frames)
     for value in list(call.f_locals.values()) if call is not None and lines else ():
         for ref in value if type(value) in (list, tuple) else (value,):
             if len(awaits) == MAX_AWAITED:
