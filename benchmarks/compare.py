@@ -1,207 +1,160 @@
-"""Compares RustRay with Ray, Dask and a process pool.
+"""Compares RustRay with other systems and with an earlier commit, and prints the ratios and the targets.
 
     python benchmarks/compare.py
-    python benchmarks/compare.py --only rustray,ray --metrics sync,async --rounds 1 --quick
-    python benchmarks/compare.py --only rustray,earlier,ray --python earlier=/tmp/clone/.venv/bin/python
+    python benchmarks/compare.py --only chain,stencil --rounds 5
+    python benchmarks/compare.py --size 0.01 --rounds 1    # only checks that the programs work
+    python benchmarks/compare.py --rounds 0                # only writes the pages, after an edit of the notes
 
-Each round runs the same work on each system, one after another, and measures the limits of the machine with floor.py.
-Each system runs in a new process. The program prints the medians of all rounds as Markdown tables.
-`pip install -e .[bench]` installs Ray and Dask. Other systems need their own Python with the option --python: Monarch
-(torchmonarch), Dragon (dragonhpc), and "earlier" (a clone of an earlier commit after `./install.sh`).
+The measured rows replace their entries in results.json. RESULTS.md and the table in README.md are then written from
+this file. `pip install -e ".[bench]"` installs the other systems. The benchmarks need Linux.
 """
 
 from __future__ import annotations
 
 import argparse
 import compileall
+import contextlib
 import json
+import math
+import os
+import platform
 import statistics
 import subprocess
 import sys
-import sysconfig
 import tempfile
-import threading
 import time
-import uuid
 from collections import defaultdict
+from importlib import metadata
 from pathlib import Path
 
 import psutil
-from measurements import METRICS
-from report import Medians, as_markdown
-from systems import INSTALLED, NAMES, environment
+import report
+from report import HERE, Results
+from rows import EARLIER, ROWS, Row
 
-HERE = Path(__file__).resolve().parent
-WORKERS = 2
-MARK = "RUSTRAY_BENCHMARK"
-"""All processes of a system inherit this environment variable. So daemons are found too."""
-SETTLE_S = 2.0
-"""Pause between the warm-up and the measurement of the memory."""
-IDLE_S = 5.0
-"""Seconds for which the processor time of idle processes is measured."""
-TIMEOUT_S = 900.0
-"""Time limit for one system in one round."""
+ONCE = {"rest", "store"}
+"""These groups take long, and vary little or have no target. So they have one round."""
+TIMEOUT_S = 120.0
 
 
-def compile_everything() -> None:
-    """Compile all modules, so that no system compiles its modules while it starts."""
-    for folder in (sysconfig.get_path("purelib"), str(HERE.parent / "rustray"), str(HERE)):
-        compileall.compile_dir(folder, quiet=2, workers=0)
+def machine() -> str:
+    texts = [f"{os.cpu_count()} cores", f"{psutil.virtual_memory().total / 2**30:.0f} GiB"]
+    texts.append(f"Python {platform.python_version()}")
+    for name in ("joblib", "scikit-learn", "distributed", "ray", "frisky"):
+        with contextlib.suppress(metadata.PackageNotFoundError):
+            texts.append(f"{name} {metadata.version(name)}")
+    return ", ".join(texts)
 
 
-def processes_of(session: psutil.Process, mark: str) -> list[psutil.Process]:
-    """Return the process of a system and all processes that it has started, also daemons."""
-    processes = {session, *session.children(recursive=True)} if session.is_running() else set()
-    for process in psutil.process_iter():
-        try:
-            if process.environ().get(MARK) == mark:
-                processes.add(process)
-        except psutil.Error:  # the process has ended, or it belongs to another user
-            continue
-    return list(processes)
+def earlier_source(given: Path | None) -> Path:
+    """Return the folder with the earlier version of the package. By default, take it from git."""
+    folder = given or HERE.parent / "build" / EARLIER
+    if given is None and not folder.exists():
+        archive = subprocess.check_output(["git", "archive", EARLIER, "rustray"], cwd=HERE.parent)
+        folder.mkdir(parents=True)
+        subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True)
+    if not (folder / "rustray" / "__init__.py").exists():
+        sys.exit(f"{folder} does not contain the package rustray. Pass the folder of a clone.")
+    return folder.resolve()
 
 
-def unique_memory(processes: list[psutil.Process]) -> float:
-    """Return how much memory would be free without these processes, in MiB."""
-    total = 0
-    for process in processes:
-        try:
-            total += process.memory_full_info().uss
-        except psutil.Error:  # the process has ended
-            continue
-    return total / 2**20
-
-
-def processor_time(processes: list[psutil.Process]) -> float:
-    """Return how many seconds all threads of these processes have used a processor. See /proc/PID/schedstat."""
-    files = [file for process in processes for file in Path(f"/proc/{process.pid}/task").glob("*/schedstat")]
-    return sum(int(file.read_text().split()[0]) for file in files) / 1e9
-
-
-def idle_percent(processes: list[psutil.Process]) -> float:
-    before = processor_time(processes)
-    time.sleep(IDLE_S)
-    return (processor_time(processes) - before) / IDLE_S * 100
-
-
-def run_session(name: str, python: str, metrics: list[str], quick: bool) -> dict[str, float | None]:
-    """Measure a system in a new process. A metric that the system does not support is None."""
-    mark = uuid.uuid4().hex
-    launcher = [python]
-    if name == "dragon":  # its programs need their own launcher
-        launcher = [str(Path(python).with_name("dragon")), "--single-node-override"]
-    command = [*launcher, str(HERE / "session.py"), name, str(WORKERS), ",".join(metrics)]
-    values: dict[str, float | None] = {}
-    with tempfile.TemporaryFile("w+") as log:
-        session = subprocess.Popen(
-            command + ["--quick"] * quick,
-            env={**environment(python), MARK: mark},
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=log,
-            text=True,
-        )
-        assert session.stdin and session.stdout
-        process = psutil.Process(session.pid)
-        timer = threading.Timer(TIMEOUT_S, session.kill)
-        timer.start()
-        for line in session.stdout:
-            if not line.startswith("{"):
-                continue  # a message of Dragon's launcher
-            values.update(json.loads(line))
-            if values.get("idle", 0) is None:
-                time.sleep(SETTLE_S)
-                processes = processes_of(process, mark)
-                values["idle"] = unique_memory(processes)
-                if "idle_cpu" in metrics:
-                    values["idle_cpu"] = idle_percent(processes)
-                session.stdin.write("\n")
-                session.stdin.flush()
-        status = session.wait()
-        timer.cancel()
-        if status != 0:
+def measure(side: str, rows: list[Row], source: Path, size: float) -> dict[str, float]:
+    """Run one side of these rows in a new process. After a failure, print its output and return the finished rows."""
+    variables = dict(os.environ, PYTHONPATH=str(source), OMP_NUM_THREADS="1", OPENBLAS_NUM_THREADS="1")
+    # By default, Ray gives its workers a low priority.
+    variables |= {"RAY_USAGE_STATS_ENABLED": "0", "RAY_worker_niceness": "0"}
+    variables.pop("PYTHONDONTWRITEBYTECODE", None)
+    command = [sys.executable, str(HERE / "workloads.py"), side, ",".join(row.key for row in rows), str(size)]
+    with tempfile.TemporaryFile("w+") as output, tempfile.TemporaryFile("w+") as log:
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            subprocess.run(command, env=variables, cwd=HERE, stdout=output, stderr=log, timeout=TIMEOUT_S)
+        output.seek(0)
+        values = {key: float(value) for key, value in map(str.split, output)}
+        if len(values) < len(rows):
             log.seek(0)
-            print(f"{name} ended with status {status}:\n{log.read()[-3000:]}", file=sys.stderr)
-    end_processes(process, mark, name)
+            print(f"{side} has failed in {rows[len(values)].key}:\n{log.read()[-3000:]}", file=sys.stderr)
     return values
 
 
-def end_processes(session: psutil.Process, mark: str, name: str) -> None:
-    """Wait until all processes of the system have ended. Otherwise they would disturb the next system."""
-    deadline = time.monotonic() + 20
-    while (left := processes_of(session, mark)) and time.monotonic() < deadline:
-        time.sleep(0.1)
-    for process in left:
-        print(
-            f"killed process {process.pid} ({process.name()}) of {name}, which was still running",
-            file=sys.stderr,
-        )
-        process.kill()
-
-
-def run_floor(quick: bool) -> dict[str, float | None]:
-    command = [sys.executable, str(HERE / "floor.py"), "--json"] + ["--quick"] * quick
-    limits: dict[str, float | None] = json.loads(
-        subprocess.check_output(command, env=environment(), text=True)
-    )
-    return limits
-
-
-def medians(samples: dict[str, dict[str, list[float]]]) -> Medians:
-    return {
-        name: {metric: statistics.median(values) for metric, values in by_metric.items()}
-        for name, by_metric in samples.items()
-    }
+def plan(rows: list[Row], rounds: int) -> list[list[tuple[str, list[Row]]]]:
+    """Return the processes, as sides with their rows, for each group in each round. The first round has all sides."""
+    steps = []
+    for number in range(rounds):
+        for group in dict.fromkeys(row.group for row in rows if number == 0 or row.group not in ONCE):
+            by_side = defaultdict(list)
+            for row in rows:
+                paired = row.sides[: 2 if row.target or row.sides[1:2] == ["loky"] else 1]
+                for side in () if row.group != group else paired if number else row.sides:
+                    by_side[side].append(row)
+            steps.append(list(by_side.items())[:: -1 if number % 2 else 1])
+    return steps
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="Compare RustRay with Ray, Dask and a process pool.")
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    keys = [row.key for row in ROWS]
+    parser.add_argument("--only", help=f"rows, separated by commas: {', '.join(keys)}")
+    parser.add_argument("--rounds", type=int, default=3, help="pairs for each target (default: 3)")
     parser.add_argument(
-        "--only",
-        default=",".join(INSTALLED),
-        help=f"systems, separated by commas: {', '.join(NAMES)} (default: {', '.join(INSTALLED)})",
+        "--minutes", type=float, default=math.inf, help="start no further pair after this time"
     )
     parser.add_argument(
-        "--python",
-        action="append",
-        default=[],
-        metavar="SYSTEM=PATH",
-        help="the Python of a system (default: the Python that runs this program)",
+        "--earlier", type=Path, help=f"a clone at commit {EARLIER} (default: take it from git)"
     )
     parser.add_argument(
-        "--metrics",
-        default=",".join(METRICS),
-        help=f"metrics, separated by commas: {', '.join(METRICS)}, million",
+        "--size", type=float, default=1.0, help="a factor for the work. Then nothing is saved"
     )
-    parser.add_argument("--rounds", type=int, default=3, help="runs of each system (default: 3)")
-    parser.add_argument("--quick", action="store_true", help="shorter and less exact measurements")
-    args = parser.parse_args()
-    names, metrics = args.only.split(","), args.metrics.split(",")
-    if unknown := {*names} - {*NAMES} | {*metrics} - {*METRICS, "million"}:
-        parser.error(f"unknown system or metric: {', '.join(sorted(unknown))}")
-    pythons = dict(option.split("=", 1) for option in args.python)
-    complete = names == [*INSTALLED] and metrics == [*METRICS] and not args.quick
+    options = parser.parse_args()
+    wanted = options.only.split(",") if options.only else keys
+    if unknown := set(wanted) - set(keys):
+        parser.error(f"unknown rows: {', '.join(sorted(unknown))}")
+    rows = [row for row in ROWS if row.key in wanted]
+    steps = plan(rows, options.rounds)
+    sources = defaultdict(lambda: HERE.parent)
+    if any(side == "earlier" for step in steps for side, _rows in step):
+        sources["earlier"] = earlier_source(options.earlier)
+    for source in (HERE.parent, *sources.values()):  # so that no side compiles while it starts
+        compileall.compile_dir(source / "rustray", quiet=2)
 
-    compile_everything()
-    samples: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
-    for number in range(1, args.rounds + 1):
-        for name in ["floor", *names]:
-            print(f"round {number} of {args.rounds}: {name}", file=sys.stderr, flush=True)
-            if name == "floor":
-                values = run_floor(args.quick)
-            else:
-                values = run_session(name, pythons.get(name, sys.executable), metrics, args.quick)
-            for metric, value in values.items():
-                if value is not None:
-                    samples[name][metric].append(value)
-                    print(f"    {metric}: {value:,.4g}", file=sys.stderr, flush=True)
-    if complete and "rustray" in samples:
-        print("a million tasks: rustray", file=sys.stderr, flush=True)
-        for metric, value in run_session("rustray", sys.executable, ["million"], quick=False).items():
-            if value is not None:
-                samples["rustray"][metric].append(value)
+    results: Results = json.loads((HERE / "results.json").read_text())
+    loads: dict[str, list[float]] = defaultdict(list)
+    began, has_failed, date, description = time.monotonic(), False, time.strftime("%Y-%m-%d"), machine()
+    for step in steps:
+        if time.monotonic() > began + 60 * options.minutes:
+            break
+        for side, its_rows in step:
+            load = sum(psutil.cpu_percent(0.1, percpu=True)) / 100
+            values = measure(side, its_rows, sources[side], options.size)
+            has_failed |= len(values) < len(its_rows)
+            shown = ", ".join(f"{key} {value:.4g}" for key, value in values.items())
+            print(f"{time.monotonic() - began:4.0f} s  {side}: {shown}", file=sys.stderr)
+            for key, value in values.items():
+                if key not in loads:
+                    results["rows"][key] = {
+                        "date": date,
+                        "machine": description,
+                        "busy_cores": 0,
+                        "samples": {},
+                    }
+                loads[key].append(load)
+                results["rows"][key]["busy_cores"] = round(statistics.median_low(loads[key]), 2)
+                results["rows"][key]["samples"].setdefault(side, []).append(float(f"{value:.4g}"))
+        if options.size == 1:
+            save(results)
+    if not steps:
+        save(results)
+    print(report.tables(results, rows))
+    sys.exit(has_failed)
 
-    print(as_markdown(medians(samples), names))
+
+def save(results: Results) -> None:
+    lines = ",\n".join(f'  "{key}": {json.dumps(row)}' for key, row in results["rows"].items())
+    notes = json.dumps(results["notes"], indent=2, ensure_ascii=False)
+    (HERE / "results.json").write_text(f'{{"notes": {notes},\n"rows": {{\n{lines}\n}}}}\n')
+    for path, text in report.pages(results).items():
+        path.write_text(text)
 
 
 if __name__ == "__main__":

@@ -1,92 +1,163 @@
-"""Formats the results of compare.py as Markdown tables."""
+"""Turns results.json into the tables of RESULTS.md and README.md."""
 
 from __future__ import annotations
 
-import os
-import platform
-from importlib.metadata import PackageNotFoundError, version
+import re
+import statistics
+from pathlib import Path
+from typing import TypedDict
 
-import psutil
-from measurements import LIMITS, METRICS, MILLION, Metric
+from rows import EARLIER, ROWS, SIDES, Row
 
-Medians = dict[str, dict[str, float]]
-"""The values by system and metric. The limits of the machine belong to the system "floor"."""
-TITLES = {
-    "rustray": "RustRay",
-    "earlier": "RustRay, earlier",
-    "ray": "Ray",
-    "dask": "Dask",
-    "pool": "process pool",
-    "monarch": "Monarch",
-    "dragon": "Dragon",
-}
-PACKAGES = {"rustray": "rustray", "ray": "ray", "dask": "distributed"}
+HERE = Path(__file__).resolve().parent
+QUIET_CORES = 0.25
+"""A machine is quiet if other programs use less than this."""
 
 
-def number(value: float | None) -> str:
-    """Format a value with three significant digits, or as a whole number from 100 on."""
-    if value is None:
+class Measured(TypedDict):
+    """One row. `samples` has the values of each side by round. `busy_cores` is the load before its processes."""
+
+    date: str
+    machine: str
+    busy_cores: float
+    samples: dict[str, list[float]]
+
+
+class Results(TypedDict):
+    """`notes` are written by hand: one line for each row whose target is not met."""
+
+    notes: dict[str, str]
+    rows: dict[str, Measured]
+
+
+INTRODUCTION = """\
+# Benchmark results
+
+<!-- benchmarks/compare.py writes this page from results.json. Do not edit it. -->
+
+```
+pip install -e ".[bench]"
+python benchmarks/compare.py                        # all rows, in about 7 minutes
+python benchmarks/compare.py --only chain,stencil   # some rows; the others keep their values
+```
+"""
+METHOD = f"""\
+## Method
+
+- Each system has two workers and runs in a new process. Libraries use one thread. [workloads.py](workloads.py) has
+  the code, which checks the results.
+- RustRay and the first system under "others" run in turns. The ratio is the median of these pairs, and shows how many
+  times better RustRay is. The other systems run once. Short work is repeated for 0.6 s in each process. All values
+  are medians.
+- "RustRay {EARLIER}" is an earlier commit, with the same packages. "joblib" is its default backend, loky. `Pool` is
+  `multiprocessing.Pool` with forks.
+- Before the first fits and the grid search, the program has imported its libraries, and all workers have run an empty
+  task. RustRay then gets 6 s for its [warm workers](../docs/functions.md#warm-workers), as while a user writes the
+  next cell. Without this pause, its workers import the libraries, too. With other systems, you can do these imports
+  in advance by hand.
+- The data that does not fit into the store is read from the system's cache of files, not from the disk.
+- 10,000 arguments, 3,000 results and a million queued tasks are the limits that Ray states for one node. Ray's
+  million would take ten minutes here, so it is left out.
+
+[failover.py](failover.py) measures the loss of the leading head, and [scale.py](scale.py) measures the scheduler with
+thousands of simulated nodes.
+"""
+
+
+def _samples(results: Results, row: Row, side: str) -> list[float]:
+    return results["rows"][row.key]["samples"].get(side, []) if row.key in results["rows"] else []
+
+
+def _number(value: float) -> str:
+    return f"{value:,.0f}" if value >= 100 else f"{value:.3g}" if value >= 10 else f"{value:.2g}"
+
+
+def _value(results: Results, row: Row, side: str) -> str:
+    if not (samples := _samples(results, row, side)):
         return ""
-    return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
+    return f"{_number(statistics.median(samples))} {row.unit}".replace(" /s", "/s")
 
 
-def ratio(metric: Metric, rustray: float | None, ray: float | None) -> str:
-    """Return how many times better RustRay is than Ray."""
-    if not rustray or not ray:
-        return ""
-    return f"{ray / rustray if metric.less_is_better else rustray / ray:.3g}x"
+def ratio(results: Results, row: Row, side: str) -> float | None:
+    """Return how many times better RustRay is. A side that has run once is compared with RustRay's median."""
+    ours, theirs = _samples(results, row, "rustray"), _samples(results, row, side)
+    if not (ours and theirs and all(ours) and all(theirs)):
+        return None
+    pairs = zip(ours if len(theirs) > 1 else [statistics.median(ours)], theirs, strict=False)
+    return statistics.median(one / other if row.more_is_better else other / one for one, other in pairs)
 
 
-def comparison(results: Medians, names: list[str]) -> list[list[str]]:
-    ours = ["rustray"] if {"rustray", "ray"} <= {*names} else []
-    rows = [["", "unit", *(TITLES[name] for name in names), *(f"{TITLES[name]} to Ray" for name in ours)]]
-    for key, metric in (METRICS | MILLION).items():
-        values = {name: results.get(name, {}).get(key) for name in names}
-        if any(values.values()):
-            row = [metric.title, metric.unit, *(number(values[name]) for name in names)]
-            rows.append(row + [ratio(metric, values[name], values["ray"]) for name in ours])
-    return rows
+def is_met(results: Results, row: Row) -> bool | None:
+    """Return None if the row has no target or no measurement."""
+    if row.at_most and (ours := _samples(results, row, "rustray")):
+        return statistics.median(ours) <= row.at_most
+    times = ratio(results, row, row.sides[1]) if row.target else None
+    return None if times is None else times >= row.target
 
 
-def limits(results: Medians) -> list[list[str]]:
-    rows = [["", "unit", "limit"]]
-    return rows + [
-        [LIMITS[key].title, LIMITS[key].unit, number(value)] for key, value in results["floor"].items()
+def table(header: list[str], lines: list[list[str]]) -> str:
+    rule = ["---", *["---:"] * (len(header) - 1)]
+    return "".join(f"| {' | '.join(line)} |\n" for line in [header, rule, *lines])
+
+
+def _line(results: Results, row: Row) -> list[str]:
+    others = [f"{SIDES[side]} {value}" for side in row.sides[1:] if (value := _value(results, row, side))]
+    times = ratio(results, row, row.sides[1]) if row.rivals else None
+    target = f"{row.target:g}x" if row.target else f"at most {row.at_most:g}" if row.at_most else ""
+    met = {True: "yes", False: "**no**", None: ""}[is_met(results, row)]
+    ours, rounds = _value(results, row, "rustray") or "not measured", len(_samples(results, row, "rustray"))
+    return [
+        row.title,
+        ours,
+        "; ".join(others),
+        f"{_number(times)}x" if times else "",
+        target,
+        met,
+        str(rounds),
     ]
 
 
-def machine() -> str:
-    with open("/proc/cpuinfo") as file:
-        model = next((line.split(":")[1].strip() for line in file if line.startswith("model name")), "?")
-    memory = psutil.virtual_memory().total / 2**30
-    return f"{os.cpu_count()} cores ({model}), {memory:.0f} GiB, Python {platform.python_version()}"
+def conditions(results: Results, rows: list[Row]) -> str:
+    measured = [results["rows"][row.key] for row in rows if row.key in results["rows"]]
+    texts = sorted({f"Measured on {each['date']}: {each['machine']}." for each in measured})
+    if busy := sum(each["busy_cores"] >= QUIET_CORES for each in measured):
+        texts.append(f"**Other programs used the machine during {busy} of the rows.**")
+    return "\n".join(texts or ["Nothing is measured yet."]) + "\n"
 
 
-def versions(names: list[str]) -> str:
-    texts = []
-    for name in names:
-        try:
-            texts.append(f"{TITLES[name]} {version(PACKAGES[name])}")
-        except (KeyError, PackageNotFoundError):  # part of Python, or not installed as a package
-            continue
-    return ", ".join(texts)
+def tables(results: Results, rows: list[Row]) -> str:
+    header = ["work", "RustRay", "others", "ratio", "target", "met", "rounds"]
+    parts = [conditions(results, rows)]
+    for section in dict.fromkeys(row.section for row in rows):
+        lines = [_line(results, row) for row in rows if row.section == section]
+        parts += [f"## {section}\n", table(header, lines)]
+    return "\n".join(parts)
 
 
-def table(rows: list[list[str]]) -> str:
-    """Format rows as a Markdown table that is also readable in a terminal."""
-    widths = [max(3, *(len(row[column]) for row in rows)) for column in range(len(rows[0]))]
-    rows = [
-        [
-            cell.ljust(width) if column < 2 else cell.rjust(width)
-            for column, (cell, width) in enumerate(zip(row, widths, strict=True))
-        ]
-        for row in rows
+def results_page(results: Results) -> str:
+    short = [
+        f"- {row.title}: {results['notes'].get(row.key, 'see the table.')}\n"
+        for row in ROWS
+        if is_met(results, row) is False
     ]
-    rule = ["-" * width if column < 2 else "-" * (width - 1) + ":" for column, width in enumerate(widths)]
-    return "\n".join("| " + " | ".join(row) + " |" for row in [rows[0], rule, *rows[1:]])
+    lost = [
+        f"- {row.title}: {SIDES[side]} is {_number(1 / times)} times better.\n"
+        for row in ROWS
+        for side in row.sides[1:]
+        if side != "earlier" and (times := ratio(results, row, side)) and times < 0.95
+    ]
+    parts = [INTRODUCTION, tables(results, ROWS)]
+    for title, lines in (("Targets that are not met", short), ("Where RustRay loses", lost)):
+        parts += [f"## {title}\n", "".join(lines)] if lines else []
+    return "\n".join([*parts, METHOD])
 
 
-def as_markdown(results: Medians, names: list[str]) -> str:
-    return "\n\n".join(
-        [f"{machine()}. {versions(names)}.", table(comparison(results, names)), table(limits(results))]
-    )
+def pages(results: Results) -> dict[Path, str]:
+    """Return the content of the two pages."""
+    rows, sides = [row for row in ROWS if row.in_readme], ["rustray", "loky", "pool", "dask", "ray"]
+    lines = [[row.title, *(_value(results, row, side) for side in sides)] for row in rows]
+    text = f"{table(['', *(SIDES[side] for side in sides)], lines)}\n{conditions(results, rows)}"
+    readme = HERE.parent / "README.md"
+    between = re.compile(r"(?<=<!-- benchmarks -->\n\n).*(?=\n<!-- /benchmarks -->)", re.DOTALL)
+    before, after = between.split(readme.read_text())
+    return {HERE / "RESULTS.md": results_page(results), readme: before + text + after}

@@ -265,7 +265,7 @@ def main() -> None:
     for nodes, tasks in [*((nodes, TASKS_OF_GROWTH) for nodes in SIZES), (FULL, TASKS_A_CLASS)]:
         found = storm(nodes, nodes * CLASSES_A_NODE * max(1, tasks // share))
         rows.append(row("many short functions", found))
-    print(table(rows))
+    print(table(rows[0], rows[1:]))
 
 
 def row(load: str, found: dict[str, float]) -> list[str]:

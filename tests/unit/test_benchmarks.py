@@ -1,0 +1,57 @@
+"""The published figures come from benchmarks/results.json, and the ratios mean what the pages say."""
+
+from __future__ import annotations
+
+import importlib
+import json
+import subprocess
+import sys
+from collections.abc import Iterator
+from types import ModuleType
+
+import pytest
+
+from tests.support import ROOT
+
+FOLDER = ROOT / "benchmarks"
+
+
+@pytest.fixture
+def report(monkeypatch: pytest.MonkeyPatch) -> Iterator[ModuleType]:
+    monkeypatch.syspath_prepend(FOLDER)
+    yield importlib.import_module("report")
+    del sys.modules["report"], sys.modules["rows"]
+
+
+def test_the_pages_are_current(report: ModuleType) -> None:
+    for path, text in report.pages(json.loads((FOLDER / "results.json").read_text())).items():
+        assert path.read_text() == text, "Run `python benchmarks/compare.py --rounds 0`."
+
+
+def test_the_page_shows_ratios_of_pairs_short_targets_losses_and_load(report: ModuleType) -> None:
+    samples = {
+        "chain": {"rustray": [1, 2, 9], "earlier": [2, 4, 9], "frisky": [0.5]},
+        "other_node": {"rustray": [4000], "earlier": [1000]},
+        "idle_actors": {"rustray": [1.5]},
+    }
+    rows = {
+        key: {"date": "D", "machine": "M", "busy_cores": 0, "samples": each} for key, each in samples.items()
+    }
+    rows["chain"]["busy_cores"] = 1
+    page = report.results_page({"notes": {"chain": "The reason."}, "rows": rows})
+    assert "| 2 s | RustRay 8ddd0ff4 4 s; Frisky 0.5 s | 2x | 3x | **no** | 3 |" in page
+    assert "| 4,000/s | RustRay 8ddd0ff4 1,000/s | 4x | 3x | yes | 1 |" in page
+    assert "| at most 2 | yes |" in page
+    assert "dependent tasks: The reason.\n" in page and "dependent tasks: Frisky is 4 times better.\n" in page
+    assert "Other programs used the machine during 1 of the rows" in page
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+@pytest.mark.parametrize(
+    "rows", ["tiny_map", "cell_map,look_ups", "wait_loop,chain,stencil,metg", "million_tasks"]
+)
+def test_workloads_run_on_rustray(rows: str) -> None:
+    command = [sys.executable, str(FOLDER / "workloads.py"), "rustray", rows, "0.002"]
+    lines = subprocess.check_output(command, text=True).splitlines()
+    assert [line.split()[0] for line in lines] == rows.split(",")
