@@ -59,6 +59,10 @@ def increment(number: int) -> int:
     return number + 1
 
 
+def nap(seconds: float) -> None:
+    time.sleep(seconds)
+
+
 def family() -> list[psutil.Process]:
     return [psutil.Process(), *psutil.Process().children(recursive=True)]
 
@@ -365,7 +369,7 @@ def main(side: str, keys: list[str]) -> None:
         else:
             system.tasks(same, [0])
             ready_s = time.perf_counter() - began
-            system.tasks(time.sleep, [0.1] * 2 * WORKERS)  # now all workers have started
+            system.tasks(nap, [0.1] * 2 * WORKERS)  # now all workers have started
         if side == "rustray" and group in ("fits", "joblib"):
             time.sleep(THINK_S)  # the other systems do nothing in advance
         for key in keys:
