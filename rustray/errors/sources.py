@@ -8,6 +8,7 @@ import os
 import sys
 import tokenize
 from collections.abc import Iterable, Iterator
+from itertools import islice
 from types import ModuleType
 from typing import NamedTuple
 
@@ -28,11 +29,14 @@ _seen: set[str] = set()
 def remember_new() -> None:
     """Read the files of the modules that were imported since the last call. Without such modules, this is very fast."""
     if len(sys.modules) != len(_seen):
-        names = set(sys.modules)
+        # New modules are at the end. A visit of all names would copy 2 MiB of a warm worker's shared memory.
+        names = set(islice(reversed(sys.modules), max(0, len(sys.modules) - len(_seen))))
+        if not names or not names.isdisjoint(_seen):
+            names = set(sys.modules)
+            _seen.intersection_update(names)
         for name in names - _seen:
             _remember(name)
         _seen.update(names)
-        _seen.intersection_update(names)
 
 
 def _remember(name: str) -> None:

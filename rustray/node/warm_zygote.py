@@ -34,6 +34,7 @@ from typing import NoReturn
 from rustray import runtime_env
 from rustray.client.functions import has_packages, is_installed
 from rustray.client.surroundings import Changes, Surroundings, working_directory
+from rustray.errors import sources
 from rustray.integrations import process_identity
 from rustray.integrations.task_settings import task_settings
 from rustray.node import zygote
@@ -160,7 +161,9 @@ class WarmZygote:
         self._folders = self._list_folders()
         for folder in [folder for folder, finder in sys.path_importer_cache.items() if finder is None]:
             del sys.path_importer_cache[folder]  # it may exist when a worker searches it
-        task_settings.restore()  # it visits each new module, which would copy many pages in each worker
+        # These two visit each new module, which would copy many pages in each worker.
+        task_settings.restore()
+        sources.remember_new()
         gc.collect()
         gc.freeze()  # a collection in a worker would write to all pages
         folders = list(filter(has_packages, sys.path))
