@@ -48,7 +48,7 @@ CLIENTS = (
     "rustray.worker",
 )
 # Workers import these after asyncio.
-LATE = ("rustray.worker.coroutines",)
+LATE = ("rustray.worker.coroutines", "rustray.worker.debugger")
 
 # Drivers and workers must not load these. The threads of gRPC do not survive a fork. The others cost start-up time
 # and memory in every process.
