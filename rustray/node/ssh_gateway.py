@@ -47,7 +47,7 @@ class SshGateway(NodeProcess):
     def __init__(self, settings: SshSettings, zygote_pid: int, zygote_socket: socket.socket) -> None:
         super().__init__(settings, zygote_pid, zygote_socket)
         self._target = SshTarget.parse(settings.ssh)
-        self._far_end = {"module": "rustray.clusters.ssh.far_end", "gateway": self._name}
+        self._far_end: Access = {"module": "rustray.clusters.ssh.far_end", "gateway": self._name}
         self._dial = self._dial_through_link
         self._login: Login | None = None
         self._streams: Streams | None = None
