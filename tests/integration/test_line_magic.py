@@ -23,6 +23,12 @@ def notebook(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Notebook]:
         )
         assert "2 CPUs" in shown.text["stdout"], shown
         assert not opened.run(PATIENT).error
+        opened.run(
+            "@rustray.remote\ndef nap(s):\n    time.sleep(s)\n    return s\n"
+            "@rustray.remote\nclass Counter:\n    def one(self):\n        return 1\n"
+            "counter = Counter.options(name='the-counter').remote()\nrustray.get(counter.one.remote())\n"
+            "dozing = nap.options(num_cpus=2).remote(3600)\nqueued = [nap.remote(3600)]"
+        )
         yield opened
     finally:
         opened.close()
@@ -40,12 +46,6 @@ def completed(notebook: Notebook, code: str) -> list[str]:
 
 @pytest.mark.slow
 def test_names_and_options_are_completed(notebook: Notebook) -> None:
-    notebook.run(
-        "@rustray.remote\ndef nap(s):\n    time.sleep(s)\n    return s\n"
-        "@rustray.remote\nclass Counter:\n    def one(self):\n        return 1\n"
-        "counter = Counter.options(name='the-counter').remote()\nrustray.get(counter.one.remote())\n"
-        "dozing = nap.options(num_cpus=2).remote(3600)\nqueued = [nap.remote(3600)]"
-    )
     assert completed(notebook, "%rustray sta") == ["status"]
     assert completed(notebook, "%rustray init --n") == ["--name", "--num-cpus", "--new"]
     assert completed(notebook, "%rustray stop my") == ["my-data"]

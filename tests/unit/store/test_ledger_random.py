@@ -104,7 +104,7 @@ class Node:
     def on_Delayed(self, action: Delayed) -> None:
         self.jobs.append(lambda: self.ledger.refuse(action.request))
 
-    def on_Refused(self, action: RoomRefused) -> None:
+    def on_RoomRefused(self, action: RoomRefused) -> None:
         self.clients[action.client].requests.pop(action.request)
 
     def on_Deliver(self, action: Deliver) -> None:
