@@ -41,7 +41,7 @@ from rustray.wire.messages.tasks import Call
 
 if TYPE_CHECKING:
     from rustray.api import signatures as typed
-    from rustray.client.actors import ActorTarget
+    from rustray.client.actor_target import ActorTarget
     from rustray.client.objects import ObjectRef
     from rustray.client.streams import ObjectRefGenerator
 

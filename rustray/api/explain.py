@@ -160,8 +160,8 @@ class Explainer:
         """Explain the longest running tasks of a function, or of all functions. `own` are the ids of further tasks."""
         loads = self._query(ListWorkerLoads())
         running = sorted(
-            (task for load in loads for task in load["running"] if _matches(task[1], name)),
-            key=lambda task: -task[2],
+            (task for load in loads for task in load["running"] if _matches(task.function, name)),
+            key=lambda task: -task.seconds,
         )
         counts = Counter[str]()
         for row in self._query(CountTasks()):

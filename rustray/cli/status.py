@@ -12,7 +12,7 @@ import os
 import sys
 import time
 from collections.abc import Collection, Sequence
-from typing import Any, cast
+from typing import TypedDict, cast
 
 import rustray.clusters
 from rustray.api.explain import Explainer
@@ -31,7 +31,7 @@ from rustray.model.descriptions import DemandFacts
 from rustray.model.ids import is_internal_code
 from rustray.model.option_checks import suggestion
 from rustray.model.resources import NODE_ID, is_shown
-from rustray.model.rows import GoneNodeRow, TaskCountRow, numbers
+from rustray.model.rows import GoneNodeRow, NodeRow, TaskCountRow, WaitingRow, numbers
 from rustray.text import byte_size, counted, demand_text, infeasible_text, short_duration
 from rustray.text.command_line import Parser
 from rustray.text.table import Column, Table
@@ -52,9 +52,31 @@ NODE_FIELDS = (
     "resources",
     "available",
     "draining",
+    "alive",
 )
+WAITING_FIELDS = ("job", "class", "wanted", "held", "infeasible")
 
-Row = dict[str, Any]
+
+class HeadStatus(TypedDict):
+    address: str
+    state: str
+    pid: int | None  # None if the head runs on another machine
+
+
+class Status(TypedDict):
+    """The content for --json, which shows only `NODE_FIELDS` and `WAITING_FIELDS` of these rows."""
+
+    name: str
+    heads: list[HeadStatus]
+    epoch: int
+    nodes: list[NodeRow]
+    gone_nodes: list[GoneNodeRow]
+    waiting: list[WaitingRow]
+    tasks_per_s: float
+    memory: dict[str, float]
+    stops: str
+    launches: Sequence[str]
+    token_file: str
 
 
 class WaitingClass(DemandFacts, total=False):
@@ -135,14 +157,15 @@ def run(options: argparse.Namespace) -> int:
         status = _status(query, node)
         tasks = query(queries.CountTasks())
     if options.json:
-        print(json.dumps(status, indent=2))
+        nodes = [{field: row.get(field) for field in NODE_FIELDS} for row in status["nodes"]]
+        waiting = [{field: row.get(field) for field in WAITING_FIELDS} for row in status["waiting"]]
+        print(json.dumps({**status, "nodes": nodes, "waiting": waiting}, indent=2))
     else:
         _print(status, tasks)
     return 0
 
 
-def _status(query: queries.Querier, node: Process) -> Row:
-    """Return the content for --json."""
+def _status(query: queries.Querier, node: Process) -> Status:
     title = registry.cluster_of(node.folder)
     leader = query(queries.ListHeads())[0]
     samples = query(queries.ClusterSamples())  # empty before the first measurement
@@ -152,15 +175,9 @@ def _status(query: queries.Querier, node: Process) -> Row:
         "name": title if registry.is_name(title) else "",
         "heads": _heads(node.heads, leader["address"]),
         "epoch": leader["epoch"],
-        "nodes": [
-            {**{field: row.get(field) for field in NODE_FIELDS}, "alive": row.get("alive", True)}
-            for row in query(queries.ListNodes(True))
-        ],
+        "nodes": query(queries.ListNodes(True)),
         "gone_nodes": recently_gone(query(queries.ListGoneNodes()), time.time()),
-        "waiting": [
-            {field: row.get(field) for field in ("job", "class", "wanted", "held", "infeasible")}
-            for row in query(queries.ListWaiting())
-        ],
+        "waiting": query(queries.ListWaiting()),
         "tasks_per_s": sample.get("tasks_per_s", 0.0),
         "memory": {"used_bytes": sample.get("memory", 0), "total_bytes": sample.get("memory_total", 0)},
         "stops": str(query(queries.GetIdleState())),
@@ -186,8 +203,7 @@ def recently_gone(rows: list[GoneNodeRow], now: float) -> list[GoneNodeRow]:
     ]
 
 
-def _heads(addresses: Sequence[str], leader: str) -> list[Row]:
-    """Return a row for each head. Its "pid" is None if the head runs on another machine."""
+def _heads(addresses: Sequence[str], leader: str) -> list[HeadStatus]:
     pids = {process.address: process.pid for process in registry.processes() if process.role == "head"}
     return [
         {
@@ -199,7 +215,7 @@ def _heads(addresses: Sequence[str], leader: str) -> list[Row]:
     ]
 
 
-def _print(status: Row, tasks: list[TaskCountRow]) -> None:
+def _print(status: Status, tasks: list[TaskCountRow]) -> None:
     if status["name"]:
         print(f"Cluster: {status['name']}")
     resources = dict.fromkeys(
@@ -229,7 +245,7 @@ def _print(status: Row, tasks: list[TaskCountRow]) -> None:
         print(line)
 
 
-def _node_row(node: Row, resources: dict[str, None]) -> Row:
+def _node_row(node: NodeRow, resources: dict[str, None]) -> dict[str, object]:
     total, free = node["resources"], node["available"]
     return {
         "node": node["name"],
@@ -244,15 +260,15 @@ def _node_row(node: Row, resources: dict[str, None]) -> Row:
     }
 
 
-def _state(node: Row) -> str:
-    if node["gateway"]:
-        return "gateway, away" if node["away"] else "gateway"
+def _state(node: NodeRow) -> str:
+    if node.get("gateway"):
+        return "gateway, away" if node.get("away") else "gateway"
     if not node["alive"]:
         return "lost"
     return "draining" if node["draining"] else "alive"
 
 
-def waiting_lines(slots: list[Row], tasks: list[TaskCountRow]) -> list[str]:
+def waiting_lines(slots: list[WaitingRow], tasks: list[TaskCountRow]) -> list[str]:
     """Return a line for each waiting function, from the answers to the queries "waiting" and "tasks"."""
     counts = {row["function"]: row["count"] for row in tasks if row["state"] == "waiting"}
     all_started = {row["function"] for row in tasks} - counts.keys()
@@ -273,7 +289,7 @@ def waiting_lines(slots: list[Row], tasks: list[TaskCountRow]) -> list[str]:
     return lines
 
 
-def _head(head: Row) -> str:
+def _head(head: HeadStatus) -> str:
     pid = f", pid {head['pid']}" if head["pid"] else ""
     return f"{head['address']} ({head['state']}{pid})"
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Protocol
 
-from rustray.client.actors import ActorTarget
+from rustray.client.actor_target import ActorTarget
 from rustray.client.blocks import Store
 from rustray.client.functions import Code
 from rustray.client.reactor import Awaited

@@ -344,5 +344,6 @@ def _bytes(entry: Entry) -> int:
     if entry.state in (PENDING, BLOCK):  # on other engines, the payload of a block is no location
         return payload.size if isinstance(payload, Location) else entry.size or UNKNOWN_BYTES
     if type(payload) is tuple:
-        return len(payload[0]) + sum(map(len, payload[1]))
+        pickle, buffers = payload
+        return len(pickle) + sum(map(len, buffers))
     return len(payload or b"")

@@ -70,7 +70,7 @@ class Entry:
     """Number of `ObjectRef` instances, arguments of unfinished tasks, values that contain the object, and views."""
     state: int = PENDING
     payload: Any = None
-    """The packed value or error. In the state BLOCK: (segment, offset, size) in shared memory, None if unknown."""
+    """The packed value or error. In the state BLOCK: its `Location` in shared memory, None if unknown."""
     held: int = 0  # holds that the node counts for this process; each one is released once
     known: bool = False
     """Whether the node knows the object, because its reference or its value has left this process."""

@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pickle import PickleBuffer
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from rustray import serialization
 from rustray.client.objects import ObjectRef, ObjectTable
@@ -133,11 +133,14 @@ class _Shortened:
         return _join, (self.head, self.tail, self.parts)
 
 
-def _join(head: bytes, tail: bytes, parts: list[Any]) -> object:
+def _join(head: bytes, tail: bytes, parts: list[StoredPart | memoryview]) -> object:
     unused: dict[ObjectRef, dict[int, memoryview]] = {}
-    for at, part in enumerate(parts):
-        if type(part) is StoredPart:
+    views = []
+    for part in parts:
+        if isinstance(part, StoredPart):
             if part.position not in unused.get(part.ref, ()):  # two equal arrays need separate memory
                 unused[part.ref] = dict(enumerate(_read(part.ref)))
-            parts[at] = unused[part.ref].pop(part.position)
-    return serialization.deserialize(b"".join((head, parts[0], tail)), parts[1:])
+            part = unused[part.ref].pop(part.position)
+        views.append(part)
+    middle, *buffers = views
+    return serialization.deserialize(b"".join((head, middle, tail)), buffers)

@@ -469,7 +469,7 @@ def bytes_by_node(tasks: Iterable[Task]) -> dict[NodeNumber, int] | None:
     for task in first_of(tasks):
         for _position, entry in task.deps:
             if entry.state == BLOCK:
-                size = entry.payload[2] if entry.payload is not None else UNKNOWN_BYTES
+                size = entry.payload.size if entry.payload is not None else UNKNOWN_BYTES
                 node = node_with(entry)
                 sizes[node] = sizes.get(node, 0) + size
     return sizes or None

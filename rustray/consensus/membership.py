@@ -16,13 +16,21 @@ Before a head processes messages of another head, it stores that the other head 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from typing import TypedDict
 
 from rustray.wire.builds import VERSIONS, version_mismatch
 
 BLANK, LEARNER, MEMBER = "blank", "learner", "member"
 
-Hello = dict[str, Any]
+
+class Hello(TypedDict):
+    type: str
+    address: str
+    heads: list[str]
+    state: str
+    met: bool
+    term: int
+    versions: tuple[str, str]
 
 
 class HelloRefused(Exception):

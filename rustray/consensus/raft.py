@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from rustray.consensus.journal import STORE, STORE_REST, JournalFull, common_room, should_step_down
 from rustray.consensus.links import READ
 from rustray.consensus.pysyncobj import Raft, SyncObjConf
-from rustray.consensus.snapshot import HeadFolder, Snapshots
+from rustray.consensus.snapshot import HeadFolder, SavedState, Snapshots
 from rustray.consensus.transport import RaftTransport
 from rustray.model.rows import HeadRow
 
@@ -73,7 +73,7 @@ class AppliedState(NamedTuple):
     """The state after the entry `last`, for a snapshot."""
 
     last: int
-    state: dict[str, object]
+    state: SavedState
 
 
 Event = tuple[Callable[..., None], tuple[object, ...]]

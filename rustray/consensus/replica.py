@@ -19,7 +19,7 @@ import struct
 import time
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
-from typing import Any, ClassVar, NamedTuple, Protocol, Self
+from typing import ClassVar, NamedTuple, Protocol, Self
 
 from rustray.consensus.journal import SEGMENT_BYTES, STORE
 from rustray.consensus.raft import (
@@ -32,7 +32,7 @@ from rustray.consensus.raft import (
     RaftThread,
     Timing,
 )
-from rustray.consensus.snapshot import HeadFolder
+from rustray.consensus.snapshot import HeadFolder, SavedState
 from rustray.errors import OptionError
 from rustray.model.rows import HeadRow
 from rustray.wire.security import join_address, split_address
@@ -44,7 +44,7 @@ _COMMAND_OVERHEAD = 512  # bytes of memory for each unanswered command, in addit
 
 _log = logging.getLogger(__name__)
 
-Callback = Callable[[dict[str, object]], None]
+Callback = Callable[[Mapping[str, object]], None]
 
 
 class ReplicatedState(Protocol):
@@ -54,17 +54,22 @@ class ReplicatedState(Protocol):
     UPKEEP: ClassVar[Mapping[str, float]]
     """The commands that are accepted while disks are full, with the space that must remain: see `journal`."""
 
-    def apply(self, op: str, payload: Mapping[str, object]) -> dict[str, object]: ...
+    def apply(self, op: str, payload: Mapping[str, object]) -> Mapping[str, object]: ...
     def to_dict(self) -> dict[str, object]: ...
     @classmethod
     def from_dict(cls, content: Mapping[str, object]) -> Self: ...
+
+
+class LoggedCommand(NamedTuple):
+    op: str
+    payload: Mapping[str, object]
 
 
 class _PendingCommand(NamedTuple):
     deadline: float
     size: int
     callbacks: list[Callback]
-    command: tuple[str, Mapping[str, object]]
+    command: LoggedCommand
 
 
 class Replica:
@@ -218,7 +223,7 @@ class Replica:
         if self._pending_bytes + size > PENDING_BYTES:
             return _error("busy", f"the head has {len(self._pending)} open commands; try again later")
         self._pending[operation] = _PendingCommand(
-            time.monotonic() + COMMIT_TIMEOUT_S, size, [callback], (op, payload)
+            time.monotonic() + COMMIT_TIMEOUT_S, size, [callback], LoggedCommand(op, payload)
         )
         self._pending_bytes += size
         if self._expiry is None:
@@ -237,7 +242,7 @@ class Replica:
         )
         return {**_error(code, text), "leader": leader}
 
-    def _answer(self, operation: str, result: dict[str, object]) -> None:
+    def _answer(self, operation: str, result: Mapping[str, object]) -> None:
         pending = self._pending.pop(operation, None)
         if pending is None:  # another head has submitted it, or it was answered after a timeout
             return
@@ -279,26 +284,24 @@ class Replica:
 
     def on_entry(self, entry: bytes) -> None:
         command = self._assembly.take(entry)
-        if command is None:
-            return
-        op, payload = command
-        self._answer(str(payload["operation"]), self._apply(op, payload))
+        if command is not None:
+            self._answer(str(command.payload["operation"]), self._apply(command))
 
-    def _apply(self, op: str, payload: Mapping[str, object]) -> dict[str, object]:
+    def _apply(self, command: LoggedCommand) -> Mapping[str, object]:
         try:
-            return self.state.apply(op, payload)
+            return self.state.apply(command.op, command.payload)
         except Exception as error:  # the log must continue on all heads
-            _log.exception("cannot apply %s", op)
-            return _error("apply_failed", f"{op}: {type(error).__name__}: {error}")
+            _log.exception("cannot apply %s", command.op)
+            return _error("apply_failed", f"{command.op}: {type(error).__name__}: {error}")
 
-    def on_snapshot(self, state: Mapping[str, Any]) -> None:
+    def on_snapshot(self, state: SavedState) -> None:
         self.state = type(self.state).from_dict(state["state"])
         self._assembly = Assembly(list(state["pieces"]))
 
     def on_state_requested(self, index: int) -> None:
         if not self._closed:
-            state = {"state": self.state.to_dict(), "pieces": list(self._assembly.pieces)}
-            self._thread.put(AppliedState(index, dict(state)))
+            state = SavedState(state=self.state.to_dict(), pieces=list(self._assembly.pieces))
+            self._thread.put(AppliedState(index, state))
 
     def on_elected(self, term: int) -> None:
         if not self._closed:
@@ -318,7 +321,7 @@ class Replica:
     def on_readable(self, operation: str) -> None:
         pending = self._pending.get(operation)
         if pending is not None:
-            self._answer(operation, self._apply(*pending.command))
+            self._answer(operation, self._apply(pending.command))
 
     def on_broadcast(self, data: bytes) -> None:
         if not self.is_leader:
@@ -379,7 +382,7 @@ class Assembly:
     def __init__(self, pieces: list[bytes] | None = None) -> None:
         self.pieces: list[bytes] = pieces or []  # the entries of the incomplete command
 
-    def take(self, entry: bytes) -> tuple[str, dict[str, object]] | None:
+    def take(self, entry: bytes) -> LoggedCommand | None:
         """Take the next entry. Return the command if it is complete now, else None."""
         if entry[:1] != _REGULAR:
             return None
@@ -401,9 +404,8 @@ class Assembly:
         return _unpack(whole)
 
 
-def _unpack(data: bytes) -> tuple[str, dict[str, object]]:
-    op, payload = marshal.loads(data)
-    return op, payload
+def _unpack(data: bytes) -> LoggedCommand:
+    return LoggedCommand(*marshal.loads(data))
 
 
 def raft_address(address: str) -> str:

@@ -25,10 +25,10 @@ import logging
 import marshal
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from hashlib import blake2b
 from pathlib import Path
-from typing import IO, Any, NamedTuple
+from typing import IO, Any, NamedTuple, TypedDict
 
 from rustray.consensus.journal import Entry, Journal, JournalFull, index_of
 from rustray.consensus.membership import BLANK, Membership
@@ -47,12 +47,19 @@ _NOT_SERIALIZING, _SERIALIZING, _SUCCESS, _FAILED = 0, 1, 2, 3  # PySyncObj's SE
 _log = logging.getLogger(__name__)
 
 
+class SavedState(TypedDict):
+    """The replicated state as plain values, and the entries of an incomplete command."""
+
+    state: Mapping[str, object]
+    pieces: list[bytes]
+
+
 class LogSnapshot(NamedTuple):
     """The `state` after the entry `last`. `before` is the entry before `last`."""
 
     before: Entry
     last: Entry
-    state: Any
+    state: SavedState
 
 
 def pack_snapshot(snapshot: LogSnapshot) -> bytes:
@@ -98,7 +105,7 @@ class Snapshots:
         journal: Journal,
         loaded: LogSnapshot | None,
         request: Callable[[int], None],
-        installed: Callable[[Any], None],
+        installed: Callable[[SavedState], None],
         backlog: Callable[[Any], int],
     ) -> None:
         self.path = folder / SNAPSHOT
@@ -111,7 +118,7 @@ class Snapshots:
         self._status = _NOT_SERIALIZING
         self._entries: tuple[Entry, Entry] | None = None
         self._id = 0
-        self._state: object = None
+        self._state: SavedState | None = None
         self._retry_at = 0.0
         self._outgoing: dict[object, IO[bytes]] = {}
         self._incoming: IO[bytes] | None = None
@@ -126,7 +133,7 @@ class Snapshots:
         self._status = _SERIALIZING
         self._request(index_of(last))
 
-    def provide(self, index: int, state: object) -> None:
+    def provide(self, index: int, state: SavedState) -> None:
         """Receive the requested state after the entry `index`."""
         if (
             self._status == _SERIALIZING

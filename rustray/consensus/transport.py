@@ -24,7 +24,7 @@ from typing import Any
 
 from rustray.consensus.journal import VOTES, Disk, Entry, Journal, index_of, term_of
 from rustray.consensus.links import ERROR, READ, REFUSED, PeerConnection, SecureLink
-from rustray.consensus.membership import BLANK, HelloRefused, Membership
+from rustray.consensus.membership import BLANK, Hello, HelloRefused, Membership
 from rustray.consensus.pysyncobj import Raft, TCPNode, Transport
 from rustray.errors import ClusterStartError
 from rustray.wire.security import split_address
@@ -202,7 +202,7 @@ class RaftTransport(Transport):  # type: ignore[misc]
         if peer is not None and peer.joined and kind in self._HANDLERS:
             self._HANDLERS[kind](self, peer, message)
 
-    def _on_hello(self, connection: PeerConnection, hello: Message) -> None:
+    def _on_hello(self, connection: PeerConnection, hello: Hello) -> None:
         membership = self._membership
         address = hello["address"]
         if connection.peer not in ("", address):

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from heapq import nlargest
-from typing import Any
 
 from rustray.dashboard.columns import (
     BYTES,
@@ -49,8 +48,9 @@ def cluster_table(answers: Answers, now: float) -> PanelTable:
     leader = next((row for row in heads if row["state"] == "leader"), None)
     unreachable = sum(row["state"] == "unreachable" for row in heads)
     slowest = nlargest(
-        CONNECTIONS, (row for row in answers["network"] if row["rtt_s"]), key=lambda row: float(row["rtt_s"])
+        CONNECTIONS, (row for row in answers["network"] if row["rtt_s"]), key=lambda row: row["rtt_s"] or 0.0
     )
+    times = [row["rtt_s"] or 0.0 for row in slowest]
     traffic = sum(row["bytes_per_s"] or 0.0 for row in answers["network"])
     return {
         "head_parts": columns(
@@ -64,7 +64,7 @@ def cluster_table(answers: Answers, now: float) -> PanelTable:
         "slowest_parts": {
             "y": [*range(len(slowest))],
             "left": [0.0 for _row in slowest],
-            "right": [row["rtt_s"] / slowest[0]["rtt_s"] for row in slowest],
+            "right": [seconds / times[0] for seconds in times],
             "color": [BLUE for _row in slowest],
             "from": [row["from"] for row in slowest],
             "to": [row["to"] for row in slowest],
@@ -87,9 +87,9 @@ def cluster_table(answers: Answers, now: float) -> PanelTable:
             (
                 "slowest",
                 "Slowest round trip",
-                duration(slowest[0]["rtt_s"]) if slowest else UNKNOWN,
+                duration(times[0]) if slowest else UNKNOWN,
                 "",
-                slowest[0]["rtt_s"] * 1e3 if slowest else None,
+                times[0] * 1e3 if slowest else None,
             ),
             ("sent", "Traffic between nodes", byte_rate(traffic), "", traffic),
         ),
@@ -244,7 +244,7 @@ def resources_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "metrics" and "node_metrics"."""
     samples, nodes = answers["metrics"], answers["node_metrics"]
     cluster = cluster_columns(samples, now, RESOURCES)
-    lines = node_columns(nodes, now, answers.node_colours)
+    lines = node_columns(nodes, now, answers["node_colours"])
     return {
         "samples": cluster,
         "nodes": lines,
@@ -266,7 +266,7 @@ def resources_table(answers: Answers, now: float) -> PanelTable:
 def summary_table(answers: Answers, now: float) -> PanelTable:
     """Return the data of JupyterLab's sidebar from "metrics", "resources" and "jobs"."""
     samples = cluster_columns(answers["metrics"], now, ("cpu", "memory", "memory_total", "tasks_per_s"))
-    total = answers["resources"][0]
+    total = answers["resources"].total
     return {
         "samples": {**samples, "tasks": samples["tasks_per_s"]},
         "cluster": {"cpus": [total.get("CPU", 0.0)], "gpus": [total.get("GPU", 0.0)]},
@@ -364,9 +364,10 @@ def store_table(answers: Answers, now: float) -> PanelTable:
             "left": [0.0 for _object in objects],
             "right": [item["size"] / max(1, objects[0]["size"]) for item in objects],
             "color": [(SPILLED if item["place"] == "disk" else IN_MEMORY)[1] for item in objects],
+            "holders": [", ".join(item["holders"]) for item in objects],
             **{
                 name: [item[name] for item in objects]
-                for name in ("place", "id", "origin", "holders", "references", "nodes")
+                for name in ("place", "id", "origin", "references", "nodes")
             },
         },
         "object_rows": columns(
@@ -400,7 +401,12 @@ def store_table(answers: Answers, now: float) -> PanelTable:
     }
 
 
-def _with_copies(copies: Sequence[tuple[str, ObjectRow]]) -> dict[str, Any]:
+class _Copies(ObjectRow):
+    nodes: str
+    where: str
+
+
+def _with_copies(copies: Sequence[tuple[str, ObjectRow]]) -> _Copies:
     """Describe an object from its copies, which are pairs of a node and the node's description."""
     items = [item for _node, item in copies]
     nodes = [node for node, _item in copies]
@@ -409,7 +415,7 @@ def _with_copies(copies: Sequence[tuple[str, ObjectRow]]) -> dict[str, Any]:
         "place": max(item["place"] for item in items),  # "memory" if a copy is there, otherwise "disk"
         "origin": max(item["origin"] for item in items),  # only one node knows it
         "references": max(item["references"] for item in items),
-        "holders": ", ".join(dict.fromkeys(holder for item in items for holder in item["holders"])),
+        "holders": [*dict.fromkeys(holder for item in items for holder in item["holders"])],
         "nodes": ", ".join(nodes),
         "where": short_node(nodes[0], 14) if len(nodes) == 1 else f"{len(nodes)} nodes",
     }

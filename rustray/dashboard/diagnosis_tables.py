@@ -25,7 +25,7 @@ from rustray.dashboard.readers import Answers
 from rustray.errors import RustRayError
 from rustray.metrics.errors import ErrorGroup
 from rustray.model.ids import is_id, is_internal_code
-from rustray.model.rows import FunctionRow, ProfileRow, WorkerLoad
+from rustray.model.rows import ProfileRow, WorkerLoad
 from rustray.text import byte_size, duration, short_duration
 from rustray.text.colours import FAILED, GREEN, ORANGE, RUNNING, SUSPENDED, WAITING
 from rustray.wire.messages.queries import ListErrors, Querier
@@ -37,7 +37,7 @@ COMPUTES_PERCENT = 20
 
 def errors_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "errors"."""
-    groups: list[ErrorGroup] = answers["errors"]
+    groups = answers["errors"]
     rows = [
         (
             group.tasks,
@@ -67,8 +67,8 @@ def _error_name(group: ErrorGroup) -> str:
 
 def workers_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "workers" and "peaks"."""
-    workers: list[WorkerLoad] = answers["workers"]
-    functions: list[FunctionRow] = [row for row in answers["peaks"] if not is_internal_code(row["name"])]
+    workers = answers["workers"]
+    functions = [row for row in answers["peaks"] if not is_internal_code(row["name"])]
     has_nodes = len({worker["node"] for worker in workers}) > 1
     # Small differences of memory must not move a row that the user wants to click.
     shown = nlargest(ROWS, workers, key=lambda worker: (worker["memory"] >> 25, bool(worker["function"])))
@@ -106,7 +106,7 @@ def _worker_row(worker: WorkerLoad, has_nodes: bool) -> tuple[float, str, str, s
 
 def profile_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "profile"."""
-    last: ProfileRow | None = answers["profile"]
+    last = answers["profile"]
     profile = last or ProfileRow(time=now, seconds=0.0, boxes=[], lines=[])
     total, boxes = profile["seconds"], profile["boxes"]
     depth = 1 + max((box[0] for box in boxes), default=0)

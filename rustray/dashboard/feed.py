@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from threading import Lock
+from typing import Never, cast
 
 from rustray.dashboard.cluster_tables import (
     cluster_table,
@@ -78,7 +79,7 @@ INTERVALS_S = {"objects": 2.0, "profile": 2.0} | dict.fromkeys(
 """Minimum time between two runs of a query whose answer is expensive or changes slowly. Others run at each update."""
 
 
-def new_readers() -> dict[str, AnswerReader]:
+def new_readers() -> dict[str, AnswerReader[Never]]:
     """Return the readers of the queries whose answers accumulate. `Latest` reads all other answers."""
     return {
         "metrics": SmoothedHistory(SPAN_S),
@@ -102,14 +103,14 @@ class Feed:
         """Query the cluster and return the current tables: {panel: {source: columns}}. Errors of `query` propagate."""
         selected = {name: SUMMARY if name == SUMMARY.name else PANELS[name] for name in panels}
         with self._lock:
-            answers = Answers(self._colours, self._node_colours)
-            for name in dict.fromkeys(name for panel in selected.values() for name in panel.queries):
-                answers[name] = self._current(query, name)
+            names = dict.fromkeys(name for panel in selected.values() for name in panel.queries)
+            answers = cast(Answers, {name: self._current(query, name) for name in names})
+            answers["colours"], answers["node_colours"] = self._colours, self._node_colours
             now = self._clock()
             return {name: panel.table(answers, now) for name, panel in selected.items()}
 
     def _current(self, query: Querier, name: str) -> object:
-        reader = self._readers.setdefault(name, Latest())
+        reader = cast(AnswerReader[object], self._readers.setdefault(name, Latest()))
         now = self._clock()
         # The time since the last query is negative if the clock was set back.
         if not 0 <= now - self._queried.get(name, 0.0) < INTERVALS_S.get(name, 0.0):
@@ -121,9 +122,8 @@ class Feed:
 def empty_table(panel: str) -> PanelTable:
     """Return the table of a panel before the first query."""
     readers = new_readers()
-    answers = Answers(Colours(), Colours())
-    for name in PANELS[panel].queries:
-        answers[name] = readers[name].current(0.0) if name in readers else []
+    empty = {name: readers[name].current(0.0) if name in readers else [] for name in PANELS[panel].queries}
+    answers = cast(Answers, empty | {"colours": Colours(), "node_colours": Colours()})
     return PANELS[panel].table(answers, 0.0)
 
 

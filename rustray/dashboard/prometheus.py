@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from operator import itemgetter
-from typing import Any
+from typing import cast
 
 from rustray.metrics.series import Series
-from rustray.model.rows import LinkRow
+from rustray.model.rows import HistogramRow, LinkRow
 from rustray.wire.messages import queries
 
-Row = Mapping[str, Any]
+Row = Mapping[str, object]
 """The metrics read the rows of all queries, by the keys in `_ROWS`."""
 
 RECENT_S = 15.0
@@ -73,11 +73,9 @@ def _lines(metric: ExportedMetric, rows: Iterable[Row]) -> list[str]:
     for row in rows:
         labels = {label: row[key] for label, key in metric.labels.items()}
         value = metric.value(row)
-        if value is None:
-            continue
-        if metric.kind == "histogram":
+        if isinstance(value, dict):
             lines += _histogram(metric.name, labels, value)
-        else:
+        elif value is not None:
             lines.append(f"{metric.name}{_labels(labels)} {_number(value)}")
     return lines
 
@@ -106,7 +104,7 @@ def _custom_lines(rows: Iterable[Series]) -> list[str]:
 
 
 def _histogram(
-    name: str, labels: Mapping[str, object], histogram: Row, every: int = EVERY_BOUND
+    name: str, labels: Mapping[str, object], histogram: HistogramRow, every: int = EVERY_BOUND
 ) -> list[str]:
     lines, seen = [], 0
     bounds = (*histogram["bounds"], float("inf"))
@@ -139,12 +137,12 @@ class ExportedMetric:
     kind: str
     help: str
     source: str
-    value: Callable[[Row], Any]
+    value: Callable[[Row], float | HistogramRow | None]
     labels: Mapping[str, str]
 
 
 def _percent(key: str) -> Callable[[Row], float]:
-    return lambda row: row[key] / 100
+    return lambda row: cast(float, row[key]) / 100
 
 
 def _is(state: str) -> Callable[[Row], float]:
@@ -152,8 +150,8 @@ def _is(state: str) -> Callable[[Row], float]:
 
 
 def _success(row: Row) -> float | None:
-    ended = row["tasks_per_s"] + row["failed_per_s"]
-    return row["tasks_per_s"] / ended if ended else None
+    finished, failed = cast(float, row["tasks_per_s"]), cast(float, row["failed_per_s"])
+    return finished / (finished + failed) if finished + failed else None
 
 
 _LABELS: dict[str, dict[str, str]] = {

@@ -6,39 +6,72 @@ import math
 from collections import Counter, deque
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Generic, TypedDict, TypeVar
 
+from rustray.metrics.errors import ErrorGroup
 from rustray.metrics.task_events import RUNNING, EventPage
 from rustray.model.ids import is_internal_code
-from rustray.model.rows import FunctionRow, Sample, numbers
+from rustray.model.rows import (
+    ClusterSample,
+    FunctionRow,
+    GoneNodeRow,
+    HeadRow,
+    JobRow,
+    LevelRow,
+    LinkRow,
+    NodeRow,
+    NodeSample,
+    ProfileRow,
+    Sample,
+    StoreRow,
+    WorkerLoad,
+    numbers,
+)
 from rustray.text import pace_left
 from rustray.text.colours import Colours
+from rustray.wire.messages.queries import ClusterResources
+
+A_contra = TypeVar("A_contra", contravariant=True)
 
 
-class Answers(dict[str, Any]):
-    """The current data of each query by its name, and the colour of each function and node, shared by all panels."""
+class Answers(TypedDict, total=False):
+    """The current data of the queries in `feed.QUERIES`, and the colour of each function and node for all panels."""
 
-    def __init__(self, colours: Colours, node_colours: Colours) -> None:
-        super().__init__()
-        self.colours = colours
-        self.node_colours = node_colours
+    colours: Colours
+    node_colours: Colours
+    metrics: list[ClusterSample]
+    node_metrics: dict[str, list[NodeSample]]
+    task_events: TaskTimeline
+    function_metrics: list[ProgressRow]
+    levels: list[LevelRow]
+    nodes: list[NodeRow]
+    gone_nodes: list[GoneNodeRow]
+    objects: list[StoreRow]
+    heads: list[HeadRow]
+    network: list[LinkRow]
+    resources: ClusterResources
+    jobs: list[JobRow]
+    errors: list[ErrorGroup]
+    workers: list[WorkerLoad]
+    profile: ProfileRow | None
+    peaks: list[FunctionRow]
 
 
-class AnswerReader:
+class AnswerReader(Generic[A_contra]):
     """Combines the successive answers to one query into the data that a panel shows."""
 
     def arguments(self, now: float) -> tuple[object, ...]:
         """Return the arguments of the next query. `now` is in seconds since the epoch, here and below."""
         return ()
 
-    def add(self, answer: Any, now: float) -> None:
+    def add(self, answer: A_contra, now: float) -> None:
         raise NotImplementedError
 
     def current(self, now: float) -> object:
         raise NotImplementedError
 
 
-class Latest(AnswerReader):
+class Latest(AnswerReader[object]):
     def __init__(self) -> None:
         self._answer: object = None
 
@@ -60,7 +93,7 @@ def _weight_within(seconds: float) -> float:
     return (1 - math.cos(math.pi * min(1.0, seconds / SMOOTH_S))) / 2
 
 
-class SampleHistory(AnswerReader):
+class SampleHistory(AnswerReader[Sequence[Sample]]):
     """Samples of the last `span` seconds in time order."""
 
     def __init__(self, span: float) -> None:
@@ -105,7 +138,7 @@ class SmoothedHistory(SampleHistory):
         return smoothed
 
 
-class NodeHistory(AnswerReader):
+class NodeHistory(AnswerReader[Mapping[str, Sequence[Sample]]]):
     """A `SampleHistory` for each node. A node that left the cluster is removed together with its last sample."""
 
     def __init__(self, span: float) -> None:
@@ -176,7 +209,7 @@ class TaskBar:
         )
 
 
-class TaskTimeline(AnswerReader):
+class TaskTimeline(AnswerReader[EventPage]):
     """The bars of the last STREAM_S seconds by worker, from the answers to "task_events".
 
     The bars of running tasks end at the time of the answer.
@@ -316,7 +349,7 @@ class _FunctionProgress:
         return max(0, running - max(0, ahead - waiting)), max(0, waiting - ahead)
 
 
-class Progress(AnswerReader):
+class Progress(AnswerReader[Iterable[FunctionRow]]):
     def __init__(self) -> None:
         self._functions: dict[str, _FunctionProgress] = {}
 

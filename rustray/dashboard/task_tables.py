@@ -40,7 +40,7 @@ LANE_PX, TIME_AXIS_PX = 17, 30
 
 def tasks_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "task_events", "function_metrics" and "metrics"."""
-    stream: TaskTimeline = answers["task_events"]
+    stream = answers["task_events"]
     busiest = nlargest(
         LANES,
         {**stream.workers, **stream.running},
@@ -58,7 +58,7 @@ def tasks_table(answers: Answers, now: float) -> PanelTable:
             "lane": [lane for lane, _bar in bars],
             "left": [round(bar.start - now, 2) for _lane, bar in bars],
             "right": [round(bar.end - now, 2) for _lane, bar in bars],
-            "color": [answers.colours[bar.function] for _lane, bar in bars],
+            "color": [answers["colours"][bar.function] for _lane, bar in bars],
             "alpha": [RUNNING_ALPHA if bar.is_running else 1.0 for _lane, bar in bars],
             "line": [_outline(bar, answers) for _lane, bar in bars],
             "function": [bar.function for _lane, bar in bars],
@@ -96,7 +96,7 @@ def _function_legend(answers: Answers, stream: TaskTimeline) -> list[tuple[str, 
     """Return the most frequent functions. If several have the same colour, only the first is listed."""
     by_colour: dict[str, str] = {}
     for function, _count in stream.count("function").most_common():
-        by_colour.setdefault(answers.colours[function], function)
+        by_colour.setdefault(answers["colours"][function], function)
         if len(by_colour) == FUNCTIONS_IN_LEGEND:
             break
     return [(short_function(function), colour) for colour, function in by_colour.items()]
@@ -114,7 +114,7 @@ def _outcome_legend(stream: TaskTimeline) -> list[tuple[str, str]]:
 
 def _outline(bar: TaskBar, answers: Answers) -> str | None:
     if bar.is_running:
-        return answers.colours[bar.function]
+        return answers["colours"][bar.function]
     return {"failed": FAILED, "cancelled": CANCELLED}.get(bar.outcome)
 
 
@@ -127,7 +127,7 @@ def _run_time(bar: TaskBar) -> str:
 
 
 def _task_values(answers: Answers, stream: TaskTimeline) -> Columns:
-    rows: list[ProgressRow] = answers["function_metrics"]
+    rows = answers["function_metrics"]
     sample = latest_sample(answers["metrics"])
     finished = sample["tasks_per_s"] if sample else None
     failed = stream.count("outcome")["failed"]
@@ -148,7 +148,7 @@ TASK_STATES = {"done": DONE, "failed": FAILED, "cancelled": CANCELLED, "running"
 
 def progress_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "function_metrics"."""
-    rows: list[ProgressRow] = [row for row in answers["function_metrics"] if row.total]
+    rows = [row for row in answers["function_metrics"] if row.total]
     shown = rows[:FUNCTIONS_SHOWN]
     return {
         "parts": columns(
@@ -207,7 +207,7 @@ LEVEL_NAMES = tuple(f"level{level}" for level in range(len(LEVELS)))
 def queues_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "metrics" and "levels"."""
     samples, levels = answers["metrics"], answers["levels"]
-    largest = max([1, *(sum(row[state] for state in SLOT_STATES) for row in levels)])
+    largest = max([1, *(sum(numbers(row)[state] for state in SLOT_STATES) for row in levels)])
     return {
         "samples": {
             **cluster_columns(samples, now, ["suspended"]),
@@ -226,7 +226,7 @@ def queues_table(answers: Answers, now: float) -> PanelTable:
         ),
         "values": values(
             *(
-                count_value(state, f"Slots {label}", sum(row[state] for row in levels))
+                count_value(state, f"Slots {label}", sum(numbers(row)[state] for row in levels))
                 for state, (label, _color) in SLOT_STATES.items()
             ),
         ),
@@ -241,7 +241,7 @@ def queues_table(answers: Answers, now: float) -> PanelTable:
     }
 
 
-def _level_bar(row: LevelRow, largest: int) -> list[tuple[object, ...]]:
+def _level_bar(row: LevelRow, largest: float) -> list[tuple[object, ...]]:
     return stacked_bar(
         row["level"],
         largest,

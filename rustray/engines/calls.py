@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
 
-from rustray.client.actors import KeepAlive
+from rustray.client.actor_target import KeepAlive
 from rustray.client.functions import Code, Method, call_name
 from rustray.client.losses import KILLED, cancelled, overdue
 from rustray.client.records import (

@@ -7,18 +7,19 @@ form that works:
 2. its class, with the arguments and attributes that can be pickled and the `repr` of the others;
 3. only the text, if even the class cannot be pickled.
 
-The outer format is marshal, as in all messages.
+The outer format is a `_PackedError` in marshal, because workers of Ray and Dask have no msgspec.
 """
 
 from __future__ import annotations
 
 import marshal
 import pickle
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from inspect import CO_ASYNC_GENERATOR, CO_GENERATOR
 from io import BytesIO
 from types import MethodDescriptorType
-from typing import Any, NamedTuple
+from typing import NamedTuple, TypedDict
 
 from rustray.errors import ObjectLostError, OwnerDiedError, TaskCancelledError, TaskTimeoutError
 from rustray.errors.exception_state import ExceptionState, create_exception, read_state
@@ -56,6 +57,34 @@ class ErrorSummary(NamedTuple):
     def cancelled(self) -> bool:
         """Whether this task was cancelled, and not only a task that it waited for."""
         return not self.function_name and self.type_name == _CANCELLED
+
+
+_Lines = tuple[tuple[str, int, str, str, tuple[str, ...]], ...]
+"""`SourceLine`s as plain tuples, because marshal rejects named tuples."""
+
+
+class _FailedTask(TypedDict):
+    """The fields of a `TaskError` and of its `Trace`."""
+
+    function_name: str
+    text: str
+    pid: int | None
+    task_id: bytes | None
+    sections: list[tuple[_Lines, str, str]]
+    arguments: str
+    kept: tuple[int, bytes] | None
+    callers: list[tuple[str, int | None, _Lines]]
+
+
+class _PackedError(TypedDict):
+    """`type_name`, `message` and `frames` are the fields of the `ErrorSummary`."""
+
+    type_name: str
+    message: str
+    frames: list[tuple[str, int, str]]
+    exception: bytes  # the pickle of the user's exception or of RustRay's error, or b""
+    task: _FailedTask | None  # None for an error of RustRay
+    cause: bytes  # the packed `__cause__` of an error of RustRay, or b""
 
 
 def pack_error(
@@ -111,18 +140,30 @@ def pack_task_error(error: TaskError, callers: tuple[Caller, ...] | None = None)
             f"{MAX_CAUSE_BYTES >> 20} MiB. Store large values with put(), and raise an exception with their refs.)",
         )
         cause = b""
-    fields = (error.function_name, text, error.pid, error.task_id, _plain(trace))
     callers = error.callers if callers is None else callers
-    return marshal.dumps((fields, _plain(callers), cause, _summary(error.cause, trace)))
+    task = _FailedTask(
+        function_name=error.function_name,
+        text=text,
+        pid=error.pid,
+        task_id=error.task_id,
+        sections=[(_plain(each.frames), each.message, each.after) for each in trace.sections],
+        arguments=trace.arguments,
+        kept=trace.kept and (trace.kept.worker, trace.kept.key),
+        callers=[(each.function_name, each.pid, _plain(each.frames)) for each in callers],
+    )
+    return _pack(error.cause, cause, task, trace.sections)
 
 
 def _with_note(text: str, trace: Trace, note: str) -> tuple[str, Trace]:
     return f"{text}\n{note}", trace._replace(sections=(*trace.sections, Section((), "", note)))
 
 
-def _plain(value: object) -> Any:
-    """Replace named tuples, which marshal rejects."""
-    return tuple(map(_plain, value)) if isinstance(value, tuple) else value
+def _plain(lines: tuple[SourceLine, ...]) -> _Lines:
+    return tuple((*line,) for line in lines)
+
+
+def _lines(plain: _Lines) -> tuple[SourceLine, ...]:
+    return tuple(SourceLine(*line) for line in plain)
 
 
 def pack_system_error(error: RustRayError, cause: bytes = b"") -> bytes:
@@ -134,35 +175,38 @@ def pack_system_error(error: RustRayError, cause: bytes = b"") -> bytes:
     pickler = pickle.Pickler(out, 5)
     pickler.dispatch_table = {}  # ignore the reducer of tblib: see `pickler.ErrorPickler`
     pickler.dump(error)
-    return marshal.dumps((None, cause, out.getvalue(), _summary(error)))
+    return _pack(error, out.getvalue(), cause=cause)
+
+
+_KINDS = {"type_name": str, "message": str, "frames": list, "exception": bytes, "cause": bytes}
 
 
 def is_packed_error(data: bytes) -> bool:
     """Return whether `data` has the outer format of a packed error."""
     try:
-        fields, callers, cause, summary = marshal.loads(data)
-        texts = [type(text) for text in summary]
-    except (EOFError, TypeError, ValueError):
+        packed = marshal.loads(data)
+        has_kinds = all(type(packed[name]) is kind for name, kind in _KINDS.items())
+        return has_kinds and isinstance(packed["task"], dict | None)
+    except (EOFError, KeyError, TypeError, ValueError):
         return False
-    formats = (bytes, bytes) if fields is None else (tuple, bytes)
-    return (type(callers), type(cause)) == formats and texts == [str, str, tuple]
 
 
 def unpack_error(data: bytes) -> RustRayError:
     """Return the exception of a packed error: an error of RustRay, or a TaskError with the type of its cause."""
-    fields, callers, packed_cause, _text = marshal.loads(data)
-    if fields is None:
-        system_error: RustRayError = pickle.loads(packed_cause)
-        if callers:
-            system_error.__cause__ = unpack_error(callers)
+    packed: _PackedError = marshal.loads(data)
+    if packed["task"] is None:
+        system_error: RustRayError = pickle.loads(packed["exception"])
+        if packed["cause"]:
+            system_error.__cause__ = unpack_error(packed["cause"])
         return system_error
-    return _task_error(fields, callers, packed_cause).as_instanceof_cause()
+    return _task_error(packed["task"], packed["exception"]).as_instanceof_cause()
 
 
 def unpack_task_error(data: bytes) -> TaskError:
     """Return the TaskError that `pack_task_error` has packed."""
-    fields, callers, packed_cause, _text = marshal.loads(data)
-    return _task_error(fields, callers, packed_cause)
+    packed: _PackedError = marshal.loads(data)
+    assert packed["task"] is not None
+    return _task_error(packed["task"], packed["exception"])
 
 
 def _reduce_task_error(error: TaskError) -> tuple[object, ...]:
@@ -175,50 +219,59 @@ TaskError.__reduce__ = _reduce_task_error  # type: ignore[method-assign, assignm
 
 def read_summary(data: bytes) -> ErrorSummary:
     """Return the text of a packed error. Nothing is unpickled, so no code of the user runs."""
-    fields, callers, _cause, (type_name, message, places) = marshal.loads(data)
-    frames = tuple(Frame(*place) for place in places)
-    if fields is None:
-        cause = read_summary(callers) if callers else ErrorSummary("", "", "", "", frames)
-        return ErrorSummary("", type_name, message, cause.traceback, cause.frames)
-    return ErrorSummary(fields[0], type_name, message, fields[1], frames)
+    packed: _PackedError = marshal.loads(data)
+    frames = tuple(Frame(*frame) for frame in packed["frames"])
+    summary = ErrorSummary("", packed["type_name"], packed["message"], "", frames)
+    if task := packed["task"]:
+        return summary._replace(function_name=task["function_name"], traceback=task["text"])
+    cause = read_summary(packed["cause"]) if packed["cause"] else summary
+    return summary._replace(traceback=cause.traceback, frames=cause.frames)
 
 
 def error_text(data: bytes) -> str:
     """Return the `str` of the exception without creating it."""
-    fields, callers, _cause, (_type_name, message, _frames) = marshal.loads(data)
-    return message if fields is None else str(_task_error(fields, callers, b""))
+    packed: _PackedError = marshal.loads(data)
+    return packed["message"] if packed["task"] is None else str(_task_error(packed["task"], b""))
 
 
-def _summary(error: BaseException | None, trace: Trace | None = None) -> tuple[str, str, Any]:
-    frames: tuple[tuple[object, ...], ...] = tuple(error.frames) if type(error) is TaskTimeoutError else ()
-    for section in trace.sections if trace else ():
+def _pack(
+    error: BaseException | None,
+    pickled: bytes,
+    task: _FailedTask | None = None,
+    sections: Sequence[Section] = (),
+    cause: bytes = b"",
+) -> bytes:
+    frames: Sequence[Frame | SourceLine] = error.frames if type(error) is TaskTimeoutError else ()
+    for section in sections:
         frames = section.frames or frames
-    places = tuple(frame[:3] for frame in frames)
-    if error is None:
-        return "", "", places
-    kind = type(error)
-    name = kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
-    try:
-        return name, str(error)[:MAX_TEXT], places
-    except Exception:  # the user's __str__
-        return name, "", places
+    places = [(file, line, function) for file, line, function, *_source in frames]
+    name = message = ""
+    if error is not None:
+        kind = type(error)
+        name = (
+            kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
+        )
+        with suppress(Exception):  # the user's __str__
+            message = str(error)[:MAX_TEXT]
+    packed = _PackedError(
+        type_name=name, message=message, frames=places, exception=pickled, task=task, cause=cause
+    )
+    return marshal.dumps(packed)  # type: ignore[arg-type]  # a TypedDict is a plain dict
 
 
-def _task_error(fields: tuple[Any, ...], callers: tuple[Any, ...], packed_cause: bytes) -> TaskError:
-    def lines(frames: tuple[Any, ...]) -> tuple[SourceLine, ...]:
-        return tuple(SourceLine(*frame) for frame in frames)
-
-    function_name, text, pid, task_id, (sections, arguments, kept) = fields
-    sections = tuple(Section(lines(frames), *texts) for frames, *texts in sections)
-    trace = Trace(sections, arguments, kept and Kept(*kept))
+def _task_error(task: _FailedTask, packed_cause: bytes) -> TaskError:
+    sections = tuple(Section(_lines(frames), message, after) for frames, message, after in task["sections"])
+    text, trace = task["text"], Trace(sections, task["arguments"], task["kept"] and Kept(*task["kept"]))
     try:
         cause = pickle.loads(packed_cause) if packed_cause else None
     except Exception as error:
         # The exception could be restored in the worker, so this process lacks something, such as a module.
         note = f"(The exception object cannot be restored here: {type(error).__name__}: {error})"
         cause, (text, trace) = None, _with_note(text, trace, note)
-    callers = tuple(Caller(name, process, lines(frames)) for name, process, frames in callers)
-    failed = TaskError(function_name, text, cause, pid=pid, task_id=task_id, callers=callers)
+    callers = tuple(Caller(name, process, _lines(frames)) for name, process, frames in task["callers"])
+    failed = TaskError(
+        task["function_name"], text, cause, pid=task["pid"], task_id=task["task_id"], callers=callers
+    )
     failed._trace = trace
     return failed
 

@@ -246,8 +246,8 @@ class GrpcServer:
             error = driver.error_of(ref)
         if error is not None:
             return error_message(error)
-        parts = await self._in_thread(driver.parts, ref)
-        return (memoryview(parts[1][0]), ()) if form == pb.JSON else parts
+        pickle, buffers = await self._in_thread(driver.parts, ref)
+        return (memoryview(buffers[0]), ()) if form == pb.JSON else (pickle, buffers)
 
     @_with_status
     async def CancelTask(self, request: pb.CancelTaskRequest, context: Context) -> pb.CancelTaskReply:
@@ -342,7 +342,8 @@ class GrpcServer:
                 await context.write(pb.ObjectChunk(error=value))
                 return
             await context.write(pb.ObjectChunk(part_sizes=part_sizes(value)))
-            for part in (value[0], *value[1]):
+            pickle, buffers = value
+            for part in (pickle, *buffers):
                 view = memoryview(part)
                 for start in range(0, len(view), CHUNK_BYTES):
                     await context.write(pb.ObjectChunk(data=bytes(view[start : start + CHUNK_BYTES])))
@@ -495,7 +496,8 @@ def error_message(error: ErrorSummary) -> pb.TaskError:
 
 def part_sizes(parts: Parts) -> list[int]:
     """Return the sizes in bytes of the pickle and of each buffer."""
-    return [len(parts[0]), *(memoryview(buffer).nbytes for buffer in parts[1])]
+    pickle, buffers = parts
+    return [len(pickle), *(memoryview(buffer).nbytes for buffer in buffers)]
 
 
 def split(data: memoryview, sizes: list[int]) -> Parts:

@@ -131,7 +131,7 @@ def add_node(
     state.removed_nodes.pop(node, None)
     state.last_node += 1
     state.nodes[node] = NodeRecord(node, NodeNumber(state.last_node), address, dict(total), dict(labels))
-    return {"number": state.last_node}
+    return {"number": NodeNumber(state.last_node)}
 
 
 @command(upkeep=1 / 4)

@@ -48,7 +48,7 @@ class DurableStores(Part):
         """Deliver the results of finished commits, and send the next write. Call this after each command."""
         state = self._state.durable
         for ticket in [ticket for ticket in self._waiting if ticket not in state.queue]:
-            forgotten = {"error": "outcome_unknown", "message": "the heads no longer have its result"}
+            forgotten = Result(error="outcome_unknown", message="the heads no longer have its result")
             for then in self._waiting.pop(ticket, ()):
                 then(state.results.get(ticket, forgotten))
         link = self._nodes.by_number.get(state.writer)

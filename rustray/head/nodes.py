@@ -21,7 +21,7 @@ from rustray.head.leases import Leases
 from rustray.head.metrics import NodeMetrics
 from rustray.head.records import NodeRecord, Result
 from rustray.model import ids
-from rustray.model.ids import ClientNumber, NodeNumber
+from rustray.model.ids import NO_NODE, ClientNumber, NodeNumber
 from rustray.model.resources import NODE_ID, Resources
 from rustray.scheduler import events
 from rustray.text import short_duration
@@ -123,7 +123,7 @@ class NodeMembership(Part):
         state = report or NodeReport()
 
         def added(result: Result) -> None:
-            number = result.get("number", 0)
+            number = result.get("number", NO_NODE)
             if not number:
                 refused(result)
                 return

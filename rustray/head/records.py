@@ -6,7 +6,7 @@ Times are in seconds since the epoch. Amounts of resources are in units (`model.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any
+from typing import TypedDict, Unpack
 
 from rustray.model.ids import NO_CLIENT, ClientNumber, JobNumber, NodeNumber
 from rustray.wire.messages.specs import JobOptions
@@ -137,12 +137,48 @@ class GroupRecord:
     cause: str = ""
 
 
-Result = dict[str, Any]
-"""The result of a command."""
+class Result(TypedDict, total=False):
+    """The result of a command. Its docstring names the fields that it has."""
+
+    # A refused command
+    error: str
+    message: str
+    actor: bytes  # the actor or the group that has the name already
+    group: bytes
+    name: str  # the named value that has a conflict
+    version: int
+    # Any command
+    groups_removed: list[bytes]
+    released: list[tuple[bytes, list[NodeNumber]]]
+    # Leaders, nodes and jobs
+    epoch: int
+    number: NodeNumber
+    restarting: list[bytes]
+    dead: list[bytes]
+    rescheduling: list[bytes]
+    job: JobNumber
+    namespace: str
+    killed: list[bytes]
+    # Actors and placement groups
+    state: str
+    incarnation: int
+    removed: bool
+    # Keys and values
+    added: bool
+    deleted: bool
+    value: bytes | None
+    exists: bool
+    keys: list[bytes]
+    # Named values
+    commit: int
+    versions: dict[str, int]
+    ticket: int
+    snapshot: int
 
 
 class CommandRefused(Exception):
     """The command cannot be applied. `ClusterState.apply` returns `result`."""
 
-    def __init__(self, code: str, message: str, **details: object) -> None:
-        self.result: Result = {"error": code, "message": message, **details}
+    def __init__(self, code: str, text: str, **details: Unpack[Result]) -> None:
+        self.result: Result = {"error": code, "message": text}
+        self.result.update(details)

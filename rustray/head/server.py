@@ -11,7 +11,7 @@ import logging
 import os
 import shutil
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from rustray.clusters import registry
 from rustray.clusters.daemon import Daemon, read_settings
@@ -159,7 +159,9 @@ class HeadProcess(Daemon[HeadSettings]):
     def _become_leader(self, election: int) -> None:
         if self._replica is not None and self._replica.is_leader and election == self._elections:
             op, payload = commands.become_leader(self._address)
-            self._replica.submit(op, payload, lambda result: self._on_committed(election, result))
+            self._replica.submit(
+                op, payload, lambda result: self._on_committed(election, cast(Result, result))
+            )
 
     def _on_committed(self, election: int, result: Result) -> None:
         if self._replica is None or not self._replica.is_leader or election != self._elections:

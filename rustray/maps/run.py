@@ -355,7 +355,7 @@ class MapRun(Follower):
             outcome = state.add_piece(piece)
             for index in piece.indices if self._large else ():
                 value = self._large.pop(index, state.inputs[index])
-                if index in state.errors:
+                if index in state.errors and isinstance(state.inputs, list):
                     state.inputs[index] = value
             if self._keys and piece.origin is Origin.COMPUTED:
                 keys = [self._keys.pop(index, None) for index in piece.indices]

@@ -39,7 +39,7 @@ class MapState:
 
     def __init__(self, layout: Layout, started: float, ended: float | None = None) -> None:
         self.layout = layout
-        self.inputs: Any = []
+        self.inputs: Sequence[Any] = []
         self.values: list[Any] = []
         self.seconds = array("d")
         self.errors: dict[int, bytes] = {}
@@ -64,7 +64,8 @@ class MapState:
         self.seconds += array("d", [float("nan")]) * len(inputs)
         if type(inputs) is range and len(inputs) == self.layout.total:
             self.inputs = inputs  # a list of its numbers would take as long as tiny calls
-        else:
+        elif inputs:
+            assert isinstance(self.inputs, list)
             self.inputs += inputs
 
     def add_piece(self, piece: Piece) -> Outcome:

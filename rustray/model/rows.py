@@ -4,7 +4,7 @@ A client drops the keys that are not declared here. Sizes are in bytes.
 """
 
 from collections.abc import Mapping, Sequence
-from typing import NotRequired, TypedDict, cast
+from typing import NamedTuple, NotRequired, TypedDict, cast
 
 from rustray.model.ids import ClientNumber
 from rustray.model.structs import Count, Number
@@ -128,6 +128,12 @@ class WorkerRow(TypedDict):
     actor: str | None
 
 
+class RunningFor(NamedTuple):
+    task: str
+    function: str
+    seconds: float
+
+
 class WorkerLoad(TypedDict):
     """`cpu` is in percent of one core, or None before the second query."""
 
@@ -136,7 +142,7 @@ class WorkerLoad(TypedDict):
     pid: int
     actor: str  # the id of its actor, or ""
     function: str  # the function of its lease or the class of its actor; "" if it is idle
-    running: list[tuple[str, str, float]]  # the id, the function and the running time of each long task
+    running: list[RunningFor]
     suspended: bool
     cpu: float | None
     memory: int

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 
 from rustray.model.ids import ClientNumber, node_of
 from rustray.model.inspection import Inspection
-from rustray.model.rows import WorkerLoad
+from rustray.model.rows import RunningFor, WorkerLoad
 from rustray.node.clients import Clients, WorkerProcess
 from rustray.node.leases import LOCK_S, RETRY_S
 from rustray.node.metrics import MetricsCollector
@@ -133,7 +133,9 @@ class Inspector:
                     pid=worker.pid,
                     actor=worker.actor.hex() if worker.actor else "",
                     function=self._function_of(worker.key) if worker.leases else "",
-                    running=[(task.task, task.function, time.time() - task.start) for task in running],
+                    running=[
+                        RunningFor(task.task, task.function, time.time() - task.start) for task in running
+                    ],
                     suspended=worker.suspended,
                     cpu=cpu,
                     memory=worker.size,

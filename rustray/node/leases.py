@@ -374,7 +374,9 @@ class RemoteLeases:
             self._neighbours.send(node, client_node.ReturnLease(lease, client))
 
     def on_client_gone(self, client: Client) -> None:
-        self.leases = {lease: entry for lease, entry in self.leases.items() if entry[1] != client.client}
+        self.leases = {
+            lease: (node, owner) for lease, (node, owner) in self.leases.items() if owner != client.client
+        }
         for node in client.nodes:
             self._neighbours.send(node, node_head.ClientGone(client.client))
 

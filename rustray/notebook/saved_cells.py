@@ -119,7 +119,8 @@ def _raw(session: Session, ref: ObjectRef) -> Item | bytes:
     inline = entry.payload if type(entry.payload) is tuple else (entry.payload, [])
     if (parts := inline if entry.state == VALUE else session.reader.block_parts(entry)) is None:
         raise Uncacheable("the object store has no room for a result")
-    return _check(Item(bytes(parts[0]), parts[1], []))
+    data, buffers = parts
+    return _check(Item(bytes(data), buffers, []))
 
 
 def _check(item: Item) -> Item:

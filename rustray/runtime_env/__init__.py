@@ -344,11 +344,11 @@ def _text(pattern: object) -> str:
     return str(getattr(pattern, "pattern", pattern or ""))
 
 
-def set_warning_filters(filters: Sequence[Sequence[Any]]) -> None:
+def set_warning_filters(filters: Sequence[Filter]) -> None:
     """Replace the filters of this process."""
     warnings.resetwarnings()
     for action, message, category, module, line in filters:
-        warnings.filterwarnings(action, message, _category(category), module, line, append=True)
+        warnings.filterwarnings(action, message, _category(category), module, line, append=True)  # type: ignore[arg-type]
 
 
 def _category(path: str) -> type[Warning]:

@@ -135,12 +135,10 @@ def list_objects(
     created it), "references" (clients, nodes and values that refer to it), "origin" (the code that created it), "name"
     (of a named value), "held_by" (processes and nodes).
     """
-    rows: list[dict[str, Any]] = [
-        {**one, "node": row["node"]}
-        for row in _ask(timeout, queries.ListObjects(limit))
-        for one in row["objects"]
+    found = [
+        (row["node"], one) for row in _ask(timeout, queries.ListObjects(limit)) for one in row["objects"]
     ]
-    rows.sort(key=lambda row: -row["size"])
+    rows = [{**one, "node": node} for node, one in sorted(found, key=lambda pair: -pair[1]["size"])]
     return _table(rows, OBJECTS, filters, limit, detail, "The object stores are empty.")
 
 
@@ -158,19 +156,22 @@ def sum_objects(nodes: Iterable[StoreRow]) -> Table:
     copies: dict[str, list[ObjectRow]] = {}
     for one in (one for node in nodes for one in node["objects"]):
         copies.setdefault(one["id"], []).append(one)
-    rows: dict[tuple[str, str], dict[str, Any]] = {}
+    groups: dict[tuple[str, str], list[list[ObjectRow]]] = {}
     for same in copies.values():
-        key = max(one["origin"] for one in same), same[0]["name"]
-        row = rows.setdefault(key, {"count": 0, "size": 0, "on_disk": 0, "copies": 0, "held_by": set()})
-        row["count"] += 1
-        row["size"] += same[0]["size"]
-        row["on_disk"] += sum(one["size"] for one in same if one["place"] == "disk")
-        row["copies"] += len(same) - 1
-        row["held_by"].update(holder for one in same for holder in one["holders"])
+        groups.setdefault((max(one["origin"] for one in same), same[0]["name"]), []).append(same)
+    sizes = {key: sum(same[0]["size"] for same in group) for key, group in groups.items()}
     return Table(
         [
-            {"origin": origin, "name": name, **row, "held_by": sorted(row["held_by"])}
-            for (origin, name), row in sorted(rows.items(), key=lambda item: -item[1]["size"])
+            {
+                "origin": origin,
+                "name": name,
+                "count": len(group),
+                "size": sizes[origin, name],
+                "on_disk": sum(one["size"] for same in group for one in same if one["place"] == "disk"),
+                "copies": sum(len(same) - 1 for same in group),
+                "held_by": sorted({holder for same in group for one in same for holder in one["holders"]}),
+            }
+            for (origin, name), group in sorted(groups.items(), key=lambda item: -sizes[item[0]])
         ],
         OBJECT_SUMS,
         "The object stores are empty.",

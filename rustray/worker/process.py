@@ -6,20 +6,17 @@ thread polls them, to receive cancellations and to send results and output.
 
 from __future__ import annotations
 
-import atexit
 import contextlib
 import faulthandler
 import functools
 import gc
-import io
 import os
 import pickle
 import socket
 import sys
-import threading
 import time
 from collections.abc import Callable, Sequence
-from typing import Any, NoReturn
+from typing import NoReturn
 
 from rustray.client.cancellation import awaits_results
 from rustray.client.functions import call_name
@@ -33,7 +30,7 @@ from rustray.errors import RuntimeEnvSetupError, sources
 from rustray.integrations.task_settings import task_settings
 from rustray.model.ids import LeaseNumber, is_internal_code
 from rustray.model.inspection import ThreadStack
-from rustray.runtime_env import set_warning_filters
+from rustray.runtime_env import Filter, set_warning_filters
 from rustray.serialization.hooks import opened_files
 from rustray.system.memory import return_free_memory
 from rustray.system.processes import peak_memory, signal_receiver
@@ -66,6 +63,7 @@ from rustray.worker.inspection import read_stacks
 from rustray.worker.interruption import Interruption
 from rustray.worker.metrics import ImportSampler, RunMetrics
 from rustray.worker.output import TaskOutput
+from rustray.worker.process_exit import clean_up, exit_process
 from rustray.worker.process_state import ProcessState
 from rustray.worker.rest import Rest
 from rustray.worker.time_limits import Clocks
@@ -543,7 +541,7 @@ def _refuse(reason: str, *_call: object) -> NoReturn:
     raise RuntimeEnvSetupError(reason)
 
 
-def main(fd: int, sys_path: Sequence[str], filters: Sequence[Any] | None) -> NoReturn:
+def main(fd: int, sys_path: Sequence[str], filters: Sequence[Filter] | None) -> NoReturn:
     """Run a worker. The environment variables and the working directory are already set.
 
     `fd` is its socket to the node. `filters` are the warning filters of the program, None to keep the present ones.
@@ -553,7 +551,7 @@ def main(fd: int, sys_path: Sequence[str], filters: Sequence[Any] | None) -> NoR
     Worker(socket.socket(fileno=fd)).run()
 
 
-def prepare(filters: Sequence[Any] | None) -> None:
+def prepare(filters: Sequence[Filter] | None) -> None:
     """Let this process look like a worker to the libraries that it will import."""
     faulthandler.enable()
     sys.argv = ["rustray-worker"]
@@ -562,70 +560,3 @@ def prepare(filters: Sequence[Any] | None) -> None:
     if filters is not None:
         set_warning_filters(filters)
     main_module.install()
-
-
-# The end of a worker process. Like a Python program, it ends the threads, runs exit functions and destructors, and ends
-# the interpreter. The node kills a worker whose exit takes too long (`node.worker_pool`).
-
-THREADS_S = 0.2
-"""Seconds that the exit waits for running threads. A Python program would wait forever."""
-TRACEBACK_S = 4.0
-"""Seconds after which the log shows the stack of each thread. Soon after that, the node kills the process."""
-
-
-def clean_up(actor: ActorHost | None) -> bool:
-    """Run the exit functions and destructors of the user's code. Return whether all threads have ended."""
-    faulthandler.dump_traceback_later(TRACEBACK_S, file=2)
-    _flush_files()  # the user's code below may hang, and then the node kills this process
-    if actor is not None:
-        actor.call_shutdown()
-    finished = _join_threads(time.monotonic() + THREADS_S)
-    atexit._run_exitfuncs()
-    if actor is not None:
-        actor.instance = None
-    gc.collect()  # the instance may be part of a reference cycle and have open files
-    return finished
-
-
-def exit_process(code: int, finished: bool) -> NoReturn:
-    """End the process. `finished` is the result of `clean_up`."""
-    sys.stdout, sys.stderr = sys.__stdout__, sys.__stderr__  # the connections are closed
-    if not finished:
-        _flush_files()
-        import ctypes
-
-        # The interpreter cannot end while threads run, so call `exit` of the C library. It runs the exit handlers of
-        # libraries such as HDF5, which close their files. `PyDLL` keeps the lock of the interpreter meanwhile.
-        ctypes.PyDLL(None).exit(code)
-    sys.exit(code)
-
-
-def _join_threads(deadline: float) -> bool:
-    """Wait for the threads that the interpreter joins at its end. Return whether all of them have ended."""
-
-    def end_pools() -> None:
-        for function in reversed(threading._threading_atexits):  # type: ignore[attr-defined]
-            function()
-
-    # One of these functions waits for all threads of `concurrent.futures`. Some of them can be daemon threads, which
-    # the loop below does not wait for.
-    pools = threading.Thread(target=end_pools, daemon=True)
-    try:
-        pools.start()
-    except RuntimeError:
-        return False  # the user has reached the limit of threads
-    threads = [thread for thread in threading.enumerate() if not thread.daemon or thread is pools]
-    threads.remove(threading.main_thread())
-    for thread in threads:
-        thread.join(max(0.0, deadline - time.monotonic()))
-    return not any(thread.is_alive() for thread in threads)
-
-
-def _flush_files() -> None:
-    for file in gc.get_objects():
-        # `isinstance` would read `__class__`. Proxies run code for this, which may warn or raise.
-        if issubclass(type(file), (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)):
-            try:
-                file.flush()
-            except (OSError, ValueError):
-                pass  # the file is closed or read-only, or its disk is full

@@ -6,7 +6,7 @@ import io
 import weakref
 from pathlib import Path
 
-from rustray.worker.process import _flush_files
+from rustray.worker.process_exit import _flush_files
 
 
 def test_files_are_flushed_beside_a_dead_proxy_and_a_detached_file(tmp_path: Path) -> None:

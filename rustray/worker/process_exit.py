@@ -1,0 +1,81 @@
+"""The end of a worker process.
+
+Like a Python program, it ends the threads, runs exit functions and destructors, and ends the interpreter. The node
+kills a worker whose exit takes too long (`node.worker_pool`).
+"""
+
+from __future__ import annotations
+
+import atexit
+import faulthandler
+import gc
+import io
+import sys
+import threading
+import time
+from typing import NoReturn
+
+from rustray.worker.actor import ActorHost
+
+THREADS_S = 0.2
+"""Seconds that the exit waits for running threads. A Python program would wait forever."""
+TRACEBACK_S = 4.0
+"""Seconds after which the log shows the stack of each thread. Soon after that, the node kills the process."""
+
+
+def clean_up(actor: ActorHost | None) -> bool:
+    """Run the exit functions and destructors of the user's code. Return whether all threads have ended."""
+    faulthandler.dump_traceback_later(TRACEBACK_S, file=2)
+    _flush_files()  # the user's code below may hang, and then the node kills this process
+    if actor is not None:
+        actor.call_shutdown()
+    finished = _join_threads(time.monotonic() + THREADS_S)
+    atexit._run_exitfuncs()
+    if actor is not None:
+        actor.instance = None
+    gc.collect()  # the instance may be part of a reference cycle and have open files
+    return finished
+
+
+def exit_process(code: int, finished: bool) -> NoReturn:
+    """End the process. `finished` is the result of `clean_up`."""
+    sys.stdout, sys.stderr = sys.__stdout__, sys.__stderr__  # the connections are closed
+    if not finished:
+        _flush_files()
+        import ctypes
+
+        # The interpreter cannot end while threads run, so call `exit` of the C library. It runs the exit handlers of
+        # libraries such as HDF5, which close their files. `PyDLL` keeps the lock of the interpreter meanwhile.
+        ctypes.PyDLL(None).exit(code)
+    sys.exit(code)
+
+
+def _join_threads(deadline: float) -> bool:
+    """Wait for the threads that the interpreter joins at its end. Return whether all of them have ended."""
+
+    def end_pools() -> None:
+        for function in reversed(threading._threading_atexits):  # type: ignore[attr-defined]
+            function()
+
+    # One of these functions waits for all threads of `concurrent.futures`. Some of them can be daemon threads, which
+    # the loop below does not wait for.
+    pools = threading.Thread(target=end_pools, daemon=True)
+    try:
+        pools.start()
+    except RuntimeError:
+        return False  # the user has reached the limit of threads
+    threads = [thread for thread in threading.enumerate() if not thread.daemon or thread is pools]
+    threads.remove(threading.main_thread())
+    for thread in threads:
+        thread.join(max(0.0, deadline - time.monotonic()))
+    return not any(thread.is_alive() for thread in threads)
+
+
+def _flush_files() -> None:
+    for file in gc.get_objects():
+        # `isinstance` would read `__class__`. Proxies run code for this, which may warn or raise.
+        if issubclass(type(file), (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)):
+            try:
+                file.flush()
+            except (OSError, ValueError):
+                pass  # the file is closed or read-only, or its disk is full
