@@ -166,7 +166,9 @@ class Explainer:
         counts = Counter[str]()
         for row in self._query(CountTasks()):
             if _matches(row["function"], name) and not is_internal_code(row["function"]):
-                counts[f"{row['function']}() {row['state']}"] += row["count"]
+                # These counts do not show whether a worker has started the task, or runs other tasks first.
+                state = "in workers" if row["state"] == "running" else row["state"]
+                counts[f"{row['function']}() {state}"] += row["count"]
         shown, ids = Counter[str](), []
         for id, function, _seconds in running:
             shown[function] += 1
@@ -192,7 +194,7 @@ class Explainer:
         text += f" The last error was {short_duration(errors[0].age_s)} ago:" if errors else ""
         return Explanation.of_several("done", text, [Explanation(group.examples[0]) for group in errors[:1]])
 
-    def _follow(self, facts: Description, path: dict[str, str]) -> Explanation:
+    def _follow(self, facts: Description, path: dict[str, Explanation]) -> Explanation:
         """Explain a task and the tasks that block it. The tasks in `path` cannot continue before this one has ended."""
         explanation = Explanation(facts)
         self._seen.add(explanation.task)
@@ -209,17 +211,24 @@ class Explainer:
                     False,
                 )
         is_blocked = facts["state"] != "actor" and (needs_all or len(blockers) == 1)
-        path = path | {explanation.task: f"{explanation.function}()"} if is_blocked else {}
+        path = path | {explanation.task: explanation} if is_blocked else {}
         for id in dict.fromkeys(id[:TASK_ID_DIGITS] for id in blockers[:SHOWN]):
             if id in path and (id != explanation.task or facts["state"] == "running"):
-                names = [path[one] for one in dropwhile(id.__ne__, path)]
-                self._deadlock = (
-                    f" Deadlock: {', which waits for '.join([*names, names[0]]).replace(', which', '', 1)}."
-                )
+                self._deadlock = _deadlock_text([path[one] for one in dropwhile(id.__ne__, path)])
             elif id not in self._seen and len(self._seen) < MAX_RELATED:
                 with contextlib.suppress(SessionError):  # its owner has ended, or is in compiled code
                     explanation.related.append(self._follow(self._query(ExplainTask(id)), path))
         return explanation
+
+
+def _deadlock_text(cycle: list[Explanation]) -> str:
+    """Name the tasks that wait for each other. If two have the same name, add the processes."""
+    repeats = len({one.function for one in cycle}) < len(cycle)
+    names = [f"{one.function}(){f' in process {one.pid}' if repeats and one.pid else ''}" for one in cycle]
+    text = f" Deadlock: {names[0]} waits for {', which waits for '.join([*names[1:], names[0]])}."
+    if any(one.state == "sent" and "actor" in one.facts for one in cycle):
+        text += " A call cannot start while its actor is busy. Do not wait in the actor, or raise max_concurrency."
+    return text
 
 
 def _without_head(session: Session, details: Description) -> Description:
@@ -235,6 +244,9 @@ def _without_head(session: Session, details: Description) -> Description:
 
 
 def _explain_first(given: Sequence[ObjectRef]) -> Explanation:
+    for ref in given:
+        if not isinstance(ref, ObjectRef | ObjectRefGenerator):
+            raise OptionError(f"explain() takes a list of refs, but this list contains {type_text(ref)}.")
     refs = list(dict.fromkeys(given))
     if not refs:
         raise OptionError("explain() needs at least one ref, but this list is empty.")

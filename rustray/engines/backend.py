@@ -311,7 +311,7 @@ class EngineBackend:
 
 _UNAVAILABLE: dict[type, str] = {
     queries.ListLevels: "The panel 'queues'",
-    queries.ListWorkerLoads: "The list of workers",
+    queries.ListWorkerLoads: "A look into workers, as in explain() or the panel 'workers',",
     queries.ListObjects: "The panel 'store'",
     **dict.fromkeys((queries.ListHeads, queries.ListLinks), "The panel 'cluster'"),
     **dict.fromkeys((queries.FindSafety, queries.FindVersion), "A named value"),

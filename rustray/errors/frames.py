@@ -110,6 +110,7 @@ def _variables(frame: FailedFrame, source: str) -> tuple[str, ...]:
     own = {} if frame.f_locals is frame.f_globals else frame.f_locals
     used = [name for name in re.findall(r"\w+", source) if name in own or name in frame.f_code.co_names]
     values = {name: own.get(name, frame.f_globals.get(name, id)) for name in [*used, *own]}
+    values.pop(".0", None)  # the iterator of a comprehension
     shown = [pair for pair in values.items() if not callable(pair[1]) and type(pair[1]) is not ModuleType]
     return tuple(named(shown[:MAX_VARIABLES]))
 

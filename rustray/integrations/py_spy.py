@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import re
 import shutil
@@ -57,10 +58,22 @@ class Recording:
                     if one.file == top.file and one.function in top.function
                 ]
                 if text.startswith(f"thread ({self._thread})") and tops and count.isdigit():
-                    counts[tuple(frames[tops[-1] + 1 :])] += int(count)
+                    counts[_without_lock(tuple(frames[tops[-1] + 1 :]))] += int(count)
         if not counts:
             return samples
         each = (sum(samples.values()) - sum(self._before.values())) / counts.total()
         return {
             stack: self._before.get(stack, 0.0) + each * counts[stack] for stack in {*self._before, *counts}
         }
+
+
+def _without_lock(stack: Stack) -> Stack:
+    """Remove the calls with which Python passes the lock of the interpreter to the sampling thread and back."""
+    for at, (caller, frame) in enumerate(itertools.pairwise(stack), 1):
+        if (
+            caller.line
+            and caller.file.endswith((".py", "]", ">"))
+            and frame.function.startswith("pthread_cond_")
+        ):
+            return stack[:at]
+    return stack

@@ -47,7 +47,7 @@ def map(
 
     Parameters
     ----------
-    function: a plain or a remote function.
+    function: a plain or a remote function, or a `functools.partial` of one.
     iterables: one for each argument. A dict or a groupby gives its values, and the results keep its keys. The points of
         `rustray.grid` are passed as keyword arguments. A generator is read only as fast as its elements finish.
     resume: keep the values of this function's last run that failed or was stopped, even if the code has changed.
@@ -70,6 +70,9 @@ def map(
     task_options = TaskOptions()
     if isinstance(function, RemoteFunction):
         task_options, function = function._options, function._function
+    elif type(function) is functools.partial and isinstance(remote := function.func, RemoteFunction):
+        task_options = remote._options
+        function = functools.partial(remote._function, *function.args, **function.keywords)
     task_options = task_options.updated(options)
     name = task_options.name or _name_of(function)
     _check(function, name, iterables, task_options)

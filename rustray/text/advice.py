@@ -127,7 +127,7 @@ def _of_function(
         fix = (
             "Give it to the actor once"
             if function.is_actor
-            else "Use rustray.map, which loads it once per worker"
+            else "Use rustray.map, which loads it once per worker, and pass it with functools.partial"
         )
         names = " and ".join(function.repeated)
         yield Advice(

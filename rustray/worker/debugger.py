@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
+import ctypes
 import io
 import pdb
+import threading
+import time
+import traceback
 from dataclasses import dataclass, field
 from typing import Any
 
 from rustray.client.records import Running
 from rustray.errors.frames import FailedFrame
 from rustray.errors.sources import as_imported
+from rustray.errors.task_error import is_rustray_file, is_standard_file
 from rustray.model.ids import NO_CLIENT, ClientNumber
 from rustray.worker.channel import running
 from rustray.worker.output import TaskOutput
+from rustray.worker.time_limits import current_frames
+
+RETRY_S = 0.1
 
 
 @dataclass
@@ -34,6 +42,7 @@ class Debugger(pdb.Pdb):
     def __init__(self, frames: list[FailedFrame], output: TaskOutput) -> None:
         super().__init__(stdin=io.StringIO(), stdout=output.stdout, nosigint=True, readrc=False)  # type: ignore[arg-type]
         self._frames, self._output = frames, output
+        self._threads: set[int] = set()  # they run a command
         self.reset()
         self.setup(None, None)
 
@@ -53,9 +62,29 @@ class Debugger(pdb.Pdb):
                 self.do_list("")
                 self.lineno = None
             else:
-                has_ended = bool(self.onecmd(self.precmd(command)))
+                self._interrupt_commands()
+                self._threads.add(threading.get_ident())
+                try:
+                    has_ended = bool(self.onecmd(self.precmd(command)))
+                finally:
+                    self._threads.discard(threading.get_ident())
         self._output.end_of(task)
         return collector.output, has_ended
+
+    def _interrupt_commands(self) -> None:
+        """Interrupt the commands that still run. The user has stopped waiting for them, and they may never end."""
+        for thread in list(self._threads):
+            while thread in self._threads and (top := current_frames().get(thread)) is not None:
+                files = (frame.f_code.co_filename for frame, _line in traceback.walk_stack(top))
+                # An exception could damage the state of RustRay's own code.
+                if not is_rustray_file(
+                    next((file for file in files if not is_standard_file(file)), __file__)
+                ):
+                    self._threads.discard(thread)
+                    kind = ctypes.py_object(KeyboardInterrupt)
+                    ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), kind)
+                else:
+                    time.sleep(RETRY_S)
 
     def _end(self, _argument: str) -> bool:
         """Leave the debugger. The task has ended, so it cannot continue."""

@@ -83,7 +83,7 @@ class KeptFailures:
         started, keeper = time.thread_time(), Keeper(self.actor)
         try:
             frames = _with_variables(frames, dict if has_all else keeper.variables)
-        except Exception:  # the user's values can raise anything, and the error of the task must arrive
+        except BaseException:  # the user's values can raise anything, and the error of the task must arrive
             return None
         failure = _Failure(
             kind, frames, list(keeper.lost), has_all, now + (KEEP_ALL_S if has_all else KEEP_S)

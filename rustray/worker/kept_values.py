@@ -5,6 +5,8 @@ actor running, an object in the store, or memory on a GPU. A search through all 
 
 - A value without resources stays as it is, whatever its size.
 - Any other value is copied. The copy has its own arrays, and a `NotKept` in place of each resource.
+- Python code for pickle may have side effects: `__setstate__` often opens a file again. So it runs only for the
+  objects of libraries that have no resources, such as a table with arrays of the object store.
 - If the search or the copy takes too long or fails, the whole value becomes a `NotKept`.
 
 The search cannot see a resource inside an array of Python objects, in the attributes of a class, or in compiled code.
@@ -25,6 +27,7 @@ from types import FrameType, FunctionType, ModuleType, TracebackType
 from typing import Any
 
 from rustray.errors.short_values import short
+from rustray.errors.task_error import is_own_file
 from rustray.store.copy_on_write import has_views
 from rustray.system.limits import memory
 
@@ -38,6 +41,7 @@ _ATOMS = frozenset({int, float, complex, bool, str, bytes, type(None)})
 _CONTAINERS = frozenset({list, tuple, dict, set, frozenset})
 _NEVER_COPIED = type, ModuleType, type(threading.Lock()), type(threading.RLock())
 _ARRAY_METHODS = "__dlpack__", "__arrow_c_array__", "__arrow_c_stream__"
+_PICKLE_METHODS = "__reduce__", "__reduce_ex__", "__getstate__", "__setstate__"
 _HOST_DEVICES = 1, 3  # in DLPack, the main memory and its pinned part
 
 Variables = dict[str, Any]
@@ -75,6 +79,7 @@ class Keeper:
         self._incomplete: set[int] = set()
         self._copied = 0
         self._is_array, self._must_be_closed = cache(_is_array), cache(_must_be_closed)
+        self._pickle_files = cache(_pickle_files)
         self.lost: dict[str, None] = {}
 
     def variables(self, space: Variables) -> Variables:
@@ -124,7 +129,7 @@ class Keeper:
         if time.thread_time() > self._deadline:
             raise TimeoutError
 
-    def _needs_copy(self, value: object) -> bool:
+    def _needs_copy(self, value: object, for_views: bool = True) -> bool:
         pending: list[Any] = [value]
         seen: set[int] = set()
         while pending:
@@ -137,7 +142,7 @@ class Keeper:
                 if type(part) in _CONTAINERS and len(part) > MAX_ITEMS:
                     raise MemoryError
                 if not self._stays(part):
-                    if self._is_resource(part) or self._may_be_view(part):
+                    if self._is_resource(part) or for_views and self._may_be_view(part):
                         return True
                     pending += gc.get_referents(part)
             if len(seen) > 100 or len(pending) > 5000:  # small values are kept in any case
@@ -153,9 +158,16 @@ class Keeper:
             if type(part) in _ATOMS:
                 return None
             self._check_time()
-            if self._stays(part) or type(part) is FunctionType and not self._needs_copy(part):
+            kind: type = type(part)
+            files, is_function = self._pickle_files(kind), kind is FunctionType
+            if self._stays(part) or (is_function or files) and not self._needs_copy(part):
                 others.append(part)
-            elif type(part) is FunctionType or self._is_resource(part):
+            elif (
+                is_function
+                or self._is_resource(part)
+                or files
+                and (any(map(is_own_file, files)) or self._needs_copy(part, for_views=False))
+            ):
                 others.append(NotKept(part))
                 self._incomplete.add(id(value))
             elif _is_array(type(part)) and getattr(part, "nbytes", 0) > room:
@@ -196,6 +208,12 @@ def _must_be_closed(kind: type) -> bool:
         or hasattr(kind, "__del__")
         or kind in (FrameType, TracebackType, weakref.finalize)
     )
+
+
+def _pickle_files(kind: type) -> list[str]:
+    """Return the files of the Python methods that pickle would call for this class."""
+    methods = (getattr(kind, name, None) for name in _PICKLE_METHODS)
+    return [method.__code__.co_filename for method in methods if type(method) is FunctionType]
 
 
 def _is_array(kind: type) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import os
+import re
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -17,6 +18,7 @@ from rustray.api import progress
 from rustray.api.explanation import Explanation
 from rustray.client.session import current
 from rustray.dashboard.diagnosis_tables import details_html
+from rustray.errors import OptionError
 from rustray.wire.messages.queries import LastProfile, ListErrors, ListTaskEvents, ListWorkerLoads
 from tests.support import WAIT_S, Gate, eventually, run_program
 
@@ -151,10 +153,14 @@ class Player:
 def test_deadlocks_of_actors_and_locks() -> None:
     one, two, three = Player.remote(), Player.remote(), Player.remote()
     text = explain_when(one.ask.remote(two, one), "Deadlock").text
-    assert (
-        "Player.ask() waits for Player.ask(), which waits for Player.answer(), which waits for Player.ask()"
-        in text
+    ask, other = r"Player.ask\(\) in process", ", which waits for"
+    cycle = (
+        rf"{ask} (\d+) waits for {ask} (?!\1,)\d+{other} Player.answer\(\) in process \1{other} {ask} \1\."
     )
+    assert re.search(cycle, text) and "max_concurrency" in text
+    assert "Player.answer() running" not in rustray.explain("Player").text
+    with pytest.raises(OptionError, match="list of refs"):
+        rustray.explain([one])
     assert "Deadlock" in repr(rustray.explain(one))
     ref = three.lock_twice.remote()
     explain_when(ref, "first.acquire()")

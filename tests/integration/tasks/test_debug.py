@@ -16,6 +16,8 @@ import pytest
 import rustray
 from rustray.client.session import current
 from rustray.errors import ObjectLostError, OptionError, TaskError
+from rustray.errors.task_error import Frame
+from rustray.integrations.py_spy import _without_lock
 from rustray.wire.messages.queries import ListWorkers, StoreStats
 from tests.support import Gate, eventually, tick, ticks
 
@@ -69,6 +71,36 @@ def test_the_debugger_opens_in_the_failed_frame(debug: Debug) -> None:
     assert "not available" in shown and shown.count("(Pdb)") == len(commands)
     with pytest.raises(OptionError, match="failed task"):
         rustray.debug(ValueError())
+
+
+def test_an_interrupted_command_does_not_continue_in_the_worker(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    @rustray.remote
+    def fail():
+        def endless():
+            try:
+                tick(tmp_path / "began")
+                while True:
+                    time.sleep(0.01)
+            finally:
+                tick(tmp_path / "ended")
+
+        raise ValueError
+
+    def interrupt(*_arguments: object) -> None:
+        eventually(lambda: ticks(tmp_path / "began"))
+        raise KeyboardInterrupt
+
+    def read(_prompt: str) -> str:
+        patch.setattr(current().requests, "_wait", interrupt)
+        return "endless()"
+
+    error = error_of(fail.remote())
+    with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
+        patch.setattr("builtins.input", read)
+        rustray.debug(error)
+    eventually(lambda: ticks(tmp_path / "ended"))
 
 
 def test_kept_frames_hold_no_object_and_no_open_file(debug: Debug, tmp_path: Path) -> None:
@@ -220,3 +252,10 @@ def test_py_spy_adds_compiled_functions() -> None:
         )
 
     assert any(is_native() for _ in range(3))
+
+
+def test_a_profile_hides_the_waits_that_its_own_thread_causes() -> None:
+    line, library = Frame("fit.py", 3, "fit"), Frame("libblas.so", 0, "gemm")
+    wait = Frame("libc.so.6", 0, "pthread_cond_wait")
+    assert _without_lock((line, wait)) == (line,)
+    assert _without_lock((line, library, wait)) == (line, library, wait)

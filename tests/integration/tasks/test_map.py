@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import collections
+import functools
 import itertools
 import os
 import pickle
@@ -36,6 +37,7 @@ def test_values_are_in_order() -> None:
     assert (squares[-1], squares[1:3], squares.items()[3]) == (49_999**2, [1, 4], (3, 9))
     assert rustray.map(abs, []) == [] and rustray.map(abs, iter([])) == []
     assert rustray.map(rustray.remote(pow), [2, rustray.put(3)], itertools.repeat(2)) == [4, 9]
+    assert rustray.map(functools.partial(rustray.remote(pow), 2, mod=5), [2, 3]) == [4, 3]
     assert pickle.loads(pickle.dumps(squares)).items()[3] == (3, 9)
 
 

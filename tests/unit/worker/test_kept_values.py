@@ -148,3 +148,27 @@ def test_large_failures_do_not_add_up(kept: KeptFailures, monkeypatch: pytest.Mo
         monkeypatch.setattr(failures, "private_memory", lambda _pid, size=size: size)
         keys.append(fail(kept))
     assert list(kept._failures) == [keys[0], keys[2]]
+
+
+class Log:
+    """Opens its file again when it is unpickled, as many classes do."""
+
+    def __init__(self, path: Path) -> None:
+        self.path, self.file = path, open(path, "w")
+
+    def __reduce__(self) -> tuple[type, tuple[Path]]:
+        return Log, (self.path,)
+
+
+class Unpicklable:
+    def __getstate__(self) -> None:
+        raise SystemExit
+
+
+def test_the_code_of_the_user_for_pickle_does_not_run(tmp_path: Path) -> None:
+    log, other = Log(tmp_path / "log"), Unpicklable()
+    with log.file:
+        print("result", file=log.file, flush=True)
+        kept = Keeper(None).variables({"both": [log, other]})
+    assert log.path.read_text() == "result\n"
+    assert type(kept["both"][0]) is NotKept and kept["both"][1] is other
