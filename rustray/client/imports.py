@@ -7,6 +7,7 @@ code refers to it. `node.warm_zygote` describes the other side.
 from __future__ import annotations
 
 import hashlib
+import json
 import os
 import re
 import sys
@@ -16,7 +17,9 @@ from math import inf
 from types import FunctionType, ModuleType
 
 from rustray.client.functions import code_of, is_installed
+from rustray.client.late_imports import late_imports
 from rustray.client.surroundings import Changes, Surroundings
+from rustray.integrations import call_settings
 from rustray.wire.messages.client_node import ProgramImports
 
 SWITCH_VARIABLE = "RUSTRAY_WARM_WORKERS"
@@ -24,27 +27,31 @@ QUIET_S = 1.0
 """Seconds without an import before the report. So a short script causes no work."""
 _NOT_FOR_TASKS = sys.stdlib_module_names | {"IPython", "ipykernel", "marimo", "pytest", "_pytest", "rustray"}
 _USES_VARIABLES = re.compile(rb"environ\b")
+_PRECISIONS = ("mpmath", "torch")
+"""The settings of these libraries change the constants that an import computes. So a warm zygote uses them too."""
 
 
 def import_key(changes: Changes, code: bytes = b"") -> bytes:
-    """Return a hash of the folder and the variables that the imports of a task see, or b"" if they are unknown.
+    """Return a hash of the folder, variables and precisions that the imports of a task see, or b"" if unknown.
 
     `code` is its pickle. Code that uses `os.environ` may set a variable and then import a library that reads it.
     """
-    if _USES_VARIABLES.search(code):
+    settings = json.loads(changes.settings or "{}")
+    if _USES_VARIABLES.search(code) or "decimal" in settings:  # each thread has its own settings of decimal
         return b""
-    content = repr((changes.folder, list(changes.variables)))
+    content = repr((changes.folder, list(changes.variables), [settings.get(name) for name in _PRECISIONS]))
     return hashlib.sha1(content.encode(), usedforsecurity=False).digest()[:8]
 
 
 def used_modules() -> tuple[list[str], list[str]]:
     """Return the imported modules of the installed packages that the program refers to. Parents come first.
 
-    Also return the top-level names of the program's own modules.
+    Also return the modules that only the program may import. These are its `late_imports`, and its own packages,
+    because another machine may have installed packages with the same names.
     """
     installed: dict[str, list[str]] = {}
     used: list[str] = []
-    own = set()
+    own, own_modules = set(), {}
     for name, module in list(sys.modules.items()):
         if not issubclass(type(module), ModuleType):
             continue
@@ -54,11 +61,16 @@ def used_modules() -> tuple[list[str], list[str]]:
         if name == "__main__" or (file and not is_installed(name, file)):
             used += _mentioned(name, variables)
             own.add(name.partition(".")[0])
+            own_modules[name] = variables
         elif file and spec.name == name:
             installed.setdefault(name.partition(".")[0], []).append(name)
     packages = dict.fromkeys(name.partition(".")[0] for name in used)
     wanted = (sorted(installed.get(each, ())) for each in packages if each not in _NOT_FOR_TASKS)
-    return [name for names in wanted for name in names], sorted(own)
+    late = late_imports(own_modules, installed.keys() - _NOT_FOR_TASKS)
+    prefixes = tuple(f"{name}." for name in late)
+    return [name for names in wanted for name in names if not f"{name}.".startswith(prefixes)], sorted(
+        own | late
+    )
 
 
 def _mentioned(module: str, variables: dict[str, object]) -> Iterator[str]:
@@ -88,7 +100,7 @@ class ImportReporter:
         if os.environ.get(SWITCH_VARIABLE) == "0":
             return
         try:
-            changes = self._surroundings.changes()
+            changes = self._surroundings.changes()._replace(settings=call_settings.read(_PRECISIONS))
         except KeyError:  # another thread has just removed a variable
             return
         now, state, names = time.monotonic(), (len(sys.modules), changes), len(vars(sys.modules["__main__"]))

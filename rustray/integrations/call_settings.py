@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextvars import Context, ContextVar, copy_context
 from functools import partial
 from itertools import repeat, starmap
@@ -92,8 +92,13 @@ def current() -> str:
     """Return the settings of this thread that differ from the defaults, as JSON, or "" if there are none."""
     if (frozen := _frozen.get()) is not None:
         return frozen
+    return read(LIBRARIES)
+
+
+def read(names: Iterable[str]) -> str:
+    """Do the same as `current` for some libraries, and ignore a `snapshot`."""
     changed = {}
-    for name in LIBRARIES:
+    for name in names:
         if library := access(name):
             if own := {key: value for key, value in library.read().items() if value != library.defaults[key]}:
                 changed[name] = own

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import gc
 import os
+import pickle
 import random
 import sys
 from collections.abc import Callable, Iterator
-from types import FrameType
+from types import FrameType, ModuleType
 
 from rustray.integrations.random_seeds import RandomSeeds
 
@@ -42,9 +44,10 @@ def watch(package: str, refuse: Callable[[str], None]) -> Iterator[None]:
         return replacement
 
     def seed(generator: random.Random, a: int | None = None, version: int = 2) -> None:
-        if is_active and a is None:
-            note("creates a random generator")
-            _generators.append(generator)
+        if is_active:
+            note("creates a random generator")  # its seed may be the time
+            if a is None:
+                _generators.append(generator)
         original_seed(generator, a, version)
 
     original_seed, state = random.Random.seed, random.getstate()
@@ -61,6 +64,21 @@ def watch(package: str, refuse: Callable[[str], None]) -> Iterator[None]:
     is_active = False
     if package not in CHECKED and random.getstate() != state:
         refuse("it uses the generator of the module random")
+    if package not in CHECKED and "numpy.random" in sys.modules:
+        _check_numpy(sys.modules["numpy.random"], refuse)
+
+
+def _check_numpy(numpy_random: ModuleType, refuse: Callable[[str], None]) -> None:
+    """NumPy's generators are compiled, so they can only be found afterwards."""
+    bits, kinds = numpy_random.get_bit_generator(), set(numpy_random.BitGenerator.__subclasses__())
+    for other in [value for value in gc.get_objects() if type(value) in kinds and value is not bits]:
+        # A seed from the system has 128 bits, and `watch` has accepted it. A shorter seed may be the time.
+        entropy = getattr(getattr(other, "seed_seq", None), "entropy", None)
+        if type(entropy) is not int or entropy.bit_length() < 96:
+            refuse("it creates a random generator of NumPy")
+    seeds = getattr(bits, "seed_seq", None)  # None after `numpy.random.seed`
+    if seeds is None or pickle.dumps(type(bits)(seeds).state) != pickle.dumps(bits.state):
+        refuse("it uses the global generator of NumPy")
 
 
 def renew() -> None:

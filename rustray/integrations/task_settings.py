@@ -46,6 +46,10 @@ class TaskSettings:
                     library.apply(**wanted)
         self._expected, self.watch = current(), watch()
 
+    def forget_imports(self) -> None:
+        """Drop the settings that earlier imports have made. The program has made these imports too, so it decides."""
+        self._of_imports, self.watch = {}, EXPIRED
+
     def on_import(self, name: str) -> None:
         """Set up a library that a task or an actor has just imported, and leave the other libraries as they are."""
         if threading.current_thread() is threading.main_thread():

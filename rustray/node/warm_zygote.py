@@ -64,11 +64,10 @@ def run(fd: int, preload: Preload, main_zygote: int) -> NoReturn:
         place = preload.environment
         zygote.enter(place)
         env = place["runtime_env"] or {}
-        changes = preload.changes._replace(settings="")
+        changes = preload.changes
         if "is_elsewhere" in place:  # only workers receive the program's folder: see `project.worker`
-            changes = Changes(
-                variables=[pair for pair in changes.variables if not OF_MACHINE.fullmatch(pair[0])]
-            )
+            variables = [(name, text) for name, text in changes.variables if not OF_MACHINE.fullmatch(name)]
+            changes = Changes(variables=variables, settings=changes.settings)
         runtime_env.apply(env)
         process.prepare(place["warnings"])
         TaskOutput(lambda: None, {}, WorkerLog(1)).install()
@@ -115,6 +114,7 @@ class WarmZygote:
     def _become_worker(self, fork: Fork, fd: int, adoption: int) -> NoReturn:
         zygote.ask_for_adoption(adoption)
         process_identity.renew()
+        task_settings.forget_imports()
         zygote.become_worker(fd, fork, self._main_zygote, lambda: self._folders == self._list_folders())
 
     def _files_have_changed(self) -> bool:
@@ -208,7 +208,7 @@ class WarmZygote:
         )
         if spec is not None and spec.origin and spec.has_location:
             if name in self._own or not is_installed(name, spec.origin):
-                self._refuse(f"it imports {name}, a module of the program")
+                self._refuse(f"it imports {name}, which the program must import itself")
             self._files += os.fsencode(spec.origin) + b"\0"
             self._versions.append(hash(file_version(spec.origin)))
         return spec

@@ -41,6 +41,7 @@ def test_workers_are_warm_except_for_unsafe_imports(run: Run) -> None:
             secret="import uuid; TOKEN = uuid.uuid4()",
             generator="import random; rng = random.Random()",
             draws="import random; NUMBER = random.random()",
+            timed="import random, time; rng = random.Random(time.time_ns())",
             plugin="import own",
         )
         install(True, **unsafe)
@@ -103,6 +104,52 @@ def test_imports_see_the_variables_of_the_task(run: Run) -> None:
         assert in_new_worker(seen) == ("red", "1")
         wait_until_preloaded("reads")
         assert in_new_worker(seen) == ("red", "1")
+    """)
+
+
+@pytest.mark.slow
+def test_imports_see_the_settings_of_the_program(run: Run) -> None:
+    pytest.importorskip("mpmath")
+    run("""
+        install(
+            binary="import mpmath; THIRD = mpmath.mpf(1) / 3",
+            decimals="import decimal; THIRD = decimal.Decimal(1) / 3",
+            strict="import mpmath; mpmath.mp.prec = 20",
+            base="BITS = 32",
+            model="import base; BITS = base.BITS",
+            user="import model",
+            last="",
+        )
+        open("helper.py", "w").write("import base\\nbase.BITS = 64\\nimport model")
+        import decimal, mpmath
+        mpmath.mp.prec = 150
+        import binary, decimals, helper, user, last
+        rustray.init(num_cpus=1)
+        wait_until_preloaded("last")
+        assert in_new_worker(lambda: repr(binary.THIRD)) == repr(binary.THIRD)
+        assert in_new_worker(lambda: helper.model.BITS) == 64
+        with decimal.localcontext(prec=3):
+            assert in_new_worker(lambda: str(decimals.THIRD)) == "0.333"
+
+        import strict
+        mpmath.mp.prec = 53
+        wait_until_preloaded("strict")
+        assert in_new_worker(lambda: mpmath.mp.prec) == 53
+    """)
+
+
+@pytest.mark.slow
+def test_packages_with_random_numbers_of_numpy_are_left_to_the_workers(run: Run) -> None:
+    run("""
+        install(
+            draws="import numpy; SEED = numpy.random.randint(2**30)",
+            timed="import numpy, time; generators = [numpy.random.default_rng(time.time_ns())]",
+            last="import numpy.random",
+        )
+        import draws, timed, last
+        rustray.init(num_cpus=1)
+        wait_until_preloaded("last")
+        assert eventually(lambda: preloaded("draws", "timed", "last")) == ["last"]
     """)
 
 

@@ -141,7 +141,8 @@ class ProgramImports(ClientToNode, Reported, HeadToNode):
     """The installed modules that a driver uses. Nodes import them for its workers. `key` is a hash of `changes`."""
 
     modules: list[str]
-    own: list[str]  # the program's own packages; another machine may have installed packages with these names
+    own: list[str]
+    """Modules that only the program may import: see `client.imports.used_modules`."""
     changes: Changes
     key: bytes
     job: JobNumber = NO_JOB
