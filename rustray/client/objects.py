@@ -88,6 +88,12 @@ class ObjectTable:
             self.set_contents(entry, contains)
         return ObjectRef(self, entry)
 
+    def add_error(self, error: bytes) -> ObjectRef:
+        """Create an object whose `get` raises this packed error."""
+        ref = self.add_value(error)
+        ref._entry.state = ERROR
+        return ref
+
     def add_block(self, oid: bytes, location: object, contains: tuple[Entry, ...]) -> Entry:
         """Create an object for a block that this process has sealed. The caller has the lock."""
         entry = Entry(oid, owned=True)

@@ -78,9 +78,7 @@ class SavedRecord(Record):
 def _restored(session: Session, value: Item | bytes) -> ObjectRef:
     if isinstance(value, Item):
         return session.writer.put_pickled(Packed(value.pickle, value.buffers, []))
-    ref = session.objects.add_value(value)
-    ref._entry.state = ERROR
-    return ref
+    return session.objects.add_error(value)
 
 
 def save(session: Session, notebook: str, records: Sequence[Record]) -> None:

@@ -159,6 +159,8 @@ class Cluster:
         numbers = {node: node.number for node in self.nodes if node is gateway or not node.settings.gateway}
         driver.work_for(3.0)
         self._pass(random.uniform(0.1, 2.0))
+        if not driver.alive:  # its program has ended by itself
+            return
         self.trace("fault", f"{gateway._name} is away")
         for name in self.names():
             self.network.cut(gateway.name, name)

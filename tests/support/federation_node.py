@@ -155,7 +155,7 @@ class NodeSim:
     def on_Delayed(self, action: Delayed) -> None:
         self.jobs.append(lambda: self.ledger.refuse(action.request))
 
-    def on_Refused(self, action: RoomRefused) -> None:
+    def on_RoomRefused(self, action: RoomRefused) -> None:
         if action.client in self.processes:
             self.processes[action.client].refused(action.request)
 
