@@ -104,6 +104,8 @@ class Copy:
         }
         for path, file in sorted(changed.items(), key=lambda item: item[0], reverse=True):
             notes += self._remove(path, is_replaced=bool(file and file.digest))
+            if file is None and path.endswith("/"):
+                notes += self._remove_rest(path)
             if file is not None and file.digest:
                 wanted.setdefault(file.digest, []).append((path, file))
         for path, file in changed.items():
@@ -124,8 +126,7 @@ class Copy:
         """Remove what the record has for a path. A file that exists only here is moved instead."""
         target, (old, stamp) = self.top + path, self.record.files.pop(path, (None, None))
         if old is not None and not old.digest and stamp is not None and os.path.exists(target):
-            os.makedirs(os.path.dirname(kept := f"{self._folder}/kept/{time.time_ns()}{path}"))
-            os.rename(os.path.realpath(target), kept)
+            kept = self._set_aside(path)
             return [
                 *self._remove(path),
                 f"{path} has changed elsewhere. The file of a task is now in {kept}.",
@@ -141,6 +142,25 @@ class Copy:
             elif old is not None:
                 os.rmdir(target) if path.endswith("/") else os.unlink(target)
         return []
+
+    def _remove_rest(self, path: str) -> list[str]:
+        """Remove a deleted folder that has only files that never travel. Tasks would still see it."""
+        target = self.top + path.rstrip("/")
+        with contextlib.suppress(OSError):  # it had no such files, or a task is writing there
+            if os.path.islink(target) or not all(map(_stays, list(os.scandir(target)))):
+                return []
+            shutil.rmtree(f"{target}/__pycache__", ignore_errors=True)
+            if os.listdir(target):
+                return [
+                    f"{path} was deleted. Its hidden files are now in {self._set_aside(path.rstrip('/'))}."
+                ]
+            os.rmdir(target)
+        return []
+
+    def _set_aside(self, path: str) -> str:
+        os.makedirs(os.path.dirname(kept := f"{self._folder}/kept/{time.time_ns()}{path}"))
+        os.rename(os.path.realpath(self.top + path), kept)
+        return kept
 
     def _send(self, watch: FolderWatch) -> None:
         known, host = self.record.files, socket.gethostname()
@@ -196,7 +216,7 @@ class Copy:
                 for entry in entries:
                     is_folder, path = entry.is_dir(follow_symlinks=False), entry.path.removeprefix(self.top)
                     is_known = path in known or path in parents
-                    if not is_known and (entry.name[0] == "." or never_travels(entry.path, is_folder)):
+                    if not is_known and _stays(entry):
                         continue
                     with contextlib.suppress(OSError):
                         if is_folder:
@@ -227,3 +247,8 @@ class Copy:
         kept = (path for name in ("files", "kept", "unsent") for path in (self._folder / name).rglob("*"))
         if not any(path.is_file() and path.parent.name != "__pycache__" for path in kept):
             shutil.rmtree(self._folder)
+
+
+def _stays(entry: os.DirEntry[str]) -> bool:
+    """Return whether a file or folder that a task has created stays on its node."""
+    return entry.name[0] == "." or never_travels(entry.path, entry.is_dir(follow_symlinks=False))

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import hashlib
+import itertools
 import os
 import stat
+import tempfile
 import time
 from typing import NamedTuple
 
 from rustray.durable import store_folder
+from rustray.system.files import is_open_for_writing
 
 BATCH_BYTES = 32 << 20
 """A call of the keeper carries about this much content, or one larger file."""
@@ -74,6 +78,33 @@ def write(path: str, file: File, content: bytes) -> None:
     finally:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(new)
+
+
+def write_for_task(path: str, file: File, content: bytes) -> None:
+    """Write a file of the program as if the task had run here. Raises PermissionError if the file is read-only."""
+    if os.path.exists(path) and not (os.stat(path).st_mode & 0o222 and os.access(path, os.W_OK)):
+        raise PermissionError(errno.EACCES, "your file is read-only")
+    if not is_open_for_writing(path):
+        return write(path, file, content)
+    # A log or a database. After a replacement, the program would read and write a file that no longer has a name.
+    with open(path, "r+b") as target:
+        target.write(content)
+        target.truncate()
+
+
+def write_other_version(folders: list[str], written: Written, content: bytes) -> str:
+    """Write a task's file under a new name, into the first folder that accepts it. Return its path."""
+    assert written.file is not None
+    stem, ending = os.path.splitext(name := os.path.basename(written.path))
+    for folder in folders:
+        with contextlib.suppress(OSError):  # the folder is read-only, or the name is too long
+            for number in itertools.count(1):
+                path = os.path.join(folder, f"{stem}.from-{os.path.basename(written.host)}-{number}{ending}")
+                if not os.path.lexists(path) or os.path.isfile(path) and same(read(path)[0], written.file):
+                    write(path, written.file, content)
+                    return path
+    write(path := os.path.join(tempfile.mkdtemp(), name), written.file, content)
+    return path
 
 
 def is_inside(path: str, folder: str) -> bool:

@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
-import itertools
 import os
-import socket
 import sys
-import tempfile
 import threading
 import time
 
@@ -24,6 +21,7 @@ from rustray.project.folders import Listing, Root
 from rustray.project.keeper import Contents, KeeperClient, ProjectKeeper, Version
 from rustray.project.machines import OtherMachines
 from rustray.runtime_env import PreparedEnv
+from rustray.system.processes import this_place
 from rustray.system.watch import FolderWatch
 from rustray.wire.messages.queries import FindActor, SendProject
 
@@ -40,7 +38,7 @@ class ProgramFiles:
         self._session, self._link = session, session.project
         self._folder, self._id = surroundings.working_directory(), os.urandom(8).hex()
         self._project = hashlib.sha256(
-            repr((socket.gethostname(), os.getuid(), self._folder)).encode()
+            repr((this_place().host, os.getuid(), self._folder)).encode()
         ).hexdigest()[:16]
         self._keeper = KeeperClient(session, self._project)
         self._lock = threading.RLock()
@@ -199,7 +197,7 @@ class ProgramFiles:
             except Exception as error:  # waiting workers ask again
                 if self._session.ended is None:
                     self._say(
-                        f"Files cannot be exchanged with other machines: {type(error).__name__}: {error}"
+                        f"Tasks wait, because files cannot be exchanged with them: {type(error).__name__}: {error}"
                     )
             with self._progress:
                 self._done = exchange
@@ -291,31 +289,22 @@ class ProgramFiles:
         stamp = files.stamp_of(os.stat(real)) if os.path.isfile(real) else None
         known = [one for one in written.before if one and stamp and self._is_unchanged(real, stamp, one)]
         if file is None:
-            if is_allowed and any(one.is_written for one in known):
-                os.unlink(real)
-            elif stamp:
+            with contextlib.suppress(OSError):  # the folder is read-only
+                if is_allowed and any(one.is_written for one in known):
+                    return os.unlink(real)
+            if stamp:
                 self._say(f"A task on {host} has deleted its copy of {path}. Your file stays.")
         elif not (stamp and self._is_unchanged(real, stamp, file)):
-            reason = (
-                "Your file has other content than the task has seen"
-                if is_allowed
-                else "It is outside your folder"
-            )
-            if is_allowed and (known or not os.path.lexists(real)):
+            reason = "Your file has other content than the task has seen"
+            if not is_allowed:
+                reason = "It is outside your folder"
+            elif known or not os.path.lexists(real):
                 try:
-                    return files.write(real, file, contents[file.digest])
+                    return files.write_for_task(real, file, contents[file.digest])
                 except OSError as error:
                     reason = f"It cannot be written here ({error.strerror})"
-                    is_allowed = False
-            if not is_allowed:
-                folder = self._folder if os.access(self._folder, os.W_OK) else tempfile.mkdtemp()
-                real = os.path.join(folder, os.path.basename(path))
-            stem, ending = os.path.splitext(real)
-            for number in itertools.count(1):
-                other = f"{stem}.from-{os.path.basename(host)}-{number}{ending}"
-                if not os.path.lexists(other) or os.path.isfile(other) and same(files.read(other)[0], file):
-                    break
-            files.write(other, file, contents[file.digest])
+            places = [os.path.dirname(real)] * is_allowed + [self._folder]
+            other = files.write_other_version(places, written, contents[file.digest])
             self._say(f"A task on {host} has written {path}. {reason}, so the task's version is in {other}.")
         return None
 

@@ -45,16 +45,17 @@ def walk(
     """Yield the path of each file and folder below `top`, and whether it is ignored. Paths of folders end with "/".
 
     `.gitignore` files decide what is ignored. `patterns` take precedence, and then `.rustrayignore` in `top`. The order
-    is fixed, and ignored folders come last. Each folder is visited once despite links, for at most `limit` entries.
+    is fixed, and ignored folders come last. Links are followed, except in circles.
+    A folder gives at most `limit` entries.
     """
     top = os.path.join(top, "")
     last = (top, "\n".join(patterns)), *_read(top, IGNORE_FILE)
-    folders, ignored, visited = deque([(top, _inherited(top))]), deque[tuple[str, _Rules]](), set()
+    folders = deque([(top, _inherited(top), frozenset[str]())])
+    ignored = deque[tuple[str, _Rules, frozenset[str]]]()
     while folders or ignored:
-        folder, rules = (folders or ignored).popleft()
-        if (real := os.path.realpath(folder)) in visited or not os.access(folder, os.R_OK):
+        folder, rules, outer = (folders or ignored).popleft()
+        if (real := os.path.realpath(folder)) in outer or not os.access(folder, os.R_OK):
             continue
-        visited.add(real)
         before_listing(folder)
         rules += _read(folder, ".gitignore")
         entries = []
@@ -70,7 +71,7 @@ def walk(
                 continue
             yield path, is_ignored
             if is_folder:
-                (ignored if is_ignored else folders).append((path, rules))
+                (ignored if is_ignored else folders).append((path, rules, outer | {real}))
 
 
 def _inherited(top: str) -> _Rules:

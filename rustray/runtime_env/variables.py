@@ -11,16 +11,22 @@ OF_MACHINE = re.compile(
     r"|(LD_|DYLD_|XDG_|SSH_|CONDA_|SLURM|RUSTRAY_)\w*"
 )
 """Variables that describe a machine. Only `env_vars` of a runtime environment replaces the values of a node."""
-_SECRET = re.compile(r"KEY|TOKEN|SECRET|PASS|CREDENTIAL|AUTH", re.IGNORECASE)
+_SECRET = re.compile(
+    r"(KEY|TOKEN(?!IZER)|SECRET|PASS|PWD|CREDENTIAL|AUTH|WEBHOOK|[?&]SIG)\w*[\"' ]*[=:]|://[^/\s]*@|PRIVATE KEY",
+    re.IGNORECASE,
+)
+"""Finds a secret in "NAME=VALUE": in the name, or in a value such as a URL, a connection string or JSON."""
 
 
 def for_other_machines(now: Mapping[str, str], at_start: Mapping[str, str]) -> dict[str, str]:
     """Return the variables that the program has set since its start.
 
-    Heads store them. So names that suggest a secret are left out: `load_dotenv()` sets a whole file of them.
+    Heads store them. So probable secrets are left out: `load_dotenv()` sets a whole file of them.
     """
     return {
         name: value
         for name, value in now.items()
-        if value != at_start.get(name) and not OF_MACHINE.fullmatch(name) and not _SECRET.search(name)
+        if value != at_start.get(name)
+        and not OF_MACHINE.fullmatch(name)
+        and not _SECRET.search(f"{name}={value}")
     }

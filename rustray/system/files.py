@@ -201,3 +201,14 @@ def file_version(path: str | bytes) -> object:
     except OSError:
         return None
     return status.st_mtime_ns, status.st_size, status.st_ino
+
+
+def is_open_for_writing(path: str) -> bool:
+    """Return whether this process has a descriptor that can write to the file."""
+    with contextlib.suppress(FileNotFoundError):
+        status = os.stat(path)
+        for fd in map(int, os.listdir("/dev/fd")):
+            with contextlib.suppress(OSError):  # it was just closed
+                if os.path.samestat(os.fstat(fd), status) and fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_ACCMODE:
+                    return True
+    return False

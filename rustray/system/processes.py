@@ -82,13 +82,17 @@ def file_system_view() -> str:
 
 
 def variables_at_start() -> dict[str, str]:
-    """Return the environment variables with which this process was started."""
+    """Return the environment variables with which this process was started.
+
+    A title of setproctitle overwrites them. Then all present variables count, so that none seems new by mistake.
+    """
     if not has_proc():
         import psutil
 
-        return dict(psutil.Process().environ())
+        return dict(psutil.Process().environ() or os.environ)
     with open("/proc/self/environ", "rb") as file:
-        return dict(entry.partition("=")[::2] for entry in os.fsdecode(file.read()).split("\0"))
+        text = os.fsdecode(file.read())
+    return dict(os.environ if "\0\0" in text else (entry.partition("=")[::2] for entry in text.split("\0")))
 
 
 def _hardware_id() -> str:

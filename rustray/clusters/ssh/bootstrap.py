@@ -104,7 +104,11 @@ def locked() -> Iterator[None]:
         os.makedirs(folder, 0o700, exist_ok=True)
     with open(os.path.join(ROOT, "lock"), "w") as lock:
         with contextlib.suppress(OSError):  # some network file systems have no locks
-            fcntl.flock(lock, fcntl.LOCK_EX)
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                send(note="waiting for the installation of another program")
+                fcntl.flock(lock, fcntl.LOCK_EX)
         yield
 
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import subprocess
+import sys
 
 import pytest
 
@@ -25,3 +27,26 @@ def test_only_variables_that_the_program_has_set_travel(monkeypatch: pytest.Monk
     env = driver_environment()["environment"]["env"]
     assert {name for name, value in env.items() if value == "set here"} == {"COLOUR", "DATA_PATH"}
     assert for_other_machines({"A": "1", "B": "2", "C": "3"}, {"A": "1", "B": "0"}) == {"B": "2", "C": "3"}
+
+
+def test_secrets_in_values_stay() -> None:
+    secrets = {
+        "DATABASE_URL": "postgres://ann:x@db/lab",
+        "ODBC": "Server=db;Pwd=x",
+        "STORAGE": "https://lab.example/data?v=1&sig=x",
+        "ACCOUNT": '{"api_key": "x"}',
+        "IDENTITY": "-----BEGIN PRIVATE KEY-----",
+        "MYSQL_PWD": "x",
+    }
+    others = {"TOKENIZERS_PARALLELISM": "false", "DATA": "/data/keys/pass1", "URL": "http://db:80/a@b"}
+    assert for_other_machines(secrets | others, {}) == others
+
+
+def test_inherited_variables_stay_after_a_new_process_title() -> None:
+    pytest.importorskip("setproctitle")
+    code = (
+        "import os, setproctitle; setproctitle.setproctitle('mine')\n"
+        "from rustray.system.processes import variables_at_start\n"
+        "assert variables_at_start()['INHERITED'] == 'yes'"
+    )
+    subprocess.run([sys.executable, "-c", code], env={**os.environ, "INHERITED": "yes"}, check=True)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
+import sqlite3
 import sys
 from pathlib import Path
 from types import SimpleNamespace
@@ -77,3 +79,51 @@ def test_unused_copies_keep_only_the_files_of_tasks(tmp_path: Path, monkeypatch:
 def test_another_name_of_an_installed_module_adds_no_folder(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "alias", sys.modules["_pytest.main"])
     assert not [root for root in folders.module_roots() if "_pytest" in root.folder]
+
+
+def test_a_folder_with_two_names_is_listed_under_both(tmp_path: Path) -> None:
+    create(tmp_path, "runs/1/x")
+    (tmp_path / "latest").symlink_to("runs/1")
+    (tmp_path / "runs/1/circle").symlink_to("..")
+    assert {"runs/1/x", "latest/x"} == notes(tmp_path).keys()
+
+
+def test_a_deleted_folder_leaves_the_copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path))
+    copy = Copy("copy", SimpleNamespace())
+    with copy._locked():
+        create(Path(copy.top), "pkg/__pycache__/a.pyc", "out/.done", "busy/new")
+        (note,) = copy._apply(dict.fromkeys(["/pkg/", "/out/", "/busy/"]))
+    assert os.listdir(copy.top) == ["busy"]
+    assert os.listdir(note.rpartition(" in ")[2].removesuffix(".")) == [".done"]
+
+
+def test_a_task_does_not_replace_a_read_only_file(tmp_path: Path) -> None:
+    create(tmp_path, "raw")
+    (tmp_path / "raw").chmod(0o444)
+    with pytest.raises(PermissionError):
+        files.write_for_task(str(tmp_path / "raw"), files.File("digest"), b"task")
+    assert (tmp_path / "raw").read_text() == "raw"
+
+
+def test_the_program_keeps_its_open_files(tmp_path: Path) -> None:
+    with open(tmp_path / "log", "a") as log:
+        files.write_for_task(log.name, files.File("digest"), b"task ")
+        log.write("program")
+    assert (tmp_path / "log").read_text() == "task program"
+    with contextlib.closing(sqlite3.connect(tmp_path / "db")) as here:
+        here.executescript("create table t(x)")
+        with contextlib.closing(sqlite3.connect(shutil.copy(tmp_path / "db", tmp_path / "copy"))) as there:
+            there.executescript("insert into t values (1)")
+        files.write_for_task(str(tmp_path / "db"), *files.read(str(tmp_path / "copy")))
+        assert here.execute("select * from t").fetchall() == [(1,)]
+
+
+def test_another_version_always_finds_a_place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    create(tmp_path, "no_folder", "a.from-srv-1.csv")
+    places = [str(tmp_path / "no_folder"), str(tmp_path)]
+    written = files.Written("/p/a.csv", files.File("digest"), (), "srv")
+    assert files.write_other_version(places, written, b"task") == str(tmp_path / "a.from-srv-2.csv")
+    path = files.write_other_version(places, written._replace(path="/p/" + "n" * 250), b"task")
+    assert Path(path).read_text() == "task"
