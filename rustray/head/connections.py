@@ -32,7 +32,7 @@ from rustray.model.ids import NO_NODE, NodeNumber
 from rustray.wire.builds import version_mismatch
 from rustray.wire.messages import FieldError, Invalid, Message, node_head
 from rustray.wire.messages.directions import Acknowledged, HeadToNode, Reported
-from rustray.wire.security import split_address
+from rustray.wire.probes import PROBE_S, Probes, accepts_connections, refuses_connections
 
 if TYPE_CHECKING:
     from rustray.wire.channels import Channel
@@ -42,29 +42,6 @@ log = logging.getLogger(__name__)
 BEAT_S = 0.5
 IDLE_BEAT_S = 1.0
 """The time between two heartbeats of a single head while the cluster is idle. Each heartbeat costs 1 ms of CPU time."""
-PROBE_S = 1.0
-"""Maximum time in seconds until a connection is accepted, and the time between two attempts."""
-
-
-async def accepts_connections(address: str) -> bool:
-    try:
-        async with asyncio.timeout(PROBE_S):
-            _reader, writer = await asyncio.open_connection(*split_address(address))
-    except (OSError, TimeoutError):
-        return False
-    writer.close()
-    return True
-
-
-async def refuses_connections(address: str) -> bool:
-    """Return whether the machine answers that no program listens at the address."""
-    try:
-        async with asyncio.timeout(PROBE_S):
-            _reader, writer = await asyncio.open_connection(*split_address(address))
-    except (OSError, TimeoutError) as error:
-        return isinstance(error, ConnectionRefusedError)
-    writer.close()
-    return False
 
 
 @dataclass(eq=False, slots=True)
@@ -309,40 +286,3 @@ class NodeConnections:
             channel.close("this head is no longer the leader")
         self._joining.clear()
         self._connections.clear()
-
-
-class Probes:
-    """Finds out whether a silent node is hung or gone, without blocking.
-
-    A hung node still accepts connections: its machine is busy, swaps memory, or has stopped the process.
-    """
-
-    def __init__(self, loop: asyncio.AbstractEventLoop, probe: Callable[[str], Awaitable[bool]]) -> None:
-        self._loop = loop
-        self._probe = probe
-        self._answers: dict[str, tuple[float, bool]] = {}
-        self._running: dict[str, asyncio.Task[None]] = {}
-
-    def answer(self, address: str) -> bool | None:
-        """Return whether the address accepts connections, or None if that is not known yet. Call it again later."""
-        if not address:
-            return False
-        answered, answer = self._answers.get(address, (float("-inf"), None))
-        age = self._loop.time() - answered
-        if age > PROBE_S and address not in self._running:
-            self._running[address] = self._loop.create_task(self._run(address))
-        return answer if age < 3 * PROBE_S else None
-
-    async def _run(self, address: str) -> None:
-        start = self._loop.time()
-        try:
-            answer = await self._probe(address)
-            now = self._loop.time()
-            if answer or now - start < 2 * PROBE_S:  # otherwise this process was stopped during the attempt
-                self._answers[address] = now, answer
-        finally:
-            del self._running[address]
-
-    def close(self) -> None:
-        for task in self._running.values():
-            task.cancel()

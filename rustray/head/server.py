@@ -19,7 +19,7 @@ from rustray.clusters.processes import HeadSettings
 from rustray.consensus.replica import grpc_address, raft_address
 from rustray.errors import ClusterStartError, OptionError, VersionMismatchError
 from rustray.head import commands
-from rustray.head.connections import NodeConnections, accepts_connections
+from rustray.head.connections import NodeConnections
 from rustray.head.metrics import SEND_EVERY_S, History
 from rustray.head.records import Result
 from rustray.head.state import ClusterState
@@ -28,6 +28,7 @@ from rustray.wire.builds import build_of
 from rustray.wire.messages import Invalid, Message
 from rustray.wire.messages.directions import NodeToHead
 from rustray.wire.messages.node_head import Join, JoinRefused
+from rustray.wire.probes import accepts_connections
 from rustray.wire.security import (
     Security,
     check_bind,

@@ -30,6 +30,7 @@ from rustray.wire.messages import Dispatcher, Message
 from rustray.wire.messages.directions import NodeToNode
 from rustray.wire.messages.node_head import Ack, Epoch, Ping, Pong
 from rustray.wire.messages.node_node import Accepted, NeighbourHello, ObjectChunk, PullHello, ViaHello
+from rustray.wire.probes import PROBE_S, Probes, accepts_connections
 
 if TYPE_CHECKING:
     from rustray.wire.channels import Channel
@@ -38,7 +39,9 @@ log = logging.getLogger(__name__)
 
 RETRY_S = (0.05, 0.1, 0.2, 0.5, 1.0)
 UNREACHABLE_S = 10.0
-"""Seconds without an acknowledgement after which another node counts as unreachable."""
+"""Seconds without an acknowledgement after which another node counts as unreachable, if a probe fails too."""
+BUSY_S = 120.0
+"""The same time for a node whose address accepts connections. The network works, so one of the machines is busy."""
 IDLE_S = 60.0
 """Seconds without a message after which a channel is closed."""
 VIA_NODES = 2
@@ -112,6 +115,7 @@ class Neighbours:
         self.away: set[NodeNumber] = set()
         """The gateways that do not answer the head. Their messages wait."""
         self._passing: set[asyncio.Task[None]] = set()
+        self._probes = Probes(loop, accepts_connections)
         self._closed = False
 
     def serve(self, on_down: Callable[[NodeNumber], None]) -> None:
@@ -368,9 +372,15 @@ class Neighbours:
         ]
 
     def unreachable(self) -> list[NodeNumber]:
-        limit = self._loop.time() - UNREACHABLE_S
-        silent = (number for number, node in self._nodes.items() if node.outbox and node.last_answer < limit)
-        return [number for number in silent if number not in self.away]
+        """Return the nodes that the head may remove for their silence. Call it once a second, because it probes."""
+        return [number for number, node in self._nodes.items() if self._is_unreachable(node)]
+
+    def _is_unreachable(self, node: _Neighbour) -> bool:
+        silence = self._loop.time() - node.last_answer
+        if not node.outbox or node.number in self.away or silence < UNREACHABLE_S - 3 * PROBE_S:
+            return False
+        is_cut_off = self._probes.answer(node.address) is False
+        return silence > (UNREACHABLE_S if is_cut_off else BUSY_S)
 
     def _disconnect(self, node: _Neighbour) -> None:
         if node.dialing is not None:
@@ -383,6 +393,7 @@ class Neighbours:
 
     def close(self) -> None:
         self._closed = True
+        self._probes.close()
         for task in self._passing:
             task.cancel()
         for node in self._nodes.values():

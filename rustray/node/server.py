@@ -201,9 +201,9 @@ class NodeProcess(Daemon[NodeSettings]):
 
     def _make_agent(self, number: NodeNumber, link: HeadLink, nodes: Sequence[NodeNumber]) -> NodeAgent:
         from rustray.node.monitor import Monitor
-        from rustray.wire.channels import dial
+        from rustray.wire.channels import dial_patiently
 
-        open_channel = partial(self._dial or dial, security=self._security, timeout=DIAL_S)
+        open_channel = partial(self._dial or dial_patiently, security=self._security, timeout=DIAL_S)
         neighbours = Neighbours(self.loop, number, nodes, open_channel, link.on_epoch)
         on_driver_gone = self._stop_if_lonely if self._gateway else lambda: None
         agent = self._host.make_agent(self._name, neighbours, link.send, on_driver_gone)

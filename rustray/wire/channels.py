@@ -29,6 +29,7 @@ from rustray.wire.frames import ConnectionClosed, FrameReader, encode_parts
 from rustray.wire.messages import Message
 from rustray.wire.messages.directions import NodeToNode
 from rustray.wire.messages.node_node import ObjectChunk
+from rustray.wire.probes import accepts_connections
 from rustray.wire.security import TLS_NAME, Security, join_address, split_address
 
 if TYPE_CHECKING:
@@ -254,6 +255,8 @@ MAX_CALLS = 4096
 """Calls that a server handles at the same time. Most of them wait for a result. Further calls are refused."""
 HELLO_S = 10.0
 """Seconds within which the first message must arrive."""
+BUSY_DIAL_S = 30.0
+"""Seconds within which a busy server must accept a channel."""
 _METHOD = "/rustray.v1.Links/Open"
 _VERSION_KEY = "rustray-protocol"
 _REASON_KEY = "rustray-reason-bin"
@@ -367,6 +370,18 @@ async def dial(
     _tasks.add(task)
     task.add_done_callback(_tasks.discard)
     return channel
+
+
+async def dial_patiently(
+    address: str, hello: Message | None, security: Security, timeout: float, *, bulk: bool = False
+) -> Channel:
+    """Like `dial`, but a busy server gets more time. Otherwise each new attempt would add to its load, and fail too."""
+    try:
+        return await dial(address, hello, security, timeout, bulk=bulk)
+    except ChannelUnavailable:
+        if not await accepts_connections(address):
+            raise
+    return await dial(address, hello, security, BUSY_DIAL_S, bulk=bulk)
 
 
 Dial = Callable[..., Coroutine[object, object, Channel]]

@@ -222,6 +222,9 @@ class Cluster:
         details = "".join(traceback.format_exception(error)) if error is not None else str(context)
         self.fail(f"{context.get('message')}: {details}")
 
+    async def _accepts_connections(self, address: str) -> bool:
+        return await self.network.accepts_connections(address)
+
     async def _refuses_connections(self, address: str) -> bool:
         """The machine of an ended process may have failed too. Then it does not answer."""
         return address not in self.network.hosts and self.clock.random.random() < 0.5
@@ -282,6 +285,8 @@ class _FailOnLoggedError(logging.Handler):
             mock.patch.object(monitor, "Monitor", _Monitor),
             mock.patch.object(server, "NodeHost", VirtualHost),
             mock.patch.object(channels, "dial", self._cluster._dial),
+            mock.patch.object(channels, "accepts_connections", self._cluster._accepts_connections),
+            mock.patch.object(neighbours, "accepts_connections", self._cluster._accepts_connections),
             # The default hash depends on the address, and so would the order of sets.
             mock.patch.object(SchedulingClass, "__hash__", lambda self: hash(self.key)),
         ]

@@ -70,10 +70,7 @@ class SimulatedHead(HeadProcess, VirtualDaemon, Host):
             self.cluster.checks.on_new_leader(self)
 
     async def _accepts_connections(self, address: str) -> bool:
-        """The machine of a paused process still accepts connections."""
-        network = self.cluster.network
-        host = network.hosts.get(address)
-        return host is not None and not {(self.name, host.name), (host.name, self.name)} & network.cuts
+        return await self.cluster.network.accepts_connections(address)
 
     def _on_follower(self) -> None:
         self.cluster.trace("head", self.name, "is no longer the leader")

@@ -6,6 +6,7 @@ connection by then.
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from collections.abc import Callable
 from typing import Any
@@ -116,6 +117,11 @@ class Network:
             loop.call_later(self.latency(source, target), call, *fields)
 
     # -- connections
+
+    async def accepts_connections(self, address: str) -> bool:
+        """See `wire.probes`. The machine of a paused process still accepts connections."""
+        source, target = asyncio.get_running_loop().host.name, self.hosts.get(address)  # type: ignore[attr-defined]
+        return target is not None and not {(source, target.name), (target.name, source)} & self.cuts
 
     async def dial(self, source: Host, address: str, hello: Message | None, timeout: float) -> Channel:
         """See `wire.channels.dial`."""

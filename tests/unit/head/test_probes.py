@@ -7,10 +7,10 @@ import socket
 from collections.abc import Callable
 
 from rustray.head.commits import LocalLog
-from rustray.head.connections import Probes, accepts_connections
 from rustray.head.control_plane import Head
 from rustray.head.nodes import HUNG_S, NODE_TIMEOUT_S
 from rustray.wire.messages.queries import ListNodes
+from rustray.wire.probes import Probes, accepts_connections
 from tests.support.head import ask_head, node_spec
 
 

@@ -7,14 +7,19 @@ import os
 import socket
 from collections.abc import Callable, Sequence
 from typing import Any
+from unittest.mock import AsyncMock
 
-from rustray.node.neighbours import RETRY_S, Neighbours, _Neighbour
+import pytest
+
+from rustray.node.neighbours import BUSY_S, RETRY_S, UNREACHABLE_S, Neighbours, _Neighbour
 from rustray.node.relays import WINDOW, Relays
-from rustray.wire.channels import Channel, ChannelServer, dial
+from rustray.wire import channels
+from rustray.wire.channels import Channel, ChannelServer, ChannelUnavailable, dial
 from rustray.wire.messages import Message
 from rustray.wire.messages.client_node import HeadFound, LeaseLost, NewLease
 from rustray.wire.messages.node_head import ToClient
 from rustray.wire.security import Security
+from tests.support import WAIT_S
 
 CLIENT = 7
 LIMIT_S = 10.0
@@ -302,6 +307,37 @@ def test_older_node_is_down_unless_it_was_running_at_the_join() -> None:
         assert not neighbours._nodes
 
     asyncio.run(test())
+
+
+def test_a_busy_node_is_not_unreachable() -> None:
+    async def test() -> None:
+        neighbours = Neighbours(asyncio.get_running_loop(), 1)
+        with socket.create_server(("127.0.0.1", 0)) as busy, socket.socket() as closed:
+            closed.bind(("127.0.0.1", 0))
+            for number, sock in ((2, busy), (3, closed)):
+                neighbours.add(number, f"127.0.0.1:{sock.getsockname()[1]}")
+                node = neighbours._nodes[number]
+                node.outbox.append(HeadFound())
+                node.last_answer = asyncio.get_running_loop().time() - UNREACHABLE_S - 1
+            answer = neighbours._probes.answer
+            async with asyncio.timeout(WAIT_S):
+                while not (answer(neighbours._nodes[2].address) and neighbours.unreachable() == [3]):
+                    await asyncio.sleep(0.005)
+            neighbours._nodes[2].last_answer -= BUSY_S
+            assert 2 in neighbours.unreachable()
+        neighbours.close()
+
+    asyncio.run(test())
+
+
+@pytest.mark.parametrize("is_busy", [True, False])
+def test_only_a_busy_node_gets_more_time_for_a_dial(monkeypatch: pytest.MonkeyPatch, is_busy: bool) -> None:
+    attempts = AsyncMock(side_effect=ChannelUnavailable("no answer"))
+    monkeypatch.setattr(channels, "dial", attempts)
+    monkeypatch.setattr(channels, "accepts_connections", AsyncMock(return_value=is_busy))
+    with pytest.raises(ChannelUnavailable):
+        asyncio.run(channels.dial_patiently("node:1", None, Security("t" * 64), 3.0))
+    assert [call.args[3] for call in attempts.call_args_list] == [3.0] + [channels.BUSY_DIAL_S] * is_busy
 
 
 def test_outbox_keeps_unacknowledged_messages() -> None:
