@@ -121,7 +121,7 @@ def test_two_nodes_are_disconnected_from_each_other_for_a_long_time(network, pai
     big = rustray.put(np.ones(1_000_000))
     ref, fragile = where.remote(), never_twice.remote(big)
     gate.wait_for_waiters(2)
-    network.cut([3], [4])
+    network.cut([3, 5], [4])  # otherwise the spare node could pass the messages on
     gate.open()
     cut = time.monotonic()
     call = counter.inc.remote()
