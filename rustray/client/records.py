@@ -419,11 +419,14 @@ def plain_size(values: Sequence[Any]) -> int:
     size = 0
     for value in values:
         kind = type(value)
-        if kind is str:
+        if kind is int:
+            if value.bit_length() > 63:
+                return -1
+        elif kind is str:
             if len(value) > MAX_PLAIN or not value.isascii():
                 return -1
             size += len(value)
-        elif kind not in NUMBERS or kind is int and value.bit_length() > 63:
+        elif kind not in NUMBERS:
             return -1
         size += 8
     return size if len(values) <= MAX_PLAIN else -1

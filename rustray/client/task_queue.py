@@ -222,11 +222,9 @@ class SchedulingClass:
             if best is None:
                 return
             room = (1 if self.code.is_batch else self.run_times.depth) - len(best.in_flight)
-            if room <= 0:
-                return
-            if not queue:
+            if room <= 0 or not queue:
                 if len(best.in_flight) >= BUSY_TASKS:
-                    self._may_collect = min(room, BATCH)
+                    self._may_collect = BATCH  # an answer comes within milliseconds
                 return
             if self.has_remote_leases and has_big(queue[0]):
                 bring_forward(queue, best.node)
@@ -332,7 +330,8 @@ class RunTimes:
         if estimate is None or run_s > estimate * 4:
             self.expect(run_s)
         else:
-            self.expect(estimate + 0.25 * (run_s - estimate))
+            # Each task has the same weight. So one delay of a worker does not cause small batches for long.
+            self.expect(run_s + 0.75**count * (estimate - run_s))
 
     def take(self, now: float | None = None) -> tuple[int, float] | None:
         """Return (count, seconds) for a report, and start again from 0. Return None if there is nothing to report.

@@ -192,15 +192,12 @@ class Tasks:
                 self.runs.on_packed(task, args, kwargs, signature)
         if waits := task.deps or limit:
             task.state = WAITING
-        prefix = self._link.id_prefix
         if returns == 1:
-            entry = Entry(prefix + (number << 16).to_bytes(10, "big"), True, task, 1)
+            entry = Entry(self._link.id_prefix + (number << 16).to_bytes(10, "big"), True, task, 1)
             task.entries = (entry,)
             result: object = ObjectRef(objects, entry)
         elif isinstance(returns, int):
-            oids = (ids.make_object_id(self._link.client, number, index) for index in range(returns))
-            task.entries = tuple(Entry(oid, True, task, 1) for oid in oids)
-            result = [ObjectRef(objects, entry) for entry in task.entries] or None
+            result = self._add_results(task, returns) or None
         else:
             assert isinstance(returns, Streamed)
             stream = Stream(
@@ -222,21 +219,23 @@ class Tasks:
             target.enqueue(task)
         return result
 
+    def _add_results(self, task: Task, count: int) -> list[ObjectRef]:
+        # In `submit`, these generators would cost each task the cells of a closure.
+        oids = (ids.make_object_id(self._link.client, task.number, index) for index in range(count))
+        task.entries = tuple(Entry(oid, True, task, 1) for oid in oids)
+        return [ObjectRef(self._objects, entry) for entry in task.entries]
+
     def repeat(self, failed: Task) -> ObjectRef:
         """Submit a failed task again for a debugger. Raises ObjectLostError if its arguments were freed."""
-        number, client = self._link.next_number(), self._link.client
         task = replace(
             failed,
-            number=number,
+            number=self._link.next_number(),
             state=WAITING,
             observer=self.observer,
             thread=present.number,
             submitted=monotonic(),
         )
         assert isinstance(task.returns, int)
-        task.entries = tuple(
-            Entry(ids.make_object_id(client, number, at), True, task, 1) for at in range(task.returns)
-        )
         with self._objects.lock:
             if not all(entry.count for entry in task.pins):
                 raise ObjectLostError(
@@ -244,7 +243,7 @@ class Tasks:
                     "start the debugger then."
                 )
             self._objects.pin(task.pins)
-        refs = [ObjectRef(self._objects, entry) for entry in task.entries]
+        refs = self._add_results(task, task.returns)
         self.arguments.enqueue_when_ready(task)
         return refs[0]
 

@@ -104,7 +104,7 @@ class Reader:
                 continue
             with _UntilFailure(self._table, entries) as until_failure:
                 for one, entry in zip(awaited, missing, strict=True):
-                    if not one.ready:
+                    if entry.state != VALUE and not one.ready:
                         until_failure.awaited = one
                         self._wait_for_next(until_failure, entry, entries, timeout, deadline, keep_slot_s)
                         if until_failure.has_failed:

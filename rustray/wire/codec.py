@@ -72,6 +72,8 @@ def _to_builtin(value: object) -> object:
 
 if HAS_MSGSPEC:
     _encoder = msgspec.msgpack.Encoder(enc_hook=_to_builtin)
+    encode_one = _encoder.encode
+    """Encodes a struct without texts, for `decode_joined`."""
 
 
 def from_plain(plain: object, kind: type[T]) -> T:

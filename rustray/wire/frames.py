@@ -158,8 +158,8 @@ class Connection:
 
         A closed connection discards the frame. `receive` reports the end.
         """
-        length, body = encode_parts(messages)
-        self._send(length + body, fds)
+        body = codec.encode(messages)
+        self._send(_LENGTH.pack(len(body)) + body, fds)
 
     def send_to_any_build(self, message: Message) -> None:
         """Send a message that the peer can read even if it has another build."""

@@ -76,7 +76,7 @@ class LeasePage:
         else:
             if not self._kept:
                 memory.seek(_ANSWERS_AT)
-            memory.write(codec.encode(unsent))
+            memory.write(codec.encode_one(unsent))
             self._kept += 1
         _HEAD.pack_into(memory, _STARTED_AT, number, self._kept, memory.tell())
         return not memory[_WITHDRAWN_AT]

@@ -10,6 +10,7 @@ import contextlib
 import inspect
 import os
 import pickle
+import struct
 import sys
 import time
 import traceback
@@ -74,6 +75,8 @@ MAX_ARGUMENTS = 10
 """The number of arguments that an error shows."""
 CONGESTED_PAUSE_S = 0.001
 """Seconds between two checks of whether the submitter of a stream has received enough."""
+_PICKLED_NONE = pickle.dumps(None, 5)
+_INT_PICKLE, _INT_START = struct.Struct("<3sic"), pickle.PROTO + b"\5" + pickle.BININT
 
 
 class ArgumentLost(BaseException):
@@ -187,14 +190,23 @@ class Executor:
         spent = time.perf_counter() - start
         if spent > START_S and not self.keeps_resources:
             self.interruption.programs.mark()
-        if self.metrics is not None:
+        metrics = self.metrics
+        if (
+            metrics is not None
+            and spent <= LONG_S
+            and type(outcome) is bytes
+            and task.name in (quick := metrics.quick)
+        ):
+            metrics.last = task.number
+            quick[task.name].append(spent)
+        elif metrics is not None:
             failed = type(outcome) is not bytes and any(
                 isinstance(one, Failure) for one in results_of(outcome)
             )
             text = "" if spent <= LONG_S else input_of_call(call) if task.input is None else task.input
-            self.metrics.end(task.name, spent, failed, cancelled, task.channel.client, task.number, text)
+            metrics.end(task.name, spent, failed, cancelled, task.channel.client, task.number, text)
         if self.files is not None:
-            self.files.after_task(lambda kind, text: task.channel.log(kind, text, task.number))
+            self.files.after_task(partial(task.channel.log, number=task.number))
         if self.output is not None:
             self.output.end_of(task)
         answer = TaskAnswer(task.number, outcome, tuple(self.session.sharing.borrowed(lent)) if lent else ())
@@ -234,7 +246,10 @@ class Executor:
         if self.session.hooks.cancelled_calls:
             self.check_not_cancelled(task)
         if call.returns == 1 and type(value) in NUMBERS:
-            return pickle.dumps(value, 5)
+            # The start of a pickler would take a tenth of the time of an empty task.
+            if type(value) is int and value.bit_length() < 32:
+                return _INT_PICKLE.pack(_INT_START, value, pickle.STOP)
+            return _PICKLED_NONE if value is None else pickle.dumps(value, 5)
         if type(value) is GeneratorType:
             check_generator(function, call, task)
         return self.outcome(value, channel, call, task)

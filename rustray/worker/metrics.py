@@ -14,9 +14,10 @@ import sys
 import threading
 import time
 import traceback
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Sequence
+from itertools import pairwise
 
 from rustray.client.reactor import TICK_S
 from rustray.client.records import Running
@@ -47,13 +48,27 @@ FUNCTIONS = 200
 class _FunctionRuns:
     """The runs of one function since this process started. `memory` and `longest` are maxima."""
 
-    __slots__ = ("counts", "cpu", "errors", "longest", "memory", "reported", "seconds", "stopped")
+    __slots__ = ("counts", "cpu", "errors", "longest", "memory", "quick", "reported", "seconds", "stopped")
 
     def __init__(self) -> None:
         self.counts = [0] * (len(SECONDS) + 1)
         self.seconds = self.longest = self.cpu = 0.0
         self.errors = self.memory = self.stopped = 0
+        self.quick: list[float] = []  # run times that are not counted yet
         self.reported: tuple[list[int], float, float, int, int] = ([0] * len(self.counts), 0.0, 0.0, 0, 0)
+
+    def count_quick(self) -> int:
+        """Count the runs in `quick`, and return their number."""
+        times = self.quick[:]
+        del self.quick[: len(times)]
+        if times:
+            times.sort()
+            ends = [0, *(bisect_right(times, bound) for bound in SECONDS), len(times)]
+            for bucket, (start, end) in enumerate(pairwise(ends)):
+                self.counts[bucket] += end - start
+            self.seconds += sum(times)
+            self.longest = max(self.longest, times[-1])
+        return len(times)
 
     def report(self, name: str) -> Ran | None:
         """Return the runs since the previous report as a `Ran`, or None if there are none."""
@@ -81,11 +96,15 @@ class RunMetrics:
     def __init__(self, send: Callable[..., None]) -> None:
         self.name = self._title = ""
         self.idle_title = "IDLE"
+        self.last = 0  # the number of the task that ended last
+        self.quick: dict[str, list[float]] = {}
+        """The functions whose short, successful tasks get no event before the next report. For such a task, it is
+        enough to set `last` and to append its run time here, which is faster than `end`."""
         self._send = send
         self._functions: dict[str, _FunctionRuns] = {}
         self._events: deque[tuple[float, float, str, str, int, int, str]] = deque()
         self._room = EVENTS
-        self._ended = self._ended_reported = self._last = 0
+        self._ended = self._ended_reported = 0
         self._cpu = 0.0
         self._peak = 0
         self._seen: dict[tuple[int, int], tuple[float, float, str]] = {}
@@ -106,7 +125,7 @@ class RunMetrics:
     def end(
         self, name: str, spent: float, error: bool, cancelled: bool, client: int, number: int, input: str = ""
     ) -> None:
-        self._last = number
+        self.last = number
         function = self._functions.get(name)
         if function is None:
             function = self._functions[name] = _FunctionRuns()
@@ -136,6 +155,8 @@ class RunMetrics:
                     input,
                 )
             )
+        elif name not in self.quick:
+            self.quick[name] = function.quick
 
     def tick(self, now: float, running_tasks: Callable[[], Sequence[Running]]) -> None:
         if now >= self._due:
@@ -166,8 +187,9 @@ class RunMetrics:
 
     def report(self, busy: bool) -> None:
         """Report the new measurements to the node. `busy` is whether a task is running."""
+        quick = sum(function.count_quick() for function in list(self._functions.values()))
         ended = self._ended - self._ended_reported
-        if not ended and not busy and not self._reported:
+        if not ended and not quick and not busy and not self._reported:
             with self._cpu_lock:
                 self._cpu = time.process_time()  # this CPU time belongs to no function
             return
@@ -178,7 +200,7 @@ class RunMetrics:
         for _ in range(len(self._events)):
             start, spent, name, outcome, client, number, text = self._events.popleft()
             events.append(Event(start, spent, "", 0, name, outcome, _task_id(client, number), text))
-        self._room = EVENTS
+        self._room, self.quick = EVENTS, {}
         rows = []
         for name, function in list(self._functions.items()):
             if (row := function.report(name)) is not None:
@@ -189,7 +211,7 @@ class RunMetrics:
         # The end of a running task and its event are in the same message, so that it is never shown twice.
         self._reported = [task for task in self._long if task.task not in finished]
         if rows or self._reported != previous:
-            self._send(TasksRan(rows, events, max(0, ended - len(events)), self._reported, self._last))
+            self._send(TasksRan(rows, events, max(0, ended + quick - len(events)), self._reported, self.last))
 
     def _charge_cpu(self) -> None:
         with self._cpu_lock:

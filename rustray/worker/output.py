@@ -291,9 +291,10 @@ class TaskOutput:
             self._streams[0].write_for(task, text)
         if "rustray.integrations.matplotlib_backend" in sys.modules:
             self.show_figures(task)
-        for stream in self._streams:
-            if stream.tasks:
-                stream.end_of(task)
+        out, err = self._streams
+        if out.tasks or err.tasks:
+            out.end_of(task)
+            err.end_of(task)
 
     def _send_log(self, task: Running) -> None:
         """Send text that was not printed by Python. It counts as output of `task`."""

@@ -200,6 +200,14 @@ class TestBusyWorkers:
         (batch,) = worker.connection.receive()
         assert [call.number for call in batch.calls] == numbers(collected) and bench.demands() == []
 
+    def test_full_workers_cause_one_request_for_each_answer(self, bench: Bench, worker: Worker) -> None:
+        bench.target.run_times.depth = BUSY_TASKS
+        bench.leases.tick(time.monotonic())
+        bench.submit(50)
+        assert bench.demands() == []
+        worker.answer(worker.received()[0], seconds=0.001)
+        assert bench.demands() == [64]
+
     def test_collected_tasks_are_sent_in_the_next_tick(self, bench: Bench, worker: Worker) -> None:
         worker.received()
         collected = bench.submit(50)

@@ -37,3 +37,12 @@ def test_equal_run_times_are_reported_when_their_number_has_doubled() -> None:
     assert times.take(1.0) is not None
     measured(*[1.0] * 19, into=times)
     assert times.take(2.0) is None and times.take() == (19, 19.0)
+
+
+def test_many_quick_tasks_outweigh_one_delay() -> None:
+    times = RunTimes()
+    times.add(1, 0.005)
+    times.add(1, 1e-5)
+    assert times.depth == 1
+    times.add(50, 50e-5)
+    assert times.depth > 400

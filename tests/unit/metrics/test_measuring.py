@@ -238,6 +238,23 @@ def test_worker_over_its_budget_reports_only_long_and_failed_tasks() -> None:
     assert len(receiver.take()[1]) == 1
 
 
+def test_quick_runs_are_counted_like_other_runs() -> None:
+    reports, times = [], [1e-5, 0.003, 1e-7, 1.1e-5, LONG_S]
+    for is_quick in (False, True):
+        receiver = Node()
+        metrics = RunMetrics(receiver.send)
+        for number in range(EVENTS + 1):
+            assert not metrics.quick
+            metrics.end("f", 0.001, False, False, 1, number)
+        for spent in times:
+            metrics.quick["f"].append(spent) if is_quick else metrics.end("f", spent, False, False, 1, 1)
+        metrics.report(False)
+        rows, _events, skipped = receiver.take()
+        reports.append((rows["f"].runs, round(rows["f"].seconds, 9), rows["f"].longest, skipped))
+        assert not metrics.quick
+    assert reports[0] == reports[1]
+
+
 def spin(seconds: float) -> None:
     end = time.process_time() + seconds
     while time.process_time() < end:
