@@ -7,15 +7,18 @@ import os
 import re
 from collections.abc import Mapping
 from html import escape
+from typing import TYPE_CHECKING
 
 from rustray.client.session import current
 from rustray.errors import OptionError, RustRayError, UnsupportedError
 from rustray.metrics.runs import Run
 from rustray.text import clock, colours, counted, duration
 from rustray.text.advice import advise, split, workers_of
-from rustray.text.command_line import Parser
 from rustray.text.table import html_table
 from rustray.wire.messages.queries import GetResources
+
+if TYPE_CHECKING:
+    from rustray.text.command_line import Parser
 
 PARTS = {
     "waiting": ("waiting", colours.WAITING),

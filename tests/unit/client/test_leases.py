@@ -204,7 +204,7 @@ class TestBusyWorkers:
         bench.target.run_times.depth = BUSY_TASKS
         bench.leases.tick(time.monotonic())
         bench.submit(50)
-        assert bench.demands() == []
+        assert bench.demands() == [2]
         worker.answer(worker.received()[0], seconds=0.001)
         assert bench.demands() == [64]
 
