@@ -319,7 +319,7 @@ def _connect(
     runtime_env: runtime_envs.RuntimeEnv | None,
     name: str,
     log_to_driver: bool,
-    terms: dict[str, Any],
+    terms: dict[str, float],
     update_packages: Callable[[], int] | None = None,
 ) -> Session:
     raise_file_limit()  # not earlier, because the workers of a new server need the original limit

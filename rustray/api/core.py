@@ -451,7 +451,8 @@ def logs(ref: ObjectRef) -> TaskLog:
     oid = ref.binary()
     if ids.owner_of(oid) != session.client:
         if (other := session.objects.submitter_of(ref)) is not None:
-            log: TaskLog = other.log(ref)
+            log = other.log(ref)
+            assert isinstance(log, TaskLog)
             return log
         raise OptionError(
             "rustray.logs() works only in the process that has submitted the task. This ref came from another process."

@@ -21,7 +21,7 @@ import struct
 from collections.abc import Callable, Collection
 from operator import itemgetter
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple, TypedDict, Unpack
 from zlib import crc32
 
 from rustray.errors import ClusterStateError
@@ -35,6 +35,17 @@ index_of: Callable[[Entry], int] = itemgetter(1)
 term_of: Callable[[Entry], int] = itemgetter(2)
 
 _NO_SPACE = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)  # EFBIG: the file is larger than RLIMIT_FSIZE
+
+
+class Meta(TypedDict, total=False):
+    """What a head stores besides its entries: its vote, and the fields of its `membership.Membership`."""
+
+    term: int
+    voted: str | None
+    heads: list[str]
+    address: str
+    membership: str
+    met: list[str]
 
 
 class JournalFull(Exception):
@@ -51,7 +62,8 @@ class Journal:
         self.folder = folder
         self.segment_bytes = segment_bytes
         self._entries: list[Entry] = []
-        self._meta: dict[str, Any] = {}
+        self.meta = Meta()
+        """What `store` has stored."""
         self._highest: dict[int, int] = {}  # for each segment, the highest index of its entries
         self._unwritten = bytearray()
         self._file = -1
@@ -98,14 +110,10 @@ class Journal:
     def has(self, entry: Entry) -> bool:
         return self.term_at(index_of(entry)) == term_of(entry)
 
-    def stored(self, name: str) -> Any:
-        """Return a value that `store` has stored, or None."""
-        return self._meta.get(name)
-
-    def store(self, **values: object) -> None:
+    def store(self, **values: Unpack[Meta]) -> None:
         """Store plain values permanently. They are durable when the method returns."""
-        self._meta.update(values)
-        self._add_record(META, payload=marshal.dumps(self._meta, 4))
+        self.meta.update(values)
+        self._add_record(META, payload=marshal.dumps(dict[str, object](self.meta), 4))
         self.sync()
 
     def align(self, before: Entry, last: Entry) -> None:
@@ -185,8 +193,8 @@ class Journal:
         self._use(file, segment, SEGMENT_HEADER)
         self._durable = position
         self._highest[sequence] = 0
-        if self._meta:  # so that older segments can be removed
-            self._add_record(META, payload=marshal.dumps(self._meta, 4))
+        if self.meta:  # so that older segments can be removed
+            self._add_record(META, payload=marshal.dumps(dict[str, object](self.meta), 4))
         self._allocate_spare()
 
     def _use(self, file: int, segment: SegmentHeader, written: int) -> None:
@@ -256,7 +264,7 @@ class Journal:
         elif record.kind == RESET:
             self._entries.clear()
         elif record.kind == META:
-            self._meta = marshal.loads(record.payload)
+            self.meta = marshal.loads(record.payload)
 
     def _damaged(self, problem: str) -> ClusterStateError:
         return ClusterStateError.damaged(str(self.folder), problem)
@@ -296,10 +304,10 @@ class Journal:
         self.store(term=term, voted=votedForNodeId)
 
     def getCurrentTerm(self) -> int:
-        return int(self._meta.get("term", 0))
+        return self.meta.get("term", 0)
 
     def getVotedForNodeId(self) -> str | None:
-        return self._meta.get("voted")
+        return self.meta.get("voted")
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:
         """Do nothing, because a new leader determines this index again."""

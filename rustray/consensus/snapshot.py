@@ -283,17 +283,17 @@ class HeadFolder:
     def _open_membership(self, address: str, others: list[str]) -> Membership:
         journal = self.journal
         heads = sorted([address, *others])
-        stored = journal.stored("heads")
+        stored = journal.meta.get("heads")
         if len(heads) == 1 and stored is not None and len(stored) == 1:
             stored = None  # the address of a single head can change
-        if stored is not None and (stored != heads or journal.stored("address") != address):
+        if stored is not None and (stored != heads or journal.meta.get("address") != address):
             raise ClusterStateError(
-                f"{self.path} belongs to the head {journal.stored('address')} of a cluster with the heads "
+                f"{self.path} belongs to the head {journal.meta.get('address')} of a cluster with the heads "
                 f"{', '.join(stored)}. This head is {address}, with the heads {', '.join(heads)}. The heads of a "
                 "cluster cannot change. Use the same addresses, or start a new cluster with an empty folder for each "
                 "head."
             )
-        state, met = journal.stored("membership") or BLANK, journal.stored("met") or ()
+        state, met = journal.meta.get("membership") or BLANK, journal.meta.get("met") or ()
         membership = Membership(address, others, state, met)
         if stored is None:
             journal.store(heads=heads, address=address, membership=membership.state)

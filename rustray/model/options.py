@@ -267,7 +267,7 @@ class MethodOptions(_Options):
     timeout: float | None = _option(None, check.seconds)
 
 
-QOS: dict[str, dict[str, Any]] = {
+QOS: dict[str, dict[str, float]] = {
     "interactive": {"weight": 2.0, "priority": 1},
     "normal": {},
     "batch": {"weight": 0.5, "priority": -1},
@@ -282,7 +282,7 @@ def job_options(
     priority: int | None = None,
     min_cpus: float | None = None,
     max_cpus: float | None = None,
-) -> dict[str, Any]:
+) -> dict[str, float]:
     """Return the job's fields of `scheduler.events.JobAdded`, without the options that are None. Raises OptionError."""
     check.one_of(None, *QOS)("qos", qos)
     options = dict(QOS[qos or "normal"])
