@@ -34,6 +34,8 @@ NEVER = float("inf")
 _SPIN_S = 0.0001
 """Seconds for which a thread polls without sleeping, if its last wait was short."""
 _SHORT_WAIT_S = 0.0003
+_WAITS_AFTER_MISS = 6
+"""Waits without such polling after it was in vain. The other process may need the same processor for its answer."""
 
 
 class Awaited(Protocol):
@@ -69,6 +71,7 @@ class Reactor:
         self._waiting_threads = 0
         self._visits = 0
         self._spins = False
+        self._waits_until_spin = 0
         self._visitor = False
         self._sleepers: list[threading.Event] = []
         self._short: deque[Connection] = deque()
@@ -253,6 +256,7 @@ class Reactor:
             if awaited.ready:
                 self._spins = spins
                 return
+            self._waits_until_spin = _WAITS_AFTER_MISS
         started = time.monotonic()
         while not awaited.ready and not self._ended and not pending:
             if deadline is None:
@@ -262,7 +266,8 @@ class Reactor:
                 if left <= 0:
                     return
                 poll(min(left, TICK_S))
-        self._spins = time.monotonic() - started < _SHORT_WAIT_S
+        self._waits_until_spin -= 1
+        self._spins = self._waits_until_spin <= 0 and time.monotonic() - started < _SHORT_WAIT_S
 
     def _sleep_for(self, awaited: Awaited, deadline: float | None) -> None:
         event = threading.Event()

@@ -16,6 +16,7 @@ import socket
 import sys
 import time
 from collections.abc import Callable, Sequence
+from itertools import repeat
 from typing import NoReturn
 
 from rustray.client.cancellation import awaits_results
@@ -388,7 +389,7 @@ class Worker:
             if self._actor is None and self._lending.waits:  # the lease was granted after the wait had begun
                 channel.send(TaskWaits(True), TasksReturned([task.number for task in tasks]))
                 return
-            self._inbox.queue.extend([(channel, task) for task in tasks])
+            self._inbox.queue.extend(zip(repeat(channel), tasks))
         self._inbox.wake()
 
     def _on_closed(self, channel: Channel) -> None:

@@ -199,3 +199,17 @@ def test_ticks_do_not_depend_on_waiting_threads() -> None:
     finally:
         made.reactor.close()
         made.peer.close()
+
+
+def test_polling_without_sleep_pauses_after_it_was_in_vain(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("rustray.client.reactor._SHORT_WAIT_S", float("inf"))
+    reactor, spun = Reactor(lambda: None, lambda _now: None, print, lambda: None), set[Entry]()
+
+    def poll(timeout: float) -> None:  # the answer comes only while this thread sleeps
+        entry.settle(VALUE, b"") if timeout else spun.add(entry)
+
+    monkeypatch.setattr(reactor, "poll", poll)
+    for _ in range(13):
+        assert reactor.wait(entry := Entry(b"", True))
+    reactor.close()
+    assert len(spun) <= 2
