@@ -11,52 +11,60 @@ def square(x):
 rustray.get([square.remote(i) for i in range(4)])
 """
 
+import gc as _gc
 import importlib
 from typing import TYPE_CHECKING
 
 import rustray.system as _system  # noqa: F401  first, because it refuses systems on which other imports would fail
-from rustray import exceptions, kv
-from rustray.api.actors import ActorClass, ActorHandle, method
-from rustray.api.connect import init, is_initialized, shutdown
-from rustray.api.core import (
-    available_resources,
-    cancel,
-    cancel_all,
-    cluster_resources,
-    get,
-    get_actor,
-    kill,
-    logs,
-    nodes,
-    put,
-    remote,
-    wait,
-)
-from rustray.api.debug import debug
-from rustray.api.explain import explain
-from rustray.api.functions import RemoteFunction
-from rustray.api.named_values import (
-    alias,
-    delete,
-    names,
-    ref,
-    snapshot,
-    transact,
-    transaction,
-    versions,
-    watch,
-)
-from rustray.api.profile import profile
-from rustray.api.progress import progress
-from rustray.api.report import report
-from rustray.api.status import status, timeline
-from rustray.client.objects import ObjectRef
-from rustray.client.streams import DynamicObjectRefGenerator, ObjectRefGenerator
-from rustray.errors import MapError
-from rustray.integrations.logging import LoggingConfig
-from rustray.model.ids import ActorID, JobID, NodeID, PlacementGroupID, TaskID, UniqueID, WorkerID
-from rustray.runtime_context import get_gpu_ids, get_runtime_context
-from rustray.wire.builds import refuse_changed_modules as _refuse_changed_modules
+
+_collects = _gc.isenabled()
+_gc.disable()  # it finds nothing during these imports, but would take a tenth of their time
+try:
+    from rustray import exceptions, kv
+    from rustray.api.actors import ActorClass, ActorHandle, method
+    from rustray.api.connect import init, is_initialized, shutdown
+    from rustray.api.core import (
+        available_resources,
+        cancel,
+        cancel_all,
+        cluster_resources,
+        get,
+        get_actor,
+        kill,
+        logs,
+        nodes,
+        put,
+        remote,
+        wait,
+    )
+    from rustray.api.debug import debug
+    from rustray.api.explain import explain
+    from rustray.api.functions import RemoteFunction
+    from rustray.api.named_values import (
+        alias,
+        delete,
+        names,
+        ref,
+        snapshot,
+        transact,
+        transaction,
+        versions,
+        watch,
+    )
+    from rustray.api.profile import profile
+    from rustray.api.progress import progress
+    from rustray.api.report import report
+    from rustray.api.status import status, timeline
+    from rustray.client.objects import ObjectRef
+    from rustray.client.streams import DynamicObjectRefGenerator, ObjectRefGenerator
+    from rustray.errors import MapError
+    from rustray.integrations.logging import LoggingConfig
+    from rustray.model.ids import ActorID, JobID, NodeID, PlacementGroupID, TaskID, UniqueID, WorkerID
+    from rustray.runtime_context import get_gpu_ids, get_runtime_context
+    from rustray.wire.builds import refuse_changed_modules as _refuse_changed_modules
+finally:
+    if _collects:
+        _gc.enable()
 
 _refuse_changed_modules()
 
