@@ -110,7 +110,10 @@ class Panel {
 
   async showDetails(target) {
     const text = make("div", {}, "Loading …");
-    const close = button("Close", () => this.details.replaceChildren());
+    const close = button("Close", () => {
+      this.details.replaceChildren();
+      this.fillWindow();
+    });
     this.details.replaceChildren(close, button("Refresh", () => this.showDetails(target)), text);
     try {
       text.innerHTML = await this.options.details(target);

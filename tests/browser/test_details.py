@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import pytest
 from playwright.sync_api import Locator, Page, expect
 
@@ -23,6 +25,7 @@ def nap(path):
 ref = nap.remote("run_077.csv")
 rustray.dashboard("workers")"""
 RANGE = "() => Bokeh.documents[0].get_model_by_name('gantt').x_range.start"
+HEIGHT = "() => Bokeh.documents[0].get_model_by_name('gantt').inner_height"
 
 
 def click_for_details(panel: Locator, share: float, down: float) -> None:
@@ -40,6 +43,13 @@ def click_for_details(panel: Locator, share: float, down: float) -> None:
     seen(panel.page, click)
     for text in ("run_077.csv", "time.sleep(3600)", "tired"):
         expect(panel.get_by_role("region", name="Details")).to_contain_text(text)
+
+
+@pytest.fixture(autouse=True)
+def no_cluster_is_left(lab: Lab) -> Iterator[None]:
+    yield
+    for cluster in clusters.list():
+        cluster.stop()
 
 
 def test_details_zoom_and_the_state_of_the_connection(lab: Lab, page: Page) -> None:
@@ -61,7 +71,7 @@ def test_details_zoom_and_the_state_of_the_connection(lab: Lab, page: Page) -> N
     panel = stream.locator("[data-rustray-panel=tasks]")
     click_for_details(panel, 0.97, 0.5)
     panel.get_by_role("button", name="Close").click()
-    seen(stream, lambda: (panel.bounding_box() or {"height": 0})["height"] > 800)
+    seen(stream, lambda: stream.evaluate(HEIGHT) > 650)  # until then, the mouse could miss the plot
     stream.mouse.move(800, 400)
     stream.mouse.down()
     stream.mouse.move(1100, 400, steps=4)
@@ -75,9 +85,8 @@ def test_details_zoom_and_the_state_of_the_connection(lab: Lab, page: Page) -> N
     cluster.stop()
     expect(sidebar.get_by_role("alert")).to_contain_text("has stopped")
     expect(page.locator("[data-rustray-state]")).to_have_attribute("data-rustray-state", "ended")
-    cluster = clusters.start("clicked", num_cpus=1)
+    clusters.start("clicked", num_cpus=1)
     expect(sidebar.get_by_role("alert")).to_have_count(0)
     run_cell(cell_with(page, "shutdown"))
     widget.scroll_into_view_if_needed()
     expect(page.locator("[data-rustray-state]")).to_have_attribute("data-rustray-state", "live")
-    cluster.stop()

@@ -35,14 +35,15 @@ def test_the_pins_are_the_lower_bounds() -> None:
 
 
 PROGRAM = """
-import dataclasses, importlib, os, sys
+import dataclasses, importlib.metadata, os, sys
 sys.path.insert(0, sys.argv[2])
 os.environ["PYTHONPATH"] = os.pathsep.join([sys.argv[2], os.environ["PYTHONPATH"]])  # for heads and nodes
 import rustray, rustray.testing
 from rustray.clusters import certificates
 
-for module, version in {expected!r}.items():
-    assert importlib.import_module(module).__version__ == version, module
+for name, module, version in {expected!r}:
+    assert importlib.import_module(module).__file__.startswith(sys.argv[2]), module
+    assert importlib.metadata.version(name) == version, name
 
 @dataclasses.dataclass
 class Point:
@@ -77,6 +78,6 @@ print("done")
 @pytest.mark.skipif(not FOLDER.is_dir(), reason=f"the lowest versions are not installed in {FOLDER}")
 def test_three_heads_with_tls_survive_their_leader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     installed = versions([pin for pin in pins() if pin.marker is None or pin.marker.evaluate()], "==")
-    expected = {MODULES.get(name, name): version for name, version in installed.items()}
+    expected = [(name, MODULES.get(name, name), version) for name, version in installed.items()]
     monkeypatch.setenv("RUSTRAY_TLS_DIR", str(tmp_path))
     assert run_program(PROGRAM.format(expected=expected), str(tmp_path), str(FOLDER)).split()[-1] == "done"

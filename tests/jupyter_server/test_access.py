@@ -100,7 +100,7 @@ async def test_get_and_head_change_nothing(
         if not issubclass(handler, WebSocketHandler):
             for method in ("GET", "HEAD"):
                 try:
-                    await jp_fetch(path, method=method)
+                    await jp_fetch(path, method=method, params={"target": "for the details"})
                 except HTTPClientError as error:
                     assert error.code == 405, (method, path, error)
                     assert getattr(handler, method.lower()) is RequestHandler._unimplemented_method
