@@ -6,6 +6,7 @@ import dataclasses
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property, partial
 from html import escape
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, overload
 
 from rustray.api.explain import Explainer
@@ -178,8 +179,9 @@ class MapResults(Sequence[T]):
     @cached_property
     def _values(self) -> list[T]:
         state = self._wait()
-        is_ready = state.done == len(state.values) and not state.layout.outputs
-        return state.values if is_ready else [self._value(index) for index in self._indices]
+        if state.done < len(state.values) or state.layout.may_skip:
+            return [self._value(index) for index in self._indices]
+        return list(map(itemgetter(self._column), state.values)) if state.layout.outputs else state.values
 
     def _error(self) -> MapError:
         state = self._state
