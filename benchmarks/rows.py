@@ -66,7 +66,7 @@ ROWS = [
     Row("tiny_map", REAL, "a map of 500,000 tiny calls", "s", "maps", "pool", 1, in_readme=True),
     Row("cell_map", REAL, "`%%remote --map` of 50,000 tiny elements", "s", "cells", "earlier pool", 50),
     Row("look_ups", REAL, "`--map` of 200 look-ups in a dict of 200,000", "s", "cells", "loky", 4, in_readme=True),
-    Row("look_ups_by_hand", REAL, "the same, and joblib with `batch_size=100`", "s", "cells", "loky"),
+    Row("look_ups_by_hand", REAL, "the same, and joblib with `batch_size=100`", "s", "cells", "loky", in_readme=True),
     _unchanged("first_result", "from `import` to the first result", "s", "pool dask ray frisky"),
     Row("idle_memory", OVERHEAD, "memory of all idle processes", "MiB", "tasks", "ray pool dask frisky"),
     _unchanged("one_by_one", "empty tasks, one at a time", "/s", "pool dask ray frisky"),
