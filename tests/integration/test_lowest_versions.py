@@ -41,7 +41,7 @@ os.environ["PYTHONPATH"] = os.pathsep.join([sys.argv[2], os.environ["PYTHONPATH"
 import rustray, rustray.testing
 from rustray.clusters import certificates
 
-for name, module, version in {expected!r}:
+for name, (module, version) in {expected!r}.items():
     assert importlib.import_module(module).__file__.startswith(sys.argv[2]), module
     assert importlib.metadata.version(name) == version, name
 
@@ -65,7 +65,7 @@ certificates.make(sys.argv[1], ["127.0.0.1"])
 with rustray.testing.Cluster(heads=3, tls_folder=sys.argv[1]) as cluster:
     rustray.init(cluster.address)
     counter = Counter.remote()
-    assert rustray.get(move.remote(Point(1))) == (Point(2), {expected!r}["cloudpickle"])
+    assert rustray.get(move.remote(Point(1))) == (Point(2), {expected!r}["cloudpickle"][1])
     assert rustray.get(counter.add.remote()) == 1
     cluster.kill_head(cluster.leader)
     assert rustray.get([counter.add.remote(), Counter.remote().add.remote()]) == [2, 1]
@@ -78,6 +78,6 @@ print("done")
 @pytest.mark.skipif(not FOLDER.is_dir(), reason=f"the lowest versions are not installed in {FOLDER}")
 def test_three_heads_with_tls_survive_their_leader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     installed = versions([pin for pin in pins() if pin.marker is None or pin.marker.evaluate()], "==")
-    expected = [(name, MODULES.get(name, name), version) for name, version in installed.items()]
+    expected = {name: (MODULES.get(name, name), version) for name, version in installed.items()}
     monkeypatch.setenv("RUSTRAY_TLS_DIR", str(tmp_path))
     assert run_program(PROGRAM.format(expected=expected), str(tmp_path), str(FOLDER)).split()[-1] == "done"

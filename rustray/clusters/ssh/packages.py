@@ -21,7 +21,7 @@ REQUIREMENTS = (
     "pathspec>=0.12.1",
     "protobuf>=4.25.1",
     "psutil>=5.9.4",
-    "rich>=13.7",
+    "rich>=13.7.0",
     "setproctitle>=1.3.7; sys_platform == 'linux'",
 )
 """The dependencies in pyproject.toml. RustRay may run from a folder, without metadata."""
