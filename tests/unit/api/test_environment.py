@@ -22,6 +22,8 @@ def test_workers_get_the_environment_without_the_token(monkeypatch: pytest.Monke
 
 
 def test_only_variables_that_the_program_has_set_travel(monkeypatch: pytest.MonkeyPatch) -> None:
+    # pytest-xdist sets the title of its processes, which overwrites their first variables.
+    monkeypatch.setattr("rustray.api.functions.variables_at_start", dict(os.environ).copy)
     for name in ("COLOUR", "DATA_PATH", "API_KEY", "db_password", "PATH", "LD_LIBRARY_PATH", "https_proxy"):
         monkeypatch.setenv(name, "set here")
     env = driver_environment()["environment"]["env"]
