@@ -55,6 +55,9 @@ class Monitor:
         self._samples = 0
         self._cpus = 0.0
         self._rates = Rates()
+        # Otherwise, the work before the first sample would be in no rate.
+        counters = "tasks", "failed", "ran", "ran_failed", "spilled", "restored"
+        self._rates.take(time.monotonic(), dict.fromkeys(counters, 0))
         self._machine = Rates()
         self._links = Rates()
         self._id = this_place().machine

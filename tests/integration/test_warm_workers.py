@@ -259,8 +259,8 @@ LIBRARIES = {
     "sympy": ("import sympy", "sympy", "sympy.Dummy('x').dummy_index"),
     "torch": ("import torch", "torch", "(torch.rand(300, 300) @ torch.rand(300, 300)).double().sum().item()"),
     "jax": (
-        "import jax.numpy; jax.numpy.ones(2)",
-        "jax",
+        "import jax.numpy, numpy; jax.numpy.ones(2)",
+        "numpy",  # the import of JAX uses NumPy's global generator, so each worker imports JAX itself
         "float(jax.jit(jax.numpy.sum)(jax.numpy.ones(2))) + os.getpid()",
     ),
     "numba": (

@@ -86,7 +86,7 @@ def check_objects() -> None:
     assert client.result(doubled).large > array.nbytes
     parts = client.get_parts(doubled)
     assert np.array_equal(pickle.loads(parts[0], buffers=parts[1:]), array * 2)
-    assert b"".join(client.get_parts(client.submit(lambda: 5))) == pickle.dumps(5, 5)
+    assert [pickle.loads(part) for part in client.get_parts(client.submit(lambda: 5))] == [5]
     failed = list(client.call("GetObject", client.make("GetObject", ref=client.submit(lambda: 1 / 0))))
     assert failed[0].error.type == "ZeroDivisionError" and len(failed) == 1
 
