@@ -17,7 +17,7 @@ from math import inf
 from types import FunctionType, ModuleType
 
 from rustray.client.functions import code_of, is_installed
-from rustray.client.late_imports import late_imports
+from rustray.client.late_imports import SourceWithLateImports, late_imports
 from rustray.client.surroundings import Changes, Surroundings
 from rustray.integrations import call_settings
 from rustray.wire.messages.client_node import ProgramImports
@@ -37,7 +37,9 @@ def import_key(changes: Changes, code: bytes = b"") -> bytes:
     `code` is its pickle. Code that uses `os.environ` may set a variable and then import a library that reads it.
     """
     settings = json.loads(changes.settings or "{}")
-    if _USES_VARIABLES.search(code) or "decimal" in settings:  # each thread has its own settings of decimal
+    if _USES_VARIABLES.search(code) or SourceWithLateImports.__name__.encode() in code:
+        return b""
+    if "decimal" in settings:  # each thread has its own settings of decimal
         return b""
     content = repr((changes.folder, list(changes.variables), [settings.get(name) for name in _PRECISIONS]))
     return hashlib.sha1(content.encode(), usedforsecurity=False).digest()[:8]

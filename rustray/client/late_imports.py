@@ -11,8 +11,10 @@ counts as a configuration. A mistake only costs the time of an import.
 
 from __future__ import annotations
 
+import ast
 import contextlib
 import dis
+import itertools
 import sys
 from collections.abc import Iterator, Mapping, Set
 from importlib.machinery import SourceFileLoader
@@ -25,6 +27,20 @@ _READ_WHEN_USED = {"matplotlib", "numpy"}
 _IMPORT = dis.opmap["IMPORT_NAME"]
 _searched: dict[str, tuple[object, set[tuple[str, str]]]] = {}
 """The spec of each module, and the result of `_search`."""
+
+
+class SourceWithLateImports(str):
+    """The source of a cell. If a pickle contains this class, its tasks get no warm workers."""
+
+
+def mark_late_imports(source: str) -> str:
+    """Return the source of a cell for its pickle. Any statement may configure a package for a later import."""
+    if "import" not in source:
+        return source
+    imports = ast.Import | ast.ImportFrom
+    rest = itertools.dropwhile(lambda statement: isinstance(statement, imports), ast.parse(source).body)
+    is_late = any(isinstance(node, imports) for statement in rest for node in ast.walk(statement))
+    return SourceWithLateImports(source) if is_late else source
 
 
 def late_imports(modules: Mapping[str, dict[str, object]], packages: Set[str]) -> set[str]:

@@ -7,6 +7,7 @@ import hashlib
 from dataclasses import dataclass, field, replace
 
 from rustray.api.functions import KEY_BYTES, ClassEnvironment, scheduling_class
+from rustray.client.late_imports import mark_late_imports
 from rustray.client.objects import ObjectRef
 from rustray.client.records import Sink
 from rustray.client.session import Session
@@ -64,7 +65,7 @@ def submit_cell(session: Session, request: CellRequest, output: Sink) -> list[Ob
     """Submit the task of a cell. Return the refs of its value and of the variables of `-o`."""
     body = functools.partial(
         worker_cell.task,
-        request.source,
+        mark_late_imports(request.source),
         request.file,
         request.wanted,
         settings=request.settings,

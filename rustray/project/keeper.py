@@ -8,8 +8,10 @@ import fcntl
 import itertools
 import os
 import pickle
+import socket
 import threading
 import time
+import warnings
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -24,6 +26,7 @@ from rustray.model.options import ActorOptions
 from rustray.model.strategies import NodeAffinitySchedulingStrategy
 from rustray.project.files import BATCH_BYTES, FOLDER, File, Written, projects_folder, same
 from rustray.serialization import serialize_code
+from rustray.system.files import write_private
 from rustray.wire.messages.queries import ListJobs
 
 P = ParamSpec("P")
@@ -66,6 +69,23 @@ class _Index:
     sessions: dict[str, int] = field(default_factory=dict)  # the last `ProjectState.number` that has arrived
 
 
+def _take_index(folder: Path) -> _Index | None:
+    """Read and remove the index of the last keeper. Return None if it is damaged. Its folder must then stay."""
+    try:
+        index: _Index = pickle.loads((folder / "index").read_bytes())
+    except FileNotFoundError:
+        return _Index()
+    except Exception as error:  # pickle raises many kinds of errors for damaged data
+        warnings.warn(
+            f"Cannot read {folder / 'index'} on {socket.gethostname()}: {error!r}. Files that earlier tasks "
+            f"have written may not have reached you. Copy what you need from {folder}, and then remove this folder.",
+            stacklevel=1,
+        )
+        return None
+    (folder / "index").unlink()
+    return index
+
+
 class ProjectKeeper:
     """The contents are on the disk. The index is there only after a normal end, so a crash cannot leave an old one."""
 
@@ -77,13 +97,11 @@ class ProjectKeeper:
             self._claim = open(self._folder / "keeper.lock", "w")
             with contextlib.suppress(BlockingIOError):
                 fcntl.flock(self._claim, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                break
+                if (index := _take_index(self._folder)) is not None:
+                    break
             self._claim.close()
-        self._contents, self._index = self._folder / "contents", _Index()
+        self._contents, self._index = self._folder / "contents", index
         self._contents.mkdir(exist_ok=True)
-        with contextlib.suppress(FileNotFoundError, EOFError, pickle.UnpicklingError):
-            self._index = pickle.loads((self._folder / "index").read_bytes())
-            (self._folder / "index").unlink()
         self._remove_unused(os.listdir(self._contents))
         self._lock = threading.Condition()
         self._jobs: set[int] = set()
@@ -210,7 +228,7 @@ class ProjectKeeper:
 
     def __ray_shutdown__(self) -> None:
         self._lock.acquire()  # no later call changes the index
-        (self._folder / "index").write_bytes(pickle.dumps(self._index))
+        write_private(str(self._folder / "index"), pickle.dumps(self._index))
 
 
 class KeeperClient:

@@ -249,6 +249,26 @@ def test_cells_are_warm_without_the_packages_of_the_kernel() -> None:
         notebook.close()
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("magic", ["%%remote", "%%remote --map 'n in [1]'"])
+def test_a_cell_configures_a_package_before_its_import(magic: str, tmp_path: Path) -> None:
+    notebook = Notebook()
+    try:
+        notebook.run(f"""
+import pathlib, tests.support.warm as warm
+warm.SITE = pathlib.Path({str(tmp_path)!r})
+warm.install(base="BITS = 32", model="import base; BITS = base.BITS")
+""")
+        cell = "import base\nbase.BITS = 64\nimport model\nprint('bits:', model.BITS)"
+        notebook.run(cell)
+        notebook.run("%load_ext rustray\n%rustray init")
+        notebook.cell_s = 9 * WAIT_S
+        notebook.run("warm.wait_until_preloaded('model')")
+        assert "bits: 64" in repr(notebook.run(f"{magic}\n{cell}"))
+    finally:
+        notebook.close()
+
+
 LIBRARIES = {
     # The statement of the program, the last of its modules that is warm, and an expression that differs in each worker.
     "numpy": (

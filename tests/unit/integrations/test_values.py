@@ -16,7 +16,7 @@ import pytest
 
 from rustray.errors import SerializationError
 from rustray.serialization import deserialize, serialize
-from tests.support import in_own_process
+from tests.support import in_own_process, run_program
 
 LENGTH = 10_000
 
@@ -245,13 +245,38 @@ def test_bokeh() -> None:
         assert (type(back), back.name, list(back.data["x"])) == (type(source), "a", list(source.data["x"]))
 
 
-@pytest.mark.slow
-def test_widgets_keep_their_values() -> None:
+def test_widgets_keep_their_values_and_travel_without_other_widgets() -> None:
     widgets = pytest.importorskip("ipywidgets")
 
     class Percent(widgets.IntSlider):
         pass
 
+    other = widgets.Text("x" * 20_000)
     box = through_pickle(widgets.VBox([Percent(70, max=90), widgets.HBox([])]), 20_000)
+    other.close()
     slider, empty = box.children
     assert (type(slider), slider.value, slider.max, empty.children) == (Percent, 70, 90, ())
+
+
+def test_a_subclass_of_a_widget_works_in_another_process(tmp_path: Path) -> None:
+    widgets, traitlets = pytest.importorskip("ipywidgets"), pytest.importorskip("traitlets")
+
+    class Percent(widgets.IntSlider):
+        doubled = traitlets.Int()
+
+        @traitlets.observe("value")
+        def _follow(self, change: Any) -> None:
+            self.doubled = 2 * change.new
+
+    (tmp_path / "class").write_bytes(serialize(Percent).pickle)
+    run_program(
+        """
+        import ipywidgets, pathlib
+        from rustray.serialization import deserialize
+        slider = deserialize(pathlib.Path("class").read_bytes())(max=90)
+        slider.value = 95
+        assert (slider.value, slider.doubled) == (90, 180)
+        assert ipywidgets.widgets.widget._instances[slider.model_id] is slider
+        """,
+        folder=tmp_path,
+    )
