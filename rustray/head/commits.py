@@ -428,3 +428,6 @@ class Part:
         self._state, self._commits, self._nodes = shared.state, shared.commits, shared.nodes
         self._now, self._wall, self._wake_at = shared.now, shared.wall, shared.wake_at
         self._status, self._step = shared.status, shared.step
+
+    def _away_gateways(self) -> set[NodeNumber]:
+        return {self._state.nodes[name].number for name in self._nodes.away.keys() & self._state.nodes.keys()}

@@ -76,7 +76,9 @@ class Queries(Part):
             on(kind, self._on_kv)
         on(
             queries.GetResources,
-            lambda _, answer: answer(queries.ClusterResources(status.total(), status.available())),
+            lambda _, answer: answer(
+                queries.ClusterResources(status.total(), status.available(self._away_gateways()))
+            ),
         )
         on(queries.ListMachines, lambda query, answer: answer(self.machines(set(query.known))))
         on(queries.ListNodes, lambda query, answer: answer(self.nodes(query.gateways)))
@@ -126,7 +128,7 @@ class Queries(Part):
 
         `gateways`: include gateways. They have no resources, and end with their drivers.
         """
-        joined, rows = self._status.nodes(), []
+        joined, rows = self._status.nodes(self._away_gateways()), []
         for node in self._state.nodes.values():
             info = self._nodes.info.get(node.name)
             if node.removed is None and (gateways or not node.is_gateway):

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import islice
 from math import inf
 from typing import TypedDict
 
 from rustray.model.descriptions import DemandFacts, Holder
-from rustray.model.ids import ClientNumber, LeaseNumber
+from rustray.model.ids import ClientNumber, LeaseNumber, NodeNumber, node_of
 from rustray.model.resources import UNIT, Resources
 from rustray.model.rows import DemandOwner, LevelRow, WaitingRow
 from rustray.scheduler.extra_slots import may_run_beside
@@ -47,13 +47,14 @@ class SchedulerStatus:
         self._ledger = ledger
         self.groups = groups
 
-    def nodes(self) -> dict[str, NodeUse]:
+    def nodes(self, away: Collection[NodeNumber] = ()) -> dict[str, NodeUse]:
         """Return the use of each node.
 
-        Resources of idle leases count as available, because another client can have them immediately.
+        Resources of idle leases count as available, because another client can have them immediately. The clients
+        on the gateways in `away` have no demand, but their leases are not idle: each ends after its tasks.
         """
         idle: dict[str, Counter[str]] = {}
-        for lease in self._idle():
+        for lease in self._idle(away):
             if lease.node.host is not None:
                 continue  # only tasks of the same placement group can use it
             idle.setdefault(lease.node.name, Counter()).update(lease.demand.cls.shape.request)
@@ -72,14 +73,14 @@ class SchedulerStatus:
             for node in self._ledger.nodes.by_name.values()
         }
 
-    def totals(self) -> LeaseTotals:
+    def totals(self, away: Collection[NodeNumber] = ()) -> LeaseTotals:
         levels = [row["waiting"] for row in self.queues()]
         return {
             "waiting": sum(levels),
             "levels": levels,
             "suspended": len(self._ledger.suspended),
             "leases": len(self._ledger.leases),
-            "idle": sum(1 for _lease in self._idle()),
+            "idle": sum(1 for _lease in self._idle(away)),
         }
 
     def queues(self) -> list[LevelRow]:
@@ -99,18 +100,19 @@ class SchedulerStatus:
     def knows(self, key: bytes) -> bool:
         return key in self._ledger.classes
 
-    def _idle(self) -> Iterator[Lease]:
+    def _idle(self, away: Collection[NodeNumber]) -> Iterator[Lease]:
         for cls in self._ledger.classes.values():
             for demand in cls.demands.values():
-                unused = (lease for lease in demand.leases.values() if not lease.blocked)
-                yield from islice(unused, max(0, demand.idle))
+                if node_of(demand.client) not in away:
+                    unused = (lease for lease in demand.leases.values() if not lease.blocked)
+                    yield from islice(unused, max(0, demand.idle))
 
     def total(self) -> dict[str, float]:
         return visible(self._ledger.nodes.total)
 
-    def available(self) -> dict[str, float]:
+    def available(self, away: Collection[NodeNumber] = ()) -> dict[str, float]:
         free = dict.fromkeys(self.total(), 0.0)
-        for node in self.nodes().values():
+        for node in self.nodes(away).values():
             for name, amount in node["available"].items():
                 free[name] += amount
         return free

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+import math
 import re
 import threading
 import time
@@ -79,13 +81,17 @@ class Demands(threading.Thread):
 
 
 def ignored_commands(node: Node, epoch: int) -> tuple[float, str] | None:
-    """Return when the node ignored commands of the leader of this epoch, in monotonic seconds, and which commands."""
+    """Return when the node ignored commands of the leader of this epoch, in monotonic seconds, and which commands.
+
+    There are none if the node has left this leader for another reason, such as a pause of a busy machine.
+    """
     text = (Path(node.folder) / "logs" / "node.log").read_text()
     match = re.search(
         rf"^(\S+ \S+),(\d+) .* has epoch {epoch}, but epoch \d+ exists: ignored (.*)$", text, re.M
     )
     if match is None:
-        return None
+        joined = map(int, re.findall(r"joined the head at .*, epoch (\d+)$", text, re.M))
+        return (-math.inf, "") if max(joined) > epoch else None
     at = time.mktime(time.strptime(match[1], "%Y-%m-%d %H:%M:%S")) + int(match[2]) / 1000
     return at - time.time() + time.monotonic(), match[3]
 
@@ -96,11 +102,12 @@ def test_nodes_ignore_commands_of_the_old_leader(network):
         rustray.init(near.folder)
         numbers = {node.number for node in cluster.nodes}
         counter = Counter.options(num_cpus=0, **on(far)).remote()
-        assert rustray.get(counter.inc.remote(), timeout=20) == 1
-        orders = ""
+        calls, orders = itertools.count(1), ""
         with Demands(near) as demands, Writer() as writer:
             # Repeat this until the ignored messages contain more than heartbeats and estimates.
             while not {"Grant", "Revoke", "AddClass"} & set(orders.split(", ")):
+                # Only a connected node reports a new leader, and nodes close a connection after an idle minute.
+                assert rustray.get(counter.inc.remote(), timeout=20) == next(calls)
                 old = cluster.leader
                 here, epoch = index(cluster, old), old.registered.epoch
                 network.cut([here], {0, 1, 2, 4} - {here})
@@ -110,13 +117,13 @@ def test_nodes_ignore_commands_of_the_old_leader(network):
                 assert old.leads and cluster.leader is not old
                 writer.wait_for_more()
                 assert not writer.written_between(cut, refused_at)
-                assert old.leads and ignored_commands(far, epoch) is None
+                assert old.leads and ignored_commands(far, epoch) == (-math.inf, "")
                 network.heal()
                 eventually(lambda old=old: not old.leads)
                 writer.wait_for_more()
         writer.check()
         assert rustray.get(demands.refs, timeout=40) == list(range(len(demands.refs)))
-        assert rustray.get(counter.inc.remote(), timeout=20) == 2
+        assert rustray.get(counter.inc.remote(), timeout=20) == next(calls)
         assert {node.number for node in cluster.nodes} == numbers
         rustray.shutdown()
 

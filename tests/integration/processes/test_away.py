@@ -14,7 +14,7 @@ import rustray
 from rustray.clusters import registry
 from rustray.clusters.connection import Contact
 from rustray.testing import Cluster
-from rustray.wire.messages.queries import GetResources, ListJobs, ListNodes
+from rustray.wire.messages.queries import GetResources, ListJobs, ListNodes, ListWaiting
 from rustray.wire.security import TOKEN_VARIABLE
 from tests.support import WAIT_S, Gate, eventually, start_program, tick, ticks
 from tests.support.notebook import Notebook
@@ -76,6 +76,8 @@ def test_a_program_keeps_its_job_and_returns_its_idle_leases(
     refs = [work.remote(number) for number in range(5)]
     gate.wait_for_waiters(2)
     with away(server):
+        eventually(lambda: not server.query(ListWaiting()))  # the head has dropped the program's demand
+        assert server.query(GetResources()).available["CPU"] == 0
         gate.open()
         eventually(lambda: server.query(GetResources()).available.get("CPU") == 2)
         assert ticks(runs) == 2
