@@ -98,9 +98,10 @@ class ProjectKeeper:
             with contextlib.suppress(BlockingIOError):
                 fcntl.flock(self._claim, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 if (index := _take_index(self._folder)) is not None:
+                    self._index = index
                     break
             self._claim.close()
-        self._contents, self._index = self._folder / "contents", index
+        self._contents = self._folder / "contents"
         self._contents.mkdir(exist_ok=True)
         self._remove_unused(os.listdir(self._contents))
         self._lock = threading.Condition()
