@@ -378,7 +378,9 @@ def _count(function: _FunctionProgress, row: Mapping[str, float], now: float) ->
     if row["running"] or row["waiting"] or has_changed:
         # If the panel was hidden, a long time since the last answer is not a pause.
         was_active = bool(function.counters) and (previous["running"] or previous["waiting"])
-        if now - function.last_active > PAUSE_S and not was_active:
+        # Workers and owners report the same tasks. The later report brings no new tasks.
+        is_late = abs(row["ahead"] - function.start_ahead) < abs(previous["ahead"] - function.start_ahead)
+        if now - function.last_active > PAUSE_S and not was_active and not is_late:
             function.start_counters = {name: previous[name] for name in ENDS}
             function.start_ahead = previous["ahead"]
             function.points.clear()

@@ -113,6 +113,10 @@ class MetricsCollector:
         if (self._present.pop(client, None), self._running.pop(client, None)) != (None, None):
             self._changed = True
 
+    @property
+    def has_news(self) -> bool:
+        return bool(self._ran or self._events or self._changed or self._skipped)
+
     def take(self) -> TaskReport | None:
         """Return the message for the head, or None if nothing has changed.
 
@@ -121,7 +125,7 @@ class MetricsCollector:
         running = sorted(
             row for client in {*self._running, *self._started} for row in self.running_on(client)
         )
-        if not (self._ran or self._events or self._present or running or self._changed or self._skipped):
+        if not (self.has_news or self._present or running):
             return None
         owned = self._owned + [row for rows in self._present.values() for row in rows]
         events = notable(self._events)

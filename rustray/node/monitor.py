@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 
 SAMPLE_S = 0.5
 IDLE_SAMPLE_S = 4.0
-"""Seconds between two samples while all workers with a lease rest. A sample costs about a millisecond."""
+"""Seconds between two samples while all workers with a lease rest, and no report waits. A sample costs about 1 ms."""
 MACHINE_SAMPLES = 2
 """Samples between two measurements of disks, networks and CPU limits, which take longer than the rest."""
 
@@ -67,7 +67,7 @@ class Monitor:
 
     def tick(self, now: float) -> None:
         """Do the measurements that are due. Called ten times a second, or once a second while the node is idle."""
-        is_active = self._node.leases.are_active
+        is_active = self._node.leases.are_active or self._node.task_metrics.has_news
         self._node.memory.tick()
         if now >= self._next_sample or (is_active and now >= self._next_sample - IDLE_SAMPLE_S + SAMPLE_S):
             self._next_sample = now + IDLE_SAMPLE_S

@@ -149,6 +149,14 @@ def test_progress_restarts_after_a_pause() -> None:
     assert (row(progress, 14.5).done, row(progress, 14.5).active) == (4, False)
 
 
+@pytest.mark.parametrize("ahead", [-5, 32])
+def test_a_late_report_does_not_restart_the_count(ahead: int) -> None:
+    progress = Progress()
+    progress.add([function("f", finished=32, ahead=ahead, last=10.0)], 10.0)
+    progress.add([function("f", finished=37, ahead=0)], 11.0 + PAUSE_S)
+    assert row(progress, 11.0 + PAUSE_S).done == 37
+
+
 def test_progress_continues_when_a_new_leader_has_lower_counters() -> None:
     progress = Progress()
     progress.add([function("f", finished=50, running=1)], 10.0)
