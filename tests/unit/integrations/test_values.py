@@ -280,3 +280,52 @@ def test_a_subclass_of_a_widget_works_in_another_process(tmp_path: Path) -> None
         """,
         folder=tmp_path,
     )
+
+
+def test_a_widget_arrives_without_a_second_initialization() -> None:
+    widgets, traitlets = pytest.importorskip("ipywidgets"), pytest.importorskip("traitlets")
+
+    class Doubled(widgets.IntText):
+        @traitlets.validate("value")
+        def _double(self, proposal: Any) -> int:
+            return 2 * proposal.value
+
+    class Form(widgets.VBox):
+        def __init__(self, unit: str) -> None:
+            self.unit, self.number, self.choice = unit, Doubled(), widgets.Dropdown(options={"a": 1, "b": 2})
+            super().__init__([self.number, self.choice])
+            self.observe(self._note)
+
+        def _note(self, change: Any) -> None:
+            self.changed = change.name
+
+    form = Form("km")
+    form.number.value, form.choice.value = 3, 2
+    form.number.form = form
+    back = through_pickle(form.number, 30_000).form
+    assert (back.unit, back.number.value, back.choice.value, back.choice.label) == ("km", 6, 2, "b")
+    assert back.children == (back.number, back.choice) and back.model_id != form.model_id
+    back.number.value, back.choice.index = 4, 0
+    back.box_style = "info"
+    assert (back.number.value, back.choice.value, back.changed, form.number.value) == (8, 1, "box_style", 6)
+
+
+def test_each_kind_of_widget_keeps_its_state_but_not_its_callbacks() -> None:
+    widgets = pytest.importorskip("ipywidgets")
+    kinds = [kind for _name, kind in widgets.widgets.widget._registry.items() if "Link" not in kind.__name__]
+    assert len(kinds) > 50
+    for kind in kinds:
+        if kind.__module__.startswith("ipywidgets."):
+            widget = kind(options=[1, 2]) if "Selection" in kind.__name__ else kind()
+            state, arrived = widget.get_state(), through_pickle(widget, 20_000).get_state()
+            plain = [name for name in state if "IPY_MODEL_" not in repr(state[name])]
+            assert [arrived[name] for name in plain] == [state[name] for name in plain], kind
+    button, clicks = widgets.Button(), []
+    button.on_click(lambda _button: clicks.append("old"))
+    back = through_pickle(button, 20_000)
+    assert len(back._click_handlers.callbacks) == 0
+    back.on_click(lambda _button: clicks.append("new"))
+    back.comm.handle_msg(
+        {"content": {"data": {"method": "custom", "content": {"event": "click"}}}, "buffers": []}
+    )
+    assert clicks == ["new"]
