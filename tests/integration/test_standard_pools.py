@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import importlib
 import unittest
 from collections.abc import Iterator
@@ -60,6 +61,7 @@ def run(*bases: type, **attributes: object) -> None:
     case = type(bases[0].__name__, (*bases, unittest.TestCase), attributes)
     names = [name for name in unittest.defaultTestLoader.getTestCaseNames(case) if name not in EXCLUDED]
     result = unittest.TestResult()
+    gc.collect()  # a test of warnings must not see the unclosed pipes of earlier tests
     unittest.TestSuite(map(case, names)).run(result)
     assert result.testsRun and result.wasSuccessful(), "\n".join(
         f"{test}\n{text}" for test, text in result.errors + result.failures
