@@ -11,7 +11,7 @@ import rustray
 from rustray.client.session import current
 from rustray.exceptions import TaskCancelledError, TaskTimeoutError
 from tests.integration.tasks.functions import BIG, add
-from tests.support import WAIT_S, Gate, tick, ticks
+from tests.support import WAIT_S, Gate, eventually, tick, ticks
 
 
 @rustray.remote(retry_exceptions=[OSError])
@@ -49,14 +49,17 @@ def test_a_chain_has_followers_and_each_step_gets_its_own_argument():
         return items
 
     grow = rustray.remote(lambda items: append(items))
-    rustray.get(grow.remote([]))
-    with current().objects.lock:
-        first = grow.remote([])
-        refs = [grow.remote(first), grow.remote(items=first)]
-        tasks = [ref._entry.task for ref in refs]
-        has_lease = tasks[0].target.leases != []  # it is returned after half a second
-        assert not has_lease or all(task.is_follower for task in tasks)
-    assert rustray.get([first, *refs]) == [[0], [0, 1], [0, 1]]
+
+    def runs_with_followers():
+        """Steps follow only while the lease of the previous call is open. The values must be right in each case."""
+        with current().objects.lock:
+            first = grow.remote([])
+            refs = [grow.remote(first), grow.remote(items=first)]
+            have_followed = all(ref._entry.task.is_follower for ref in refs)
+        assert rustray.get([first, *refs]) == [[0], [0, 1], [0, 1]]
+        return have_followed
+
+    eventually(runs_with_followers)
 
 
 def test_an_error_reaches_the_later_steps():
