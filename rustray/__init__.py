@@ -53,7 +53,6 @@ try:
     )
     from rustray.api.profile import profile
     from rustray.api.progress import progress
-    from rustray.api.report import report
     from rustray.api.status import status, timeline
     from rustray.client.objects import ObjectRef
     from rustray.client.streams import DynamicObjectRefGenerator, ObjectRefGenerator
@@ -116,7 +115,6 @@ __all__ = [
     "put",
     "ref",
     "remote",
-    "report",
     "shutdown",
     "snapshot",
     "status",

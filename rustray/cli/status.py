@@ -1,7 +1,7 @@
 """The commands that show the state of a cluster.
 
 `rustray status` shows nodes, heads, the resources in use, and waiting tasks. `explain` shows why a task waits.
-`memory`, `metrics`, `report` and `timeline` show or export measurements. `cache` needs no cluster.
+`memory`, `metrics` and `timeline` show or export measurements. `cache` needs no cluster.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ from typing import TypedDict, cast
 
 import rustray.clusters
 from rustray.api.explain import Explainer
-from rustray.api.report import Report, add_options, export
 from rustray.api.status import TIMELINE_FILE, task_events, write
 from rustray.cache import results
 from rustray.cli.common import add_address, connected, reachable
@@ -128,13 +127,6 @@ def add_commands(parser: Parser) -> None:
         "To collect them regularly, write them to a file for the textfile collector of node_exporter.",
     )
     add_address(metrics)
-
-    report = parser.add_command("report", run_report, "Show where the time of the last run went.")
-    report.add_argument(
-        "--job", type=job_id, metavar="ID", help="the id of a job (default: the job that ran last)"
-    )
-    add_options(report)
-    add_address(report)
 
     timeline = parser.add_command(
         "timeline",
@@ -377,21 +369,6 @@ def run_memory(options: argparse.Namespace) -> int:
 def run_metrics(options: argparse.Namespace) -> int:
     with connected(options.address) as (query, _process):
         sys.stdout.write(prometheus.render(query))
-    return 0
-
-
-def job_id(text: str) -> int:
-    return int(text, 16)
-
-
-def run_report(options: argparse.Namespace) -> int:
-    with connected(options.address) as (query, _process):
-        run, resources = query(queries.FindRun(options.job)), query(queries.GetResources()).total
-    if run is None:
-        where = "this cluster" if options.job is None else f"job {options.job:08x}"
-        raise RustRayError(f"There is no run to report, because no task of {where} has finished yet.")
-    if not export(report := Report(run, resources), options.as_json, options.html):
-        print(report)
     return 0
 
 

@@ -353,11 +353,8 @@ class ActorChannel:
         """Publish the results of some calls. The caller has the lock."""
         in_flight, tasks = self.in_flight, self._actors.tasks
         first = in_flight.get(done.answers[0].number)
-        if first is not None:
-            now = time.monotonic()
-            tasks.runs.on_done(first, in_flight.get(done.answers[-1].number, first), done, now, 1, 0.0)
-            if not self.concurrent:  # the start of concurrent calls is unknown
-                self.metrics_of(first).answered(first, len(done.answers), done.seconds, now)
+        if first is not None and not self.concurrent:  # the start of concurrent calls is unknown
+            self.metrics_of(first).answered(first, len(done.answers), done.seconds, time.monotonic())
         for answer in done.answers:
             task = in_flight.pop(answer.number, None)
             if task is not None:  # otherwise the answer is repeated, or no longer needed

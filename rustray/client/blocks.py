@@ -52,14 +52,7 @@ class Store(Protocol):
 class Blocks:
     """The segments of the object store that this process has mapped."""
 
-    def __init__(
-        self,
-        send: Callable[..., None],
-        requests: Requests,
-        wait: Wait,
-        use_disk: Callable[[int], None] = lambda _size: None,
-    ) -> None:
-        self._use_disk = use_disk
+    def __init__(self, send: Callable[..., None], requests: Requests, wait: Wait) -> None:
         self._send = send
         self._requests = requests
         self._wait = wait
@@ -77,9 +70,7 @@ class Blocks:
         size = shared_memory.size_of(packed.pickle, packed.buffers)
         segment, offset = self._block(size)
         try:
-            self._mapping(segment, size).write(
-                offset, shared_memory.block_parts(packed.pickle, packed.buffers)
-            )
+            self._mapping(segment).write(offset, shared_memory.block_parts(packed.pickle, packed.buffers))
         except BaseException:
             self._send(Abandon(segment, offset))
             raise
@@ -193,14 +184,13 @@ class Blocks:
         """
         segment, offset, size = location
         try:
-            mapping = self._mapping(segment, size)
+            mapping = self._mapping(segment)
         except BaseException:  # for example an interrupt
             on_release(False)
             raise
         return shared_memory.read_block(mapping.view(offset, size, on_release))
 
-    def _mapping(self, segment: int, size: int) -> Mapping:
-        """Return a segment, of which the caller uses `size` bytes."""
+    def _mapping(self, segment: int) -> Mapping:
         mapping = self._mappings.get(segment)
         if mapping is None:
             reply = self._requests.ask(MapSegment(0, segment))
@@ -209,13 +199,10 @@ class Blocks:
                 mapping = self._mappings.get(segment)
                 if mapping is None:
                     mapping = self._mappings[segment] = Mapping(reply.fd, reply.response.size)
-                    mapping.is_spilled = reply.response.is_spilled
                     if len(self._mappings) > MAX_OPEN_SEGMENTS:
                         del self._mappings[next(iter(self._mappings))]  # closed when no thread uses it
                 else:
                     Mapping(reply.fd, reply.response.size).close()
-        if mapping.is_spilled:
-            self._use_disk(size)
         return mapping
 
     def on_unmap(self, segment: int) -> None:

@@ -50,7 +50,6 @@ from rustray.errors import RustRayError
 from rustray.errors.error_packing import error_text, read_summary
 from rustray.metrics.errors import MAX_GROUPS, ErrorGroup
 from rustray.metrics.functions import Owned
-from rustray.metrics.runs import Run
 from rustray.model import ids
 from rustray.model.descriptions import Description
 from rustray.model.ids import NodeNumber
@@ -248,7 +247,6 @@ class MetricsReporter:
     _tasks: Tasks
     _leases: LeaseManager
     _channels: Callable[[], list[ActorChannel]]
-    _on_run: Callable[[Run], None]
     _due: float = 0.0
     _had_tasks: bool = False
 
@@ -276,7 +274,7 @@ class MetricsReporter:
                 for name, function in present.items()
                 if function.waiting or function.running or function.suspended
             ]
-            has_tasks, run = bool(rows), self._tasks.runs.tick([row.name for row in rows])
+            has_tasks = bool(rows)
             of_classes = ((target.name, target.metrics) for target in classes)
             of_methods = (
                 (call_name(channel.name, method), metrics)
@@ -288,8 +286,6 @@ class MetricsReporter:
                     rows.append(row)
         if rows or self._had_tasks:
             self._send(TasksOwned(rows))
-        if run is not None:
-            self._on_run(run)
         self._had_tasks = has_tasks
 
     def _add_waiting(self, present: dict[str, _UnfinishedTasks]) -> None:

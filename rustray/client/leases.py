@@ -98,13 +98,12 @@ class ClientLease:
     is_withdrawn: bool = False  # whether the worker starts no further task
     in_flight: dict[int, Task] = field(default_factory=dict)  # sent tasks without a result, in order
     idle_since: float = field(init=False)
-    granted: float = field(init=False)  # 0 after the first answer
     oldest: int = 0  # the first task in `in_flight` at the last tick
     oldest_since: float = 0.0  # the time at which a tick first saw this task
 
     def __post_init__(self) -> None:
         self.node = node_of(self.worker)
-        self.idle_since = self.granted = time.monotonic()
+        self.idle_since = time.monotonic()
 
     def send(self, tasks: Iterable[Task]) -> None:
         """Send tasks to the worker. The code of the function is sent before the first tasks."""
@@ -403,9 +402,6 @@ class LeaseManager:
         first, answer = answered[0]
         target.followers.is_useful = type(answer.outcome) in (bytes, Pickled)
         target.metrics.answered(first, len(done.answers), done.seconds, now)
-        busy = len(target.leases) - target.idle + (not lease.in_flight)
-        tasks.runs.on_done(first, answered[-1][0], done, now, busy, lease.granted)
-        lease.granted = 0.0
         for task, _answer in answered:
             if task.cancelled or lease.is_withdrawn:
                 break  # its run time is not typical, or is unknown

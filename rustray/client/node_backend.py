@@ -18,7 +18,6 @@ from rustray.client.records import BLOCK, Entry, Task
 from rustray.client.session import Session
 from rustray.client.task_queue import SchedulingClass
 from rustray.errors import RustRayError, SessionError, VersionMismatchError, error_packing
-from rustray.metrics.runs import Run
 from rustray.model.options import TaskOptions
 from rustray.wire import builds
 from rustray.wire.frames import Connection
@@ -62,16 +61,14 @@ class NodeBackend:
         return self.connection.fds.popleft()
 
     def open_store(self, session: Session) -> Blocks:
-        self.blocks = Blocks(self.send, session.requests, session.reactor.wait, session.runs.use_disk)
+        self.blocks = Blocks(self.send, session.requests, session.reactor.wait)
         return self.blocks
 
     def attach(self, session: Session) -> None:
         self._session = session
         objects, tasks, requests = session.objects, session.tasks, session.requests
         self.leases = LeaseManager(session.link, objects.lock, tasks, session.reactor, session.output.take)
-        self.metrics = MetricsReporter(
-            self.send, objects.lock, tasks, self.leases, self._channels, self._on_run
-        )
+        self.metrics = MetricsReporter(self.send, objects.lock, tasks, self.leases, self._channels)
         self._handle = session.hooks.handlers
         on, leases, actors = self._handle.on, self.leases, session.actors
         on(client_node.Welcome, self._on_welcome)
@@ -161,10 +158,6 @@ class NodeBackend:
     def _on_messages(self, messages: list[Message]) -> None:
         for message in messages:
             self._handle(message)
-
-    def _on_run(self, run: Run) -> None:
-        if run.kind != "tasks" or not self._session.is_worker:  # tasks of a worker are a part of its own task
-            self.send(client_node.RunMeasured(self._session.info["job"], run))
 
     def _on_welcome(self, message: client_node.Welcome) -> None:
         self._session.link.welcome(message)

@@ -16,7 +16,6 @@ from rustray import serialization
 from rustray.errors import TaskTimeoutError
 from rustray.metrics.functions import Owned
 from rustray.metrics.histogram import Histogram
-from rustray.metrics.runs import Stopwatch
 from rustray.model.descriptions import Description
 from rustray.model.ids import NO_NODE, ClientNumber, NodeNumber
 from rustray.model.options import NumReturns
@@ -210,7 +209,6 @@ class Task:
     """Lease and number of the task in this worker that submitted this one."""
     cancelled: bool = False  # whether the program has cancelled the task; a sent task may still finish
     stream: ItemReceiver | None = None  # only if `returns` is `Streamed`
-    signature: Callable[..., object] | None = None  # only with `deps`, to name them in a report
     dependants: list[Task] | None = (
         None  # until it is sent, the tasks of the same target that wait for its result
     )
@@ -492,7 +490,6 @@ class Running(Struct, eq=False):
     number: int
     name: str
     clock: TaskClock | None = None  # only with a time limit, or in a batch of elements
-    stopwatch: Stopwatch | None = None  # only after a slow step
     input: str | None = None  # see `Task.input`
     observer: int = 0  # see `Call.observer`
     arguments: str = ""  # describes them after a failure

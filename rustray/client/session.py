@@ -25,12 +25,10 @@ from rustray.client.objects import ObjectRef, ObjectTable
 from rustray.client.reactor import Reactor
 from rustray.client.records import OutputReceiver, Target, WorkerHooks
 from rustray.client.repeated_parts import RepeatedParts
-from rustray.client.runs import Runs
 from rustray.client.surroundings import Surroundings
 from rustray.client.tasks import Tasks
 from rustray.client.values import Reader, Writer
 from rustray.errors import RustRayError, SessionError, error_packing
-from rustray.metrics.runs import Run
 from rustray.model.ids import ClientNumber
 from rustray.wire.messages import Dispatcher
 from rustray.wire.messages.queries import MainValue, SendProject
@@ -77,7 +75,6 @@ class Session:
         self.send = backend.send
         self.check_open = link.check_open
         reactor = self.reactor = Reactor(self._tick, backend.on_alarm, self.on_defect, hooks.on_background)
-        self.runs = Runs(reactor, hooks.running)
         self.head = HeadContact(reactor.wait)
         requests = self.requests = Requests(link, reactor.wait, self.head)
         waits = self.waits = UserWaits(link, reactor, requests, hooks.lend, backend.wait, hooks.running)
@@ -99,7 +96,6 @@ class Session:
             hooks.running,
             backend.prepare_stream,
             backend.awaits_arguments,
-            self.runs,
         )
         self.project = tasks.project
         self.actors = Actors(
@@ -109,9 +105,7 @@ class Session:
             link, requests, objects, tasks, self.targets, backend.without_worker, self.output
         )
         self.on_leave.append(self.describer.report_failures)
-        self.reader = Reader(
-            objects, sharing, self.store, waits, self.describer.why_not_started, self.runs.spend
-        )
+        self.reader = Reader(objects, sharing, self.store, waits, self.describer.why_not_started)
         objects.read_parts = self.reader.parts_of
         backend.attach(self)
 
@@ -138,13 +132,6 @@ class Session:
     def targets(self) -> list[Target]:
         """Return the functions and actors that may have tasks of this session."""
         return [*self.backend.functions(), *self.actors.channels()]
-
-    def last_run(self) -> Run | None:
-        """Return the latest run of this session, and end its burst of tasks."""
-        self.backend.send_rest()  # updates `is_running`
-        with self.objects.lock:
-            self.runs.cut()
-            return self.runs.last()
 
     def _pack_main_value(self, name: str) -> bytes | None:
         """Return the pickle of a variable of the main program, or None if it does not exist."""

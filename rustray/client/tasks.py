@@ -43,11 +43,9 @@ from rustray.client.records import (
     plain_size,
 )
 from rustray.client.repeated_parts import RepeatedParts
-from rustray.client.runs import Runs
 from rustray.client.streams import ObjectRefGenerator, Stream
 from rustray.client.threads import present
 from rustray.errors import ObjectLostError, error_packing
-from rustray.metrics.runs import NOTABLE_BYTES, NOTABLE_S
 from rustray.model import ids
 from rustray.model.ids import ClientNumber
 from rustray.wire.messages.client_node import Publish, Retract, TaskCounts
@@ -91,9 +89,7 @@ class Tasks:
         running: Callable[[], Running | None],
         prepare_stream: Callable[[Streamed], None],
         awaits_arguments: Callable[[Task], bool],
-        runs: Runs,
     ) -> None:
-        self.runs = runs
         self._link = link
         self._requests = requests
         self.project = ProjectLink()
@@ -186,10 +182,6 @@ class Tasks:
         elif args or kwargs:
             task.args, task.deps, task.pins, size = self.arguments.pack(args, kwargs, signature, target.name)
             task.weight += size
-            if task.deps:
-                task.signature = signature
-            if (task.pins or size >= NOTABLE_BYTES) and monotonic() - task.submitted >= NOTABLE_S:
-                self.runs.on_packed(task, args, kwargs, signature)
         if waits := task.deps or limit:
             task.state = WAITING
         if returns == 1:
@@ -263,8 +255,6 @@ class Tasks:
         if answer.borrowed:
             # The worker still uses these references. Hold them for it before the task releases its arguments.
             self._sharing.hold_for(worker, list(answer.borrowed))
-        if answer.costs is not None:
-            self.runs.on_costs(task, answer.costs)
         outcome = answer.outcome
         if isinstance(outcome, bytes):  # the most frequent case
             task.move(FINISHED)

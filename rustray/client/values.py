@@ -22,7 +22,6 @@ from rustray.client.threads import Shield
 from rustray.client.wait_lists import Waitable, WaitList
 from rustray.errors import GetTimeoutError, error_packing
 from rustray.errors.task_error import TaskError, plain_error
-from rustray.metrics.runs import Step
 from rustray.model.waiters import Waiters
 
 if TYPE_CHECKING:
@@ -54,7 +53,6 @@ class Reader:
     _blocks: Store
     _waits: UserWaits
     _why_not_started: Callable[[Sequence[Entry], float], str]
-    _spend: Callable[[Step, float], None]
     _last_list: WaitList | None = None
     """The refs that the last `wait` has returned as not ready. A thread takes the list out while it uses it."""
     _last_wait: float = 0.0
@@ -119,11 +117,9 @@ class Reader:
         deadline: float | None,
         keep_slot_s: float,
     ) -> None:
-        began, is_requested = time.monotonic(), entry.asked
-        left = None if deadline is None else max(0.0, deadline - began)
-        if not self._waits.wait(awaited, left, keep_slot_s, is_requested):
+        left = None if deadline is None else max(0.0, deadline - time.monotonic())
+        if not self._waits.wait(awaited, left, keep_slot_s, entry.asked):
             raise self._timeout_error(entries, timeout or 0.0)
-        self._spend("transfer" if is_requested else "waiting", began)
 
     def _timeout_error(self, entries: Sequence[Entry], timeout: float) -> GetTimeoutError:
         missing = [entry for entry in entries if entry.state == PENDING or entry.asked]
@@ -151,10 +147,7 @@ class Reader:
                 raise _error_of(entry, payload)
             parts = self.block_parts(entry)
             if parts is not None:
-                began = time.monotonic()
-                value = self.read(*parts)
-                self._spend("unpickling", began)
-                return value
+                return self.read(*parts)
             if no_room := self._table.take_no_room(entry):
                 raise error_packing.unpack_error(no_room)
             self.wait_for([entry], None)

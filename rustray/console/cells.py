@@ -173,7 +173,6 @@ def attach(session: Session) -> None:
 
     def begin(*_info: object) -> None:
         session.code.expire()
-        session.runs.cut()
         first = session.link.next_number()
         table.note_threads(first, numbers_alive() - {present.number})
         table.begin(first, CellOutput(shell, shell.get_parent(), "rustray.logs(ref)"))

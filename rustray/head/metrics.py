@@ -13,14 +13,12 @@ from typing import NamedTuple, cast
 
 from rustray.head.commits import Part, Shared
 from rustray.metrics.functions import Functions, PackedMetrics
-from rustray.metrics.runs import Run
 from rustray.metrics.series import CustomMetrics, Series
 from rustray.metrics.task_events import Event, RunningTask, TaskEvents
 from rustray.model.rows import ClusterSample, GpuRow, NodeSample
 from rustray.scheduler.status import LeaseTotals
 from rustray.wire.codec import decoder_of, encode
 from rustray.wire.messages import Message
-from rustray.wire.messages.client_node import RunMeasured
 from rustray.wire.messages.node_head import LinkUsage, TaskReport, UsageSample
 
 _OF_MACHINES = (
@@ -50,8 +48,6 @@ NODE_COLUMNS = ("time", "cpu", *_OF_MACHINES, *_OF_NODES, "suspended", "objects"
 SchedulerValues = Callable[[], LeaseTotals]
 """Returns the scheduler's part of a sample of the cluster (`SchedulerStatus.totals`)."""
 
-MAX_RUNS = 100
-"""Number of jobs whose latest run is kept."""
 MAX_SAMPLES = 600
 """Number of stored samples: five minutes with two samples per second."""
 
@@ -181,7 +177,6 @@ class NodeMetrics(Part):
         self.running: dict[str, list[RunningTask]] = {}
         self.network: dict[str, list[LinkUsage]] = {}
         self.head_rtt: dict[str, float] = {}
-        self._runs: dict[int, Run] = {}  # the latest run of each job; the job that reported last is last
 
     def on_sample(self, message: UsageSample, node: str) -> None:
         gateway = self._nodes.is_gateway(node)
@@ -200,17 +195,6 @@ class NodeMetrics(Part):
         self.functions.owned(node, report.owned, now)
         self.events.add((event._replace(node=node) for event in report.ended), report.skipped)
         self.running[node] = [task._replace(node=node) for task in report.running]
-
-    def on_run(self, message: RunMeasured, _node: str) -> None:
-        run, known = message.run, self._runs.pop(message.job, message.run)
-        if (
-            known.kind != run.kind and known.ended > run.ended
-        ):  # a kernel and its cell server report independently
-            run = known
-        self._runs = dict([*self._runs.items(), (message.job, run)][-MAX_RUNS:])
-
-    def last_run(self, job: int | None) -> Run | None:
-        return next(reversed(self._runs.values()), None) if job is None else self._runs.get(job)
 
     def forget(self, node: str) -> None:
         self.samples.forget(node)

@@ -90,7 +90,6 @@ class MapJob:
             request.surroundings,
             is_batch=True,
         )
-        session.runs.begin("map", self._target, request.packing_s)
         self._limit = session.tasks.limit_of(request.id, options.max_concurrency)
         # These options count or repeat single calls, or forbid a second run after a crash.
         may_batch = options.max_retries != 0 and not (options.retry_exceptions or options.max_calls)
@@ -361,8 +360,6 @@ class MapJob:
             if batch.first + at in positions
         }
         self._plan.on_errors({index: kind_of(error) for index, error in errors.items()})
-        last_s = outcome.seconds[offset + len(positions) - 1]
-        self._session.runs.on_elements(self._target, len(positions), chunk.indices[positions[-1]], last_s)
         self._new.append(Piece(chunk.indices[part], ref or outcome, offset, errors))
         if self._cache is not None:
             self._unsaved += reuse.finished(self._new[-1], outcome, chunk.keys[part])

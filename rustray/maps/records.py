@@ -122,7 +122,6 @@ class MapRequest:
     code: the pickled `batch.BatchRunner`.
     content: the key of its run times. environment, surroundings: see `api.functions.scheduling_class`.
     cache, host: where results are saved, and the name of the machine with this cache.
-    packing_s: the time in which the program has pickled the shared variables.
     """
 
     id: str
@@ -134,7 +133,6 @@ class MapRequest:
     surroundings: Changes
     cache: FunctionCache | None
     host: str
-    packing_s: float = 0.0
     observer: int = 0
 
 

@@ -204,10 +204,8 @@ class MapRun(Follower):
         environment = class_environment(session, options.runtime_env, start_owner is not own_job)
         self._fingerprint = self._open_cache(work, options, seed) if options.cache else None
         self._splitter = Splitter(is_open=inputs.total is None and not block)
-        began = time.monotonic()
         with self._splitter.active():
             shared = work.pickle()
-        packing_s = time.monotonic() - began
         self._splitter.advance(inputs.total or 0)
         id = uuid.uuid4().hex
         runner = BatchRunner(id, layout.name, shared, work.build, work.settings, seed, "torch" in sys.modules)
@@ -225,7 +223,6 @@ class MapRun(Follower):
             place,
             cache,
             os.uname().nodename,
-            packing_s,
             session.tasks.observer,
         )
         is_card = kernel_shell() is not None and not session.is_worker

@@ -170,7 +170,6 @@ class NodeAgent:
         on(client_node.NewSeries, lambda message, _client: self.task_metrics.custom.add(message.rows))
         on(client_node.TaskDescribed, self._to_head)
         on(client_node.MeasuredRunTimes, self._to_head)
-        on(client_node.RunMeasured, self._to_head)
         on(client_node.CreateActor, self.actors.on_create)
         on(client_node.ConnectActor, self.actors.on_connect)
         on(client_node.ActorArguments, self._to_head)

@@ -281,9 +281,7 @@ class StoreService:
             raise InvalidRequest(f"client {client:x} wants to map segment {segment}, which does not exist")
         file = self._segments[segment]
         self._mapped.setdefault(segment, set()).add(client)
-        self._send(
-            client, client_node.SegmentOpened(message.request, file.size, file.is_spilled), fds=[file.fd]
-        )
+        self._send(client, client_node.SegmentOpened(message.request, file.size), fds=[file.fd])
 
     # -- actions of the ledger -------------------------------------------------------------------------
 
@@ -364,7 +362,6 @@ class StoreService:
 
         def ready() -> Sequence[Action]:
             self._segments[action.segment] = SegmentFile(fd, action.size, action.is_on_disk)
-            self._segments[action.segment].is_spilled = action.is_on_disk
             return self.ledger.segment_ready(action.segment)
 
         return ready

@@ -27,7 +27,6 @@ from rustray.console.transcript import OutputSource
 from rustray.errors import ActorError, RustRayError, TaskError, UnsupportedError
 from rustray.integrations.ipykernel import is_restarting, kernel_shell
 from rustray.maps.records import Item
-from rustray.metrics.runs import Run
 from rustray.model import ids
 from rustray.model.ids import CELL_SERVER_PREFIX, is_internal_name
 from rustray.notebook import connect, saved_cells
@@ -129,11 +128,6 @@ class CellClient:
     def log(self, ref: ObjectRef) -> TaskLog:
         log: TaskLog = core.get(self.server.log_of_object.remote(ref.binary()), timeout=ANSWER_S)
         return log
-
-    def last_run(self) -> Run | None:
-        return (
-            core.get(self.server.last_run.remote(), timeout=ANSWER_S) if self.is_open(self.session) else None
-        )
 
 
 def result_of(ref: ObjectRef[T]) -> T:

@@ -378,7 +378,6 @@ def _run(
     is_large = sum(map(_size, variables.values())) >= LARGE_BYTES
     if is_large:
         card.display()
-    began = time.monotonic()
     try:
         request = CellRequest(
             cell=card.state.cell,
@@ -393,7 +392,6 @@ def _run(
             settings=_library_settings(session),
             environment=environment,
             surroundings=changed_surroundings(session),
-            packing_s=time.monotonic() - began,
             observer=session.tasks.observer,
         )
     except BaseException:  # a value that cannot be pickled, or the stop button

@@ -35,7 +35,6 @@ from rustray.errors.error_packing import read_summary
 from rustray.maps.job import MapJob
 from rustray.maps.records import Chunk, Item, Layout, MapRequest, Report, decode, refs_in
 from rustray.maps.sent_variables import Sent, value_or_ref
-from rustray.metrics.runs import Run
 from rustray.model import ids
 from rustray.notebook import saved_cells
 from rustray.notebook.cell_card import STOPPED, TIMED_OUT, CellState
@@ -253,9 +252,6 @@ class CellServer:
 
     async def log_of_object(self, oid: bytes) -> TaskLog:
         return TaskLog([]) if (cell := self._cell_of(oid)) is None else cell.log()
-
-    async def last_run(self) -> Run | None:
-        return self._session.last_run()
 
     # -- the end ---------------------------------------------------------------------------------------
 

@@ -37,7 +37,6 @@ class CellRequest:
     settings: the notebook's settings of libraries, or None for the defaults.
     environment: its runtime environment, with the edited modules of the notebook.
     surroundings: the working directory and the environment variables of the notebook.
-    packing_s: the time in which the kernel has pickled the variables.
     observer: see `Call.observer`.
     """
 
@@ -53,7 +52,6 @@ class CellRequest:
     settings: PickledValue | None = None
     environment: ClassEnvironment = (None, b"")
     surroundings: Changes = UNCHANGED
-    packing_s: float = 0.0
     observer: int = 0
 
     def without_values(self) -> CellRequest:
@@ -77,7 +75,6 @@ def submit_cell(session: Session, request: CellRequest, output: Sink) -> list[Ob
     target = scheduling_class(
         session, code, request.name, options, content, request.environment, request.surroundings
     )
-    session.runs.begin("cell", target, request.packing_s)
     returns = 1 + len(request.wanted)
     result = session.tasks.submit(
         target,

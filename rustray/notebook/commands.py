@@ -18,8 +18,6 @@ from rustray.api.explain import explain as explain_task
 from rustray.api.explanation import Explanation
 from rustray.api.functions import RemoteFunction
 from rustray.api.named_values import alias, list_names
-from rustray.api.report import Report, export
-from rustray.api.report import report as last_report
 from rustray.api.status import TIMELINE_FILE
 from rustray.api.status import timeline as write_timeline
 from rustray.client.cancellation import unfinished_tasks
@@ -105,11 +103,6 @@ def _cluster_with_logs() -> Cluster:
             f"%rustray logs: this notebook's cluster has no name. Its logs are in {current().info['folder']}/logs"
         )
     return cluster or clusters.find()
-
-
-def report(as_json: bool = False, html: str | None = None) -> Report | None:
-    shown = last_report()
-    return None if export(shown, as_json, html) else shown
 
 
 def timeline(file: str = TIMELINE_FILE) -> None:

@@ -14,7 +14,6 @@ from IPython.core.magic import Magics, line_magic, magics_class
 from rustray.api import core
 from rustray.api.actors import ActorHandle
 from rustray.api.connect import is_initialized
-from rustray.api.report import add_options
 from rustray.api.status import TIMELINE_FILE, status
 from rustray.cache import results
 from rustray.console.tracebacks import format_frames, name_cell, render_called, running_shell
@@ -186,12 +185,6 @@ explain.add_argument(
     nargs="?",
     metavar="REF|ACTOR|NAME",
     help="refs, a map, an actor, an id, or the name of a cell or function; default: the longest running tasks",
-)
-
-add_options(
-    RUSTRAY.add_command(
-        "report", commands.report, "Show where the time of the last run went.", python="rustray.report()"
-    )
 )
 
 timeline = RUSTRAY.add_command(

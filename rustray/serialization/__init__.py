@@ -209,24 +209,19 @@ def _is_plain(value: Any, kind: type, depth: int) -> bool:
     return True
 
 
-def parameter_names(function: Callable[..., object]) -> list[str]:
-    """Return the names of the positional parameters."""
+def _by_parameter(
+    args: tuple[object, ...], kwargs: Mapping[str, object], function: Callable[..., object]
+) -> Iterable[tuple[str, object]]:
     from rustray.serialization.annotations import lazy_signature
 
     try:
-        return [
+        names = [
             parameter.name
             for parameter in lazy_signature(function).parameters.values()
             if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD)
         ]
     except (TypeError, ValueError):  # a compiled function without a signature
-        return []
-
-
-def _by_parameter(
-    args: tuple[object, ...], kwargs: Mapping[str, object], function: Callable[..., object]
-) -> Iterable[tuple[str, object]]:
-    names = parameter_names(function)
+        names = []
     for index, value in enumerate(args):
         yield (repr(names[index]) if index < len(names) else str(index + 1)), value
     for name, value in kwargs.items():

@@ -85,9 +85,6 @@ _AFTER_WRITE = bytes((1, 2, 2, 3)) + bytes(252)
 class Mapping:
     """The mappings of one segment in a process. They own `fd`. Threads may use them at the same time."""
 
-    is_spilled = False
-    """Whether the segment is on disk because the store was full."""
-
     def __init__(self, fd: int, size: int) -> None:
         self._fd = self._file = fd
         self.size = size

@@ -38,7 +38,6 @@ from rustray.errors import (
 )
 from rustray.errors.error_packing import pack_error
 from rustray.errors.short_values import named
-from rustray.metrics.runs import NOTABLE_BYTES
 from rustray.model import ids
 from rustray.model.option_checks import type_text
 from rustray.system.programs import START_S
@@ -47,6 +46,7 @@ from rustray.wire.messages.tasks import (
     Call,
     Failure,
     Outcome,
+    Pickled,
     Plain,
     Selected,
     Stored,
@@ -209,10 +209,8 @@ class Executor:
             self.files.after_task(partial(task.channel.log, number=task.number))
         if self.output is not None:
             self.output.end_of(task)
-        answer = TaskAnswer(task.number, outcome, tuple(self.session.sharing.borrowed(lent)) if lent else ())
-        if task.stopwatch is not None:
-            answer.costs = task.stopwatch.total(spent)
-        return answer, spent
+        borrowed = tuple(self.session.sharing.borrowed(lent)) if lent else ()
+        return TaskAnswer(task.number, outcome, borrowed), spent
 
     def _attempt(
         self, channel: Submitter, call: Call, task: Running, find: Find, lent: list[Entry]
@@ -306,15 +304,11 @@ class Executor:
         return positional, kwargs
 
     def _read(self, value: Value) -> Any:
-        if isinstance(value, bytes) and len(value) < NOTABLE_BYTES:
+        if isinstance(value, bytes):
             return serialization.deserialize(value)
+        if isinstance(value, Pickled):
+            return serialization.deserialize(value.pickle, value.buffers)
         session = self.session
-        if not isinstance(value, Stored):
-            data, buffers = (value, ()) if isinstance(value, bytes) else (value.pickle, value.buffers)
-            began = time.monotonic()
-            loaded = serialization.deserialize(data, buffers)
-            session.runs.spend("unpickling", began)
-            return loaded
         with session.objects.lock:
             entry = session.sharing.entry_of(value.id)
             session.objects.pin((entry,))

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import sys
-import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from rustray import serialization
-from rustray.metrics.runs import Step
 from rustray.serialization import classes
 from rustray.serialization.hooks import opened_files
 
@@ -31,8 +28,7 @@ class LoadedFunctions:
     create a new dict, because the main thread may be reading the old one.
     """
 
-    def __init__(self, spend: Callable[[Step, float], None] = lambda _step, _began: None) -> None:
-        self._spend = spend
+    def __init__(self) -> None:
         self._functions: dict[bytes, _Function] = {}
         self._leases: dict[int, bytes] = {}
         """The function of each open lease."""
@@ -79,10 +75,9 @@ class LoadedFunctions:
     def load(self, key: bytes) -> Callable[..., object]:
         function = self._functions[key]
         if function.loaded is None:
-            count, modules, began = opened_files.count, len(sys.modules), time.monotonic()
+            count = opened_files.count
             with classes.recording() as updates:
                 loaded: Callable[..., object] = serialization.deserialize(function.code)
-            self._spend("imports" if len(sys.modules) > modules else "pickling", began)
             if opened_files.count != count:  # in the cache, the function would keep its files open
                 return loaded
             function.loaded, function.updates = loaded, updates

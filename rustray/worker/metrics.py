@@ -10,25 +10,20 @@ and a report contains the differences to the previous report.
 
 from __future__ import annotations
 
-import sys
 import threading
 import time
-import traceback
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Sequence
 from itertools import pairwise
 
-from rustray.client.reactor import TICK_S
 from rustray.client.records import Running
-from rustray.client.runs import stopwatch_of
 from rustray.metrics.functions import Ran
 from rustray.metrics.histogram import SECONDS
 from rustray.metrics.task_events import BUDGET, CANCELLED, FAILED, OK, Event, RunningTask
 from rustray.model import ids
 from rustray.system.processes import own_memory, peak_memory, set_process_title
 from rustray.wire.messages.client_node import TasksRan
-from rustray.worker.time_limits import frame_of
 
 REPORT_EVERY_S = 0.25
 EVENTS = BUDGET // 2
@@ -229,25 +224,6 @@ class RunMetrics:
 
     def _present(self) -> _FunctionRuns:
         return self._functions.setdefault(self.name, _FunctionRuns())
-
-
-class ImportSampler:
-    """Measures imports by looking at the main thread in each tick. A hook would change the tracebacks of tasks."""
-
-    def __init__(self) -> None:
-        self._modules, self._time, self._was_importing = len(sys.modules), time.monotonic(), False
-
-    def tick(self, now: float, task: Running | None) -> None:
-        may_import = self._was_importing or len(sys.modules) != self._modules
-        began = (
-            self._time if self._was_importing else max(self._time, now - TICK_S)
-        )  # a worker may have rested
-        self._time, self._modules, self._was_importing = now, len(sys.modules), False
-        if may_import and task is not None:
-            stack = traceback.walk_stack(frame_of(threading.main_thread().ident or 0))
-            if any(frame.f_code.co_filename.startswith("<frozen importlib") for frame, _line in stack):
-                self._was_importing = True
-                stopwatch_of(task).add("imports", began, now)
 
 
 def _task_id(client: int, number: int) -> str:

@@ -62,7 +62,7 @@ from rustray.worker.failures import kept_failures
 from rustray.worker.function_cache import FUNCTIONS_KEPT, LoadedFunctions
 from rustray.worker.inspection import read_stacks
 from rustray.worker.interruption import Interruption
-from rustray.worker.metrics import ImportSampler, RunMetrics
+from rustray.worker.metrics import RunMetrics
 from rustray.worker.output import TaskOutput
 from rustray.worker.process_exit import clean_up, exit_process
 from rustray.worker.process_state import ProcessState
@@ -83,8 +83,7 @@ class Worker:
     def __init__(self, sock: socket.socket) -> None:
         self._channels: dict[int, Channel] = {}
         self._actor: ActorHost | None = None
-        self._functions = LoadedFunctions(lambda step, began: self._session.runs.spend(step, began))
-        self._imports = ImportSampler()
+        self._functions = LoadedFunctions()
         self._durations: dict[str | bytes, float] = {}
         """How long each function ran the last time, in seconds."""
         self._lease_has_ended = False
@@ -426,7 +425,6 @@ class Worker:
             self._on_exit_when_idle()
         self._lending.tick(next(iter(self._running_tasks()), None), time.monotonic(), time.process_time())
         self._metrics.tick(now, self._running_tasks)
-        self._imports.tick(now, self._interruption.current)
         if self._interruption.current is not None or self._actor is not None:
             self._output.tick(now)
             self._flush()

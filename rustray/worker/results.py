@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping, Sequence, Sized
+from collections.abc import Mapping, Sized
 from dataclasses import dataclass, field
-from time import monotonic
 
 from rustray import serialization
 from rustray.client.records import INLINE_LIMIT, Running, packed_size
@@ -60,9 +59,11 @@ class Results:
             raise OptionError(
                 f"{name}() has num_returns={returns} but returned {got}. Return exactly {returns} values."
             )
-        pickles = [self._serialize(one, self._describe(index)) for index, one in enumerate(values)]
+        pickles = [serialization.serialize(one, self._describe(index)) for index, one in enumerate(values)]
         large = [index for index, one in enumerate(pickles) if packed_size(one) >= self._inline_limit]
-        locations = dict(zip(large, self._write([pickles[at] for at in large]), strict=True))
+        locations = dict(
+            zip(large, self._session.store.write_results([pickles[at] for at in large]), strict=True)
+        )
         return Several(
             [self._publish(one, locations.get(at), self._id(at)) for at, one in enumerate(pickles)]
         )
@@ -131,23 +132,11 @@ class Results:
 
     def _pack(self, value: object, what: str, oid: bytes | None) -> Result:
         """Pack one value. `what` describes it in errors. `oid` is its id, or None for the only result of the task."""
-        packed = self._serialize(value, what)
+        packed = serialization.serialize(value, what)
         if packed_size(packed) < self._inline_limit:
             return self._publish(packed, None, b"") if packed.buffers or packed.refs else packed.pickle
-        (location,) = self._write([packed])
+        (location,) = self._session.store.write_results([packed])
         return self._publish(packed, location, oid or self._id(0), is_result=oid is None)
-
-    def _serialize(self, value: object, what: str) -> serialization.Packed:
-        began = monotonic()
-        packed = serialization.serialize(value, what)
-        self._session.runs.spend("pickling", began)
-        return packed
-
-    def _write(self, values: Sequence[serialization.Packed]) -> list[Location]:
-        began = monotonic()
-        locations = self._session.store.write_results(values)
-        self._session.runs.spend("transfer", began)
-        return locations
 
     def _publish(
         self, packed: serialization.Packed, location: Location | None, oid: bytes, is_result: bool = False

@@ -9,7 +9,6 @@ import contextlib
 import marshal
 import threading
 from collections.abc import Callable, Iterable
-from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from rustray.client.actors import ActorChannel, Actors
@@ -102,7 +101,6 @@ class _Tasks:
         self._session = session
         self.waiting: dict[int, tuple[Task, Done]] = {}
         self.project = ProjectLink()
-        self.runs = SimpleNamespace(on_done=lambda *_measured: None)
 
     def take_answer(self, task: Task, answer: TaskAnswer, _worker: int) -> None:
         if isinstance(answer.outcome, Failure):

@@ -74,7 +74,6 @@ class Bench:
         ours, self.node = socket.socketpair()
         self.backend = NodeBackend(ours)
         self.session = Session(self.backend)
-        self.session.info["job"] = 1
         self.leases = self.backend.leases
         self.session.reactor._next_tick = NEVER  # tests call `tick` themselves
         self.to_node = Connection(self.node, ClientToNode)

@@ -6,7 +6,6 @@ The node passes some of them on to the head. If such a message has the fields `c
 from typing import Literal
 
 from rustray.metrics.functions import Measured, Owned, Ran
-from rustray.metrics.runs import Run
 from rustray.metrics.series import Series
 from rustray.metrics.task_events import Event, RunningTask
 from rustray.model.descriptions import Description
@@ -382,13 +381,6 @@ class NewSeries(ClientToNode, Reported):
     rows: list[Series]
 
 
-class RunMeasured(ClientToNode, Reported):
-    """The latest run of a program or of its cell server has changed."""
-
-    job: JobNumber
-    run: Run
-
-
 class MeasuredRunTimes(ClientToNode, Reported):
     """The run times of finished tasks."""
 
@@ -561,10 +553,9 @@ class MapSegment(Request):
 
 
 class SegmentOpened(Response):
-    """The message has the file descriptor of a segment. `is_spilled`: it is on disk, because the store was full."""
+    """The message has the file descriptor of a segment."""
 
     size: Count
-    is_spilled: bool = False
 
 
 class Unmap(NodeToClient):

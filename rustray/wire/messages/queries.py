@@ -17,7 +17,6 @@ from typing import (
 )
 
 from rustray.metrics.errors import ErrorGroup
-from rustray.metrics.runs import Run
 from rustray.metrics.series import Series
 from rustray.metrics.task_events import EventPage
 from rustray.model.descriptions import DemandFacts, Description
@@ -663,12 +662,6 @@ class ListFunctionMetrics(HeadQuery[list[FunctionRow]]):
     """The metrics of each function."""
 
     histograms: bool = True
-
-
-class FindRun(HeadQuery[Run | None]):
-    """The latest run of a job, or of all jobs."""
-
-    job: Int | None = None
 
 
 class ListSeries(HeadQuery[list[Series]]):

@@ -4,7 +4,6 @@ The two processes have a socket of their own. If they are on different nodes, a 
 `Call` and a `TaskAnswer` travel inside the arguments and the result of a task of that engine.
 """
 
-from rustray.metrics.runs import Costs
 from rustray.model.structs import Count, Struct
 from rustray.wire.messages import Message
 from rustray.wire.messages.specs import Location
@@ -150,8 +149,6 @@ class TaskAnswer(_Part):
     number: Count
     outcome: Outcome
     borrowed: tuple[bytes, ...] = ()
-    costs: Costs | None = None
-    """Only if the task had slow steps besides the user's code."""
 
 
 # -- the messages ------------------------------------------------------------------------------------------

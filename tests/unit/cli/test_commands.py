@@ -25,8 +25,7 @@ def test_stop_lists_the_clusters_if_there_are_several() -> None:
 
 
 @pytest.mark.parametrize(
-    "arguments",
-    [["status"], ["explain", "train"], ["metrics"], ["report"], ["timeline"], ["timeline", "trace.json"]],
+    "arguments", [["status"], ["explain", "train"], ["metrics"], ["timeline"], ["timeline", "trace.json"]]
 )
 @pytest.mark.parametrize("option", ["--name", "--address"])
 def test_queries_accept_a_cluster(arguments: list[str], option: str) -> None:

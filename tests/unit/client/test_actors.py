@@ -48,7 +48,6 @@ class Bench:
             tasks=SimpleNamespace(
                 take_answer=lambda task, _answer, _worker: self.done.append(task.number),
                 project=ProjectLink(),
-                runs=SimpleNamespace(on_done=lambda *_measured: None),
             ),
             objects=SimpleNamespace(pin=lambda _entries: None, unpin=lambda _entries: None),
         )

@@ -35,7 +35,7 @@ def test_reports_include_all_classes(bench: Bench) -> None:
         leases.scheduling_class(b"%d" % at, Code(b"g", b"", f"g{at}"), {}).metrics.retried += 1
     bench.submit()
     session = bench.session
-    reporter = MetricsReporter(session.send, session.objects.lock, session.tasks, bench.leases, list, print)
+    reporter = MetricsReporter(session.send, session.objects.lock, session.tasks, bench.leases, list)
     retried: Counter[str] = Counter()
     for _ in range(2):
         bench.to_node.receive()

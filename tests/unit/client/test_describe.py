@@ -17,7 +17,7 @@ from tests.support.leases import Bench
 @pytest.fixture
 def bench() -> Iterator[Bench]:
     made = Bench()
-    made.session.link.welcome(Welcome(DRIVER, {"job": 1}))
+    made.session.link.welcome(Welcome(DRIVER, {}))
     yield made
     made.close()
 

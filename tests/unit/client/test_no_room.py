@@ -38,6 +38,6 @@ def test_a_reading_that_ends_before_the_reader_waits_is_requested_again() -> Non
         return bool(awaited.ready)
 
     waits: Any = SimpleNamespace(wait=wait, check_open=lambda: None)
-    reader = Reader(table, *[None] * 2, waits, lambda *_: "", lambda *_: None)  # type: ignore[arg-type]
+    reader = Reader(table, *[None] * 2, waits, lambda *_: "")  # type: ignore[arg-type]
     reader.wait_for([entry], None)
     assert not entry.reading and sent == [Want(b"1"), Unread(b"1")] * 2

@@ -150,9 +150,7 @@ def test_a_notebooks_cluster_is_named_after_the_notebook(notebook: str, name: st
 # -- what needs a cluster ------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(
-    "command", ["status", "dashboard", "nodes", "tasks", "jobs", "report", "timeline", "cancel x"]
-)
+@pytest.mark.parametrize("command", ["status", "dashboard", "nodes", "tasks", "jobs", "timeline", "cancel x"])
 def test_commands_that_need_a_cluster(magics: ConsoleMagics, command: str) -> None:
     with pytest.raises(UsageError, match="not connected to a cluster. Run %rustray init first"):
         magics.rustray(command)
