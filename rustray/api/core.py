@@ -84,7 +84,6 @@ def remote(*args: object, **options: object) -> object:
     max_concurrency: number of tasks of this function that may run at a time.
     preemptible: whether this task may be suspended, and may share its CPUs with quick tasks; True by default.
     replicas: the number of nodes that keep a large result. So the task need not run again if a node is lost.
-    cache: save the result on disk. A later call with the same code, arguments and files returns it without running.
 
     Options of actor classes
     ------------------------

@@ -14,7 +14,7 @@ from rustray import runtime_env as runtime_envs
 from rustray import serialization
 from rustray.client import session as this_process
 from rustray.client import surroundings
-from rustray.client.functions import Code, LimitedCalls, TimedCalls, signature_of
+from rustray.client.functions import Code, LimitedCalls, signature_of
 from rustray.client.imports import import_key
 from rustray.client.objects import ObjectRef
 from rustray.client.records import ConcurrencyLimit, Target, num_returns_of, returns_of
@@ -39,7 +39,6 @@ class _PickledFunction(NamedTuple):
 
     session: Session
     max_calls: int | None
-    fingerprint: bytes | None
     code: serialization.Packed
     bindings: Bindings
 
@@ -52,7 +51,7 @@ class RemoteFunction:
     """
 
     def __new__(cls, _function: Callable[..., object], options: TaskOptions) -> RemoteFunction:
-        return super().__new__(_StoringFunction if options.replicas > 1 or options.cache else cls)
+        return super().__new__(_ReplicatingFunction if options.replicas > 1 else cls)
 
     def __init__(self, function: Callable[..., Any], options: TaskOptions) -> None:
         functools.update_wrapper(self, function)
@@ -62,16 +61,11 @@ class RemoteFunction:
         self._name: str = options.name or qualname.rpartition("<locals>.")[2]
         returns = num_returns_of(options.num_returns, function)
         self._returns = returns_of(returns, options._generator_backpressure_num_objects)
-        self._fingerprint: bytes | None = (
-            None  # only with the option `cache`: the hash of the code at the last call
-        )
         if options.cache:
-            if returns != 1:
-                raise OptionError(
-                    f"{self._name}(): cache=True needs a single result, and does not work with generators or "
-                    "num_returns. Return a tuple or a list instead."
-                )
-            self._returns = 2  # the value and the running time
+            raise OptionError(
+                f"{self._name}(): cache=True is an option of maps, not of single tasks. Remove it here, and use "
+                "rustray.map(..., cache=True)."
+            )
         self._session: Session | None = None
         self._placement_group: tuple[bytes, bool] | None = None
         self._target: tuple[call_settings.Watch, Target | None] = call_settings.EXPIRED, None
@@ -165,12 +159,9 @@ class RemoteFunction:
         session.check_open()
         revision, origin, calls = surroundings.revision, self._origin or self, self._options.max_calls
         pickled = origin._pickled
-        purpose = session, calls, self._fingerprint
-        if pickled is None or pickled[:3] != purpose or pickled.bindings.changed():
-            function = (
-                TimedCalls(self._function, self._fingerprint) if self._options.cache else self._function
-            )
-            function = LimitedCalls(function, calls) if calls else function
+        purpose = session, calls
+        if pickled is None or pickled[:2] != purpose or pickled.bindings.changed():
+            function = LimitedCalls(self._function, calls) if calls else self._function
             code = session.code.pack(function, f"function {self._name}", stacklevel=3)
             pickled = origin._pickled = _PickledFunction(*purpose, code, Bindings(self._function))
             session.code.on_expiry(origin)
@@ -194,28 +185,15 @@ class RemoteFunction:
         return f"RemoteFunction({', '.join((self._name, *self._options.changed()))})"
 
 
-class _StoringFunction(RemoteFunction):
-    """A function with the option `replicas` or `cache`. It is a separate class, so that other functions stay fast."""
+class _ReplicatingFunction(RemoteFunction):
+    """A function with the option `replicas`. It is a separate class, so that other functions stay fast."""
 
     def remote(self, *args: object, **kwargs: object) -> Any:
-        result = self._cached(args, kwargs) if self._options.cache else super().remote(*args, **kwargs)
+        result = super().remote(*args, **kwargs)
         for ref in result if isinstance(result, list) else [result]:
-            if isinstance(ref, ObjectRef) and self._options.replicas > 1:
+            if isinstance(ref, ObjectRef):
                 this_process.current().objects.replicate(ref, self._options.replicas)
         return result
-
-    def _cached(self, args: tuple[object, ...], kwargs: dict[str, object]) -> ObjectRef:
-        from rustray.cache.tasks import cached_tasks  # here, because it imports SQLite
-
-        def submit(fingerprint: bytes) -> Any:
-            # `Bindings` misses changes inside large values. The task must run the code that the key describes.
-            if fingerprint != self._fingerprint:
-                self._fingerprint, self._session = fingerprint, None
-            return RemoteFunction.remote(self, *args, **kwargs)
-
-        session = this_process.auto_init()
-        session.check_open()
-        return cached_tasks(session).call(self._name, self._function, self._options, (args, kwargs), submit)
 
 
 def scheduling_class(

@@ -86,6 +86,8 @@ class TaskKeywords(_PlacementKeywords, _CallKeywords, total=False):
     preemptible: bool | None
     replicas: int | None
     max_concurrency: int | None
+
+class MapKeywords(TaskKeywords, total=False):
     cache: bool | None
 
 class ActorKeywords(_PlacementKeywords, total=False):

@@ -12,7 +12,6 @@ import math
 import os
 import pickle
 import sys
-import time
 import warnings
 from collections.abc import Callable
 from importlib.machinery import PathFinder
@@ -79,21 +78,6 @@ class LimitedCalls:
         if error is not None:
             raise error
         return value
-
-
-class TimedCalls:
-    """A function with the option `cache`. It returns its value and its running time in seconds.
-
-    A new `version` changes the pickle. So workers load a new copy, which has not kept the old content of a file.
-    """
-
-    def __init__(self, function: Callable[..., object], version: bytes | None) -> None:
-        functools.update_wrapper(self, function, updated=())
-        self._function, self._version = function, version
-
-    def __call__(self, /, *args: object, **kwargs: object) -> tuple[object, float]:
-        start = time.monotonic()
-        return self._function(*args, **kwargs), time.monotonic() - start
 
 
 class StoredCode:

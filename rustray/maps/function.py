@@ -26,7 +26,7 @@ from rustray.model.options import TaskOptions
 if TYPE_CHECKING:
     from typing import Unpack
 
-    from rustray.api.signatures import TaskKeywords
+    from rustray.api.signatures import MapKeywords
 
 T = TypeVar("T")
 
@@ -39,7 +39,7 @@ def map(
     errors: Literal["raise", "keep"] = "raise",
     block: bool = True,
     seed: int | None = None,
-    **options: Unpack[TaskKeywords],
+    **options: Unpack[MapKeywords],
 ) -> MapResults[T]:
     """Call a function for each input, in parallel, and return the values in order. A card or a bar shows the progress.
 

@@ -197,7 +197,7 @@ class TaskOptions(_PlacementOptions):
     replicas: the number of nodes that keep a large result.
     timeout: the limit of each task's running time, in seconds.
     max_concurrency: how many tasks of the function may run at once.
-    cache: whether results are saved on disk and used again: see docs/cache.md.
+    cache: only for maps: whether results are saved on disk and used again. See docs/cache.md.
     """
 
     _kind = "a task"

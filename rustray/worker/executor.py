@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from rustray import serialization
 from rustray.actor import ActorExit
-from rustray.client.functions import LastCall, LimitedCalls, TimedCalls, signature_of
+from rustray.client.functions import LastCall, LimitedCalls, signature_of
 from rustray.client.inputs import input_of_call
 from rustray.client.records import DEBUGGER, INLINE_LIMIT, NUMBERS, Entry, Running
 from rustray.client.session import Session
@@ -449,7 +449,7 @@ def sampler() -> Sampler:
 
 def arguments_text(function: Callable[..., object], args: Sequence[object], kwargs: dict[str, object]) -> str:
     """Describe the arguments of a call, such as "path='a.csv', rate=0.1"."""
-    while isinstance(function, LimitedCalls | TimedCalls):
+    if isinstance(function, LimitedCalls):
         function = function._function
     signature = signature_of(function)[0]
     parameters = signature.parameters.values() if signature else ()

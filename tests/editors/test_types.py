@@ -49,7 +49,7 @@ def test_pyright_finds_exactly_the_mistakes(tmp_path: Path, monkeypatch: pytest.
 
 @pytest.mark.parametrize(
     ("name", "options"),
-    [("TaskKeywords", TaskOptions), ("ActorKeywords", ActorOptions), ("MethodKeywords", MethodOptions)],
+    [("MapKeywords", TaskOptions), ("ActorKeywords", ActorOptions), ("MethodKeywords", MethodOptions)],
 )
 def test_type_checkers_know_every_option(name: str, options: type) -> None:
     stub = ast.parse((ROOT / "rustray/api/signatures.pyi").read_text())

@@ -367,6 +367,6 @@ def test_options_that_the_engine_cannot_fulfil_raise_a_typed_error(address: str)
 @pytest.mark.parametrize("size", [1, LARGE])
 def test_the_cache_is_on_the_machine_of_the_program(size: int) -> None:
     draw = run("import numpy\ndef draw(size): return numpy.random.default_rng().random(size)")["draw"]
-    cached = rustray.remote(cache=True)(draw)
-    first = rustray.get(cached.remote(size))
-    assert first.shape == (size,) and np.array_equal(rustray.get(cached.remote(size)), first)
+    (first,) = rustray.map(draw, [size], cache=True)
+    (second,) = rustray.map(draw, [size], cache=True)
+    assert first.shape == (size,) and np.array_equal(second, first)

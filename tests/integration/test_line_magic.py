@@ -237,8 +237,8 @@ def test_unloading_the_extension_removes_its_patches_of_the_kernel(notebook: Not
 
 @pytest.mark.slow
 def test_cache_lists_the_results_of_a_function_from_any_cell(notebook: Notebook) -> None:
-    define = "import os\n@rustray.remote(cache=True)\ndef cached_draw(x):\n    return os.urandom(8).hex()\n"
-    call = "print(rustray.get(cached_draw.remote(1)))"
+    define = "import os\ndef cached_draw(x):\n    return os.urandom(8).hex()\n"
+    call = "print(rustray.map(cached_draw, [1], cache=True)[0])"
     first = notebook.run(define + call).text["stdout"]
     notebook.run("# moved\n\n" + define)
     assert notebook.run(call).text["stdout"] == first

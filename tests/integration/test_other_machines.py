@@ -245,10 +245,10 @@ def test_files_survive_the_loss_of_the_keeper(cluster: Cluster, project: Path) -
 
 def test_the_cache_sees_edits_in_a_working_dir(cluster: Cluster, project: Path) -> None:
     rustray.init(cluster.address, runtime_env={"working_dir": "data"})
-    read = rustray.remote(cache=True)(lambda: open("x.csv").read())
-    assert rustray.get(read.remote()) == "1"
+    read = rustray.remote(lambda _input: open("x.csv").read())
+    assert rustray.map(read, [0], cache=True) == ["1"]
     Path("data/x.csv").write_text("2")
-    assert rustray.get(read.remote()) == "2"
+    assert rustray.map(read, [0], cache=True) == ["2"]
 
 
 def test_versions_of_a_node_that_joins_later(

@@ -1,8 +1,9 @@
-"""The option `cache` of tasks. Each function returns a random number, so an equal result shows a hit."""
+"""The option `cache` of maps. Each function returns a random number, so an equal result shows a hit."""
 
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 from typing import Any
 
@@ -12,29 +13,28 @@ import pytest
 import rustray
 from rustray.cache import Uncacheable
 from rustray.cache.fingerprints import Fingerprint
-from rustray.cache.tasks import cached_tasks
 from rustray.client.session import current
 from rustray.errors import OptionError
 from rustray.model.options import TaskOptions
 from tests.support import run_program
 from tests.unit.cache.programs import run
 
-DRAW = "import os, rustray\n@rustray.remote(cache=True)\ndef f(*args, **kwargs): return os.urandom(8), "
+DRAW = "import os, rustray\ndef f(*args): return os.urandom(8), "
 
 
-def call(function: Any, *args: object, **kwargs: object) -> Any:
-    return rustray.get(function.remote(*args, **kwargs))
+def call(function: Any, given: object = 0, **options: Any) -> Any:
+    return rustray.map(function, [given], cache=True, **options)[0]
 
 
 def test_the_same_call_does_not_run_again(capsys: pytest.CaptureFixture[str]) -> None:
     f = run(DRAW + "args")["f"]
     first = call(f, 1)
     assert first[1] == (1,)
-    assert first == call(f, 1) == call(f.options(num_cpus=0.5), 1) == call(run("\n" + DRAW + "args")["f"], 1)
-    others = [call(f, 2), call(f, 1, a=1), call(f.options(cache=False), 1)]
+    assert first == call(f, 1) == call(f, 1, num_cpus=0.5) == call(run("\n" + DRAW + "args")["f"], 1)
+    others = [call(f, 2), rustray.map(f, [1])[0]]
     assert first[0] not in [number for number, _args in others]
     assert call(run(DRAW + "args[:1]")["f"], 1) != first
-    assert capsys.readouterr().err == "f() runs again: `f` has changed.\n"
+    assert "Not from the cache: `f` has changed." in capsys.readouterr().err
 
 
 @pytest.mark.slow
@@ -44,7 +44,6 @@ def test_a_large_result_is_saved_without_the_changes_of_its_reader() -> None:
     array[:] = 0
     again, saved = call(f)
     assert again == number and saved.sum() == 100_000
-    assert call(rustray.remote(lambda result: result[1].sum()), f.remote()) == 100_000
 
 
 @pytest.mark.slow
@@ -67,17 +66,16 @@ def test_a_worker_does_not_keep_the_old_content_of_a_file(path: str, tmp_path: P
     file = names["PATH"] = tmp_path / "input"
     for text in "abcdef":  # more calls than workers
         file.write_text(text)
-        assert call(names["f"], *[file] * (path != "PATH"))[1] == text
-        cached_tasks(current())._save()
+        assert call(names["f"], 0 if path == "PATH" else file)[1] == text
 
 
 def test_an_error_is_not_saved() -> None:
-    f = run("def fail(): raise KeyError(os.urandom(8))\n" + DRAW + "fail()")["f"]
+    f = run("def fail(): raise KeyError('number ' + os.urandom(8).hex())\n" + DRAW + "fail()")["f"]
     errors = set()
     for _ in range(2):
-        with pytest.raises(KeyError) as raised:
+        with pytest.raises(rustray.MapError) as raised:
             call(f)
-        errors.add(str(raised.value))
+        errors.add(re.findall(r"number \w+", str(raised.value))[0])
     assert len(errors) == 2
 
 
@@ -89,29 +87,32 @@ def test_an_error_is_not_saved() -> None:
         (DRAW + "h\nh = rustray.remote(type('A', (), {})).remote()", "`h` contains an actor handle"),
         (DRAW + "rustray.put(1)", "the result contains an ObjectRef"),
         (DRAW + "rustray.put(1), bytes(200_000)", "the result contains an ObjectRef"),
-        (DRAW + "r.random()\nimport random\nr = random.Random(1)", "`r` has a random generator"),
         (DRAW + "open(args[0], 'w').write('a')\nx = OUTPUT", "has changed during the run"),
     ],
 )
-def test_in_doubt_the_task_runs_with_a_warning(program: str, reason: str, tmp_path: Path) -> None:
+def test_in_doubt_the_element_runs_with_a_note(
+    program: str, reason: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     names = run(program.replace("OUTPUT", repr(str(tmp_path / "output"))))
-    with pytest.warns(UserWarning, match=f"The result of f\\(\\) is not cached: .*{reason}"):
-        first, second = (call(names["f"], names.get("x"))[0] for _ in range(2))
-        cached_tasks(current())._save()  # the warning may come from the saving thread
+    first, second = (call(names["f"], names.get("x"))[0] for _ in range(2))
+    assert reason in capsys.readouterr().err
     assert first != second
 
 
-def test_a_disk_that_cannot_be_used(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_disk_that_cannot_be_used(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     monkeypatch.setenv("RUSTRAY_DATA_DIR", os.devnull)
-    with pytest.warns(UserWarning, match="cannot be used"):
-        assert call(run(DRAW + "5")["f"])[1] == 5
+    assert call(run(DRAW + "5")["f"])[1] == 5
+    assert "cannot be used" in capsys.readouterr().err
 
 
-def test_generators_and_several_results_are_refused() -> None:
-    with pytest.raises(OptionError, match="cache=True needs a single result"):
-        rustray.remote(cache=True)(lambda: (yield))
-    with pytest.raises(OptionError, match="Return a tuple or a list"):
-        rustray.remote(cache=True)(lambda: (1, 2)).options(num_returns=2)
+def test_a_single_task_has_no_cache() -> None:
+    advice = re.escape("rustray.map(..., cache=True)")
+    with pytest.raises(OptionError, match=advice):
+        rustray.remote(cache=True)(lambda: 1)
+    with pytest.raises(OptionError, match=advice):
+        rustray.remote(lambda: 1).options(cache=True)
 
 
 @pytest.mark.slow
@@ -124,15 +125,16 @@ class Fit:
     number: str
 
 rustray.init(num_cpus=1)
-fit = rustray.remote(lambda: Fit(os.urandom(8).hex()))
-rustray.get(fit.remote())
+fit = rustray.remote(lambda _input: Fit(os.urandom(8).hex()))
+rustray.get(fit.remote(0))
 assert "sqlite3" not in sys.modules
-result = rustray.get(fit.options(cache=True).remote())
+(result,) = rustray.map(fit, [0], cache=True)
 assert type(result) is Fit
 print(result)
 """
     first = run_program(program, folder=tmp_path)
-    assert "Fit(number=" in first and run_program("# a comment\n" + program, folder=tmp_path) == first
+    second = run_program("# a comment\n" + program, folder=tmp_path)
+    assert "Fit(number=" in first and second.splitlines()[-1] == first.splitlines()[-1]
 
 
 def test_the_runtime_env_of_init_is_in_the_key(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
