@@ -191,8 +191,6 @@ class ActorChannel:
         self.queue.insert(position, task)
         self.dispatch()
 
-    def foresee(self, task: Task) -> None: ...
-
     def why_not_repeat(self, lost: Container[Entry]) -> str:
         if self._state is RELEASED:
             return f"this process no longer has a handle to the actor {self.name}"

@@ -133,11 +133,7 @@ class Arguments:
         def on_ready() -> None:
             # Called under the lock.
             task.missing -= 1
-            if task.state is not WAITING:
-                return  # it has ended, or it is a follower
-            if task.missing:
-                task.target.foresee(task)
-            else:
+            if task.missing == 0:
                 self._on_ready(task)
 
         with objects.lock:
@@ -154,7 +150,6 @@ class Arguments:
                 task.target.enqueue(task)  # the call enters the queue now, so that later calls wait behind it
             else:
                 self.waiting[task.number] = task
-                task.target.foresee(task)
 
     def release(self, task: Task) -> None:
         """Let the next task of the same `ConcurrencyLimit` run. The caller has the lock."""

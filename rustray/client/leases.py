@@ -30,10 +30,8 @@ from rustray.client.records import (
     REVOKED,
     SENT,
     STALLED,
-    WAITING,
     LeaseState,
     Task,
-    failed_argument,
 )
 from rustray.client.task_queue import SchedulingClass, first_of
 from rustray.client.tasks import Tasks
@@ -53,7 +51,6 @@ from rustray.wire.messages.specs import ClassSpec, Position
 from rustray.wire.messages.tasks import (
     CancelTask,
     ItemsTaken,
-    Pickled,
     Printed,
     ReturnTasks,
     RunTasks,
@@ -105,7 +102,7 @@ class ClientLease:
         self.node = node_of(self.worker)
         self.idle_since = time.monotonic()
 
-    def send(self, tasks: Iterable[Task]) -> None:
+    def send(self, tasks: Sequence[Task]) -> None:
         """Send tasks to the worker. The code of the function is sent before the first tasks."""
         in_flight, target = self.in_flight, self.target
         if not in_flight:
@@ -115,10 +112,6 @@ class ClientLease:
             task.move(SENT, self)
             in_flight[task.number] = task
             batch.append(task.call())
-            if task.dependants:
-                target.followers.on_sent(task, self)
-        if not batch:
-            return
         if self.has_function:
             self.connection.send([RunTasks(batch, self.project.packed)])
         else:
@@ -399,8 +392,7 @@ class LeaseManager:
         if not answered:
             return
         target, tasks = lease.target, self.tasks
-        first, answer = answered[0]
-        target.followers.is_useful = type(answer.outcome) in (bytes, Pickled)
+        first, _answer = answered[0]
         target.metrics.answered(first, len(done.answers), done.seconds, now)
         for task, _answer in answered:
             if task.cancelled or lease.is_withdrawn:
@@ -411,20 +403,12 @@ class LeaseManager:
         if not lease.in_flight and self._reactor.alarm == NEVER:
             self._reactor.alarm = now + OFFER_AFTER_S
         for task, answer in answered:
-            if task.missing:
-                self._requeue(target, [task])  # a follower whose answer has overtaken the earlier answers
-            else:
-                tasks.take_answer(task, answer, lease.worker)
+            tasks.take_answer(task, answer, lease.worker)
 
     def _requeue(self, target: SchedulingClass, tasks: Sequence[Task]) -> None:
         for task in reversed(tasks):
             if task.cancelled:
                 self.tasks.fail(task, losses.cancelled(task))
-            elif task.missing:
-                task.move(WAITING)
-                self.tasks.arguments.waiting[task.number] = task
-            elif task.is_follower and (error := failed_argument(task.deps)) is not None:
-                self.tasks.fail(task, error)
             else:
                 task.move(QUEUED)
                 target.queue.appendleft(task)
@@ -446,7 +430,6 @@ class LeaseManager:
         lease.state = CLOSED
         del self._leases[lease.id]
         target.leases.remove(lease)
-        target.followers.candidates.pop(lease, None)
         if not lease.in_flight:
             target.idle -= 1
         target.unused_since = time.monotonic()

@@ -126,7 +126,7 @@ class TaskState(IntEnum):
     QUEUED = 1
     """The task is in the queue of its target, and needs only a worker."""
     SENT = 2
-    """`Task.sent_to` has the task. It may be running. Only a follower may still miss arguments."""
+    """`Task.sent_to` has the task. It may be running."""
     WITHDRAWN = 3
     """A stop has taken the task from its queue, and cancels it in a moment."""
     INTERRUPTED = 4
@@ -140,9 +140,9 @@ class TaskState(IntEnum):
 WAITING, QUEUED, SENT, WITHDRAWN, INTERRUPTED, FINISHED, FAILED, CANCELLED = TaskState
 
 TRANSITIONS: Mapping[TaskState, tuple[TaskState, ...]] = {
-    WAITING: (QUEUED, SENT, FAILED, CANCELLED),  # only a follower is sent directly
+    WAITING: (QUEUED, FAILED, CANCELLED),
     QUEUED: (SENT, WITHDRAWN, FAILED, CANCELLED),
-    # A sent task is queued again for a retry, or if its worker returns it. It waits again if an argument is missing.
+    # A sent task is queued again for a retry, or if its worker returns it. It waits again if an argument is lost.
     SENT: (FINISHED, QUEUED, WAITING, INTERRUPTED, FAILED, CANCELLED),
     WITHDRAWN: (CANCELLED,),
     INTERRUPTED: (FAILED, CANCELLED),
@@ -200,7 +200,7 @@ class Task:
     """The objects that must be ready before the task starts. They are the last of its `pins`."""
     pins: tuple[Entry, ...] = ()  # entries that the task keeps alive until it has ended
     entries: tuple[Entry, ...] = ()  # the results; none for a stream
-    missing: int = 0  # the number of arguments that are not ready
+    missing: int = 0  # in the state WAITING, the number of arguments that are not ready
     weight: int = 256  # approximate size of its message in bytes
     sent_to: Runner | None = None  # only in the state SENT
     bound: NodeNumber = NO_NODE  # the number of the node to which its large arguments are being copied
@@ -209,12 +209,6 @@ class Task:
     """Lease and number of the task in this worker that submitted this one."""
     cancelled: bool = False  # whether the program has cancelled the task; a sent task may still finish
     stream: ItemReceiver | None = None  # only if `returns` is `Streamed`
-    dependants: list[Task] | None = (
-        None  # until it is sent, the tasks of the same target that wait for its result
-    )
-    is_follower: bool = (
-        False  # whether it was ever sent before its arguments were ready: see `task_queue.Followers`
-    )
     input: str | None = None  # what users see as the input of a cell or a batch, instead of the arguments
 
     def move(self, state: TaskState, sent_to: Runner | None = None) -> None:
@@ -248,24 +242,24 @@ class Task:
             call.timeout = self.timeout
         if self.observer:
             call.observer = self.observer
-        return with_dependencies(call, self.deps, self.missing > 0) if self.deps else call
+        return with_dependencies(call, self.deps) if self.deps else call
 
 
-def with_dependencies(call: Call, deps: Sequence[tuple[Place, Entry]], is_follower: bool = False) -> Call:
+def with_dependencies(call: Call, deps: Sequence[tuple[Place, Entry]]) -> Call:
     """Add the arguments that are references to a call."""
-    values, renamed, earlier = [], {}, {}
+    values = []
+    renamed = {}
     for place, entry in deps:
         if isinstance(place, bytes):
             renamed[place] = entry.id
-        elif is_follower and entry.task is not None:
-            earlier[place] = entry.task.number
         else:
             # The worker asks the node for everything that is not a small value. A block may be moved to disk, or be
             # lost and created again, at any time.
             values.append(
                 Dependency(place, small_value(entry.payload) if entry.state == VALUE else Stored(entry.id))
             )
-    call.deps, call.renamed, call.earlier = tuple(values), renamed or None, earlier or None
+    call.deps = tuple(values)
+    call.renamed = renamed or None
     return call
 
 
@@ -343,9 +337,6 @@ class Target(Protocol):
 
     def resume(self, task: Task) -> None:
         """Continue, because a task in the queue has ended or is no longer WAITING."""
-
-    def foresee(self, task: Task) -> None:
-        """A WAITING task of a function is new, or misses fewer arguments. The target may send it as a follower."""
 
     def withdraw(self, tasks: Container[Task]) -> list[Task]:
         """Remove `tasks` from the queue of a function, and return the tasks that were in it."""

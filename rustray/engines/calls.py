@@ -324,8 +324,6 @@ class EngineTarget:
     def unfinished(self) -> list[Task]:
         return [task for task in (*self.queue.values(), *self.sent.values()) if not task.ended]
 
-    def foresee(self, task: Task) -> None: ...
-
     def why_not_repeat(self, lost: Container[Entry]) -> str:
         return ""
 

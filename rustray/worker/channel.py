@@ -22,9 +22,7 @@ from rustray.wire.frames import Connection
 from rustray.wire.messages.client_node import ActorLog, HoldFor, SlotLent
 from rustray.wire.messages.specs import InGroup
 from rustray.wire.messages.tasks import (
-    KEPT_ANSWERS,
     Call,
-    Dependency,
     Outcome,
     Pickled,
     Printed,
@@ -96,8 +94,6 @@ class Channel:
     name: str = ""  # the name of this function
     surroundings: Changes = UNCHANGED
     """The working directory and the variables of its tasks. Each lease has its own object."""
-    recent: deque[TaskAnswer] = field(default_factory=lambda: deque(maxlen=KEPT_ANSWERS))
-    """The last answers of the tasks of a lease."""
     _lock: threading.Lock = field(default_factory=threading.Lock)
     # Any thread appends to these two lists without the lock: first a run time, then its result.
     _run_times: list[float] = field(default_factory=list)
@@ -115,21 +111,6 @@ class Channel:
     def hold(self, entries: Sequence[Entry]) -> None:
         # "Sender holds for receiver", see docs/object-references.md
         self.to_node(HoldFor(self.client, [entry.id for entry in entries]))
-
-    def complete(self, call: Call) -> bool:
-        """Add the results of earlier tasks to a follower's arguments. Return False unless all are small values."""
-        assert call.earlier is not None
-        for place, number in call.earlier.items():
-            for answer in reversed(self.recent):
-                if answer.number == number:
-                    break
-            else:
-                return False
-            value = answer.outcome
-            if not (isinstance(value, bytes) or isinstance(value, Pickled) and not value.contains):
-                return False
-            call.deps += (Dependency(place, value),)
-        return True
 
     def begin(self, number: int) -> bool:
         """Do the same as `LeasePage.begin`. Afterwards, each earlier answer is either sent or kept in the page."""

@@ -287,13 +287,12 @@ class Worker:
         is_task, function = self._actor is None, call.method or channel.function
         if self._durations.get(function, 1.0) > FLUSH_S:
             self._flush()  # this task may take long, and must not delay the results of earlier tasks
-        is_complete = not call.earlier or channel.complete(call)
-        if not (is_complete and (channel.begin(call.number) if is_task else channel.page.begin(call.number))):
+        if not (channel.begin(call.number) if is_task else channel.page.begin(call.number)):
+            # The node has withdrawn the tasks.
             with self._inbox.lock:
                 self._interruption.current = self._interruption.cancelled = None
             channel.send(TasksReturned([call.number]))
-            if is_complete:  # the node has withdrawn the tasks
-                self._inbox.return_tasks(channel)
+            self._inbox.return_tasks(channel)
             return
         if is_task and channel.surroundings is not self._surroundings:
             self._switch_to(channel)
@@ -316,7 +315,6 @@ class Worker:
             # Send the result now. If this process died first, a task that may run only once would fail.
             channel.flush()
         if is_task:
-            channel.recent.append(answer)
             self._state.restore()
 
     def _exit_after(self, end: Exit, channel: Channel, task: Running) -> NoReturn:

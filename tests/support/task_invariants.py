@@ -48,8 +48,7 @@ def check_tasks(targets: Iterable[Target], waiting: Mapping[int, Task], known: I
                 assert task.sent_to is runner, (
                     f"task {task.number} was sent to {task.sent_to}, not to {runner}"
                 )
-                may_miss = task.state is WAITING or task.state is SENT and task.is_follower
-                assert may_miss or not task.missing, f"task {task.number} misses arguments"
+                assert task.state is WAITING or not task.missing, f"task {task.number} misses arguments"
                 assert not task.cancelled or task.state is SENT, (
                     f"the cancelled task {task.number} still waits"
                 )

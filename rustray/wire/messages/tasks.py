@@ -111,14 +111,8 @@ class Call(_Part):
     """The new ids of references inside the arguments, if their objects were freed and computed again."""
     timeout: float = 0.0
     """The limit of its running time in seconds, or 0."""
-    earlier: dict[int | str, Count] | None = None
-    """Arguments that are results of earlier tasks of this lease: their numbers, by position or keyword."""
     observer: Count = 0
     """The number of the profile that samples the task, 1 if it runs for a debugger, or 0."""
-
-
-KEPT_ANSWERS = 128
-"""Number of its last answers that a worker keeps for `Call.earlier`."""
 
 
 # -- an answer ---------------------------------------------------------------------------------------------
