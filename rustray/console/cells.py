@@ -12,9 +12,7 @@ Clients without a front end, such as nbclient, listen only to the running cell. 
 
 from __future__ import annotations
 
-import base64
 import bisect
-import contextlib
 import ctypes
 import json
 import os
@@ -25,19 +23,18 @@ import time
 from collections import deque
 from collections.abc import Callable, Mapping
 from pathlib import PurePath
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 from rustray.client.cancellation import Stop, finish_stop, unfinished_tasks
 from rustray.client.records import Task
 from rustray.client.threads import numbers_alive, present
 from rustray.console import output, tracebacks
-from rustray.console.transcript import COMMS, STREAMS, OutputSource, Shown, Transcript
+from rustray.console.transcript import STREAMS, OutputSource, Shown, Transcript
 from rustray.errors import SessionError
 from rustray.integrations.ipykernel import kernel_shell
 from rustray.model.ids import is_internal_code
 
 if TYPE_CHECKING:
-    from comm.base_comm import BaseComm
     from ipykernel.zmqshell import ZMQInteractiveShell
     from IPython.core.interactiveshell import ExecutionResult
 
@@ -141,9 +138,7 @@ class CellOutput:
 
     def _show(self, shown: Shown) -> None:
         for kind, text in shown:
-            if kind in COMMS:
-                _receive_comm(kind, json.loads(text))
-            elif is_redirected(kind) and self._is_running():
+            if is_redirected(kind) and self._is_running():
                 self._capture(kind, text)
             else:
                 publish(self._shell, self._parent, kind, text)
@@ -315,43 +310,3 @@ def program_name() -> str:
     if path.name == "__main__.py":  # python -m PACKAGE
         return path.parent.name
     return "python" if path.name in ("", "-c", "-m") else path.name
-
-
-# -- widgets -------------------------------------------------------------------------------------------------
-# Tasks can display widgets of ipywidgets. A widget sends its state to the notebook page through a `comm` of its
-# process, but the page can only reach the kernel. So the kernel opens a comm with the same id, and creates a copy of
-# the widget. The copy keeps the state for pages that are opened later. Changes by the user reach the copy, but not the
-# task.
-
-_comms: dict[str, BaseComm] = {}
-
-
-def _receive_comm(kind: str, content: dict[str, Any]) -> None:
-    """Handle a message of a task's widget. `kind` is one of `transcript.COMMS`."""
-    import comm
-
-    identity, data = content["comm_id"], content["data"]
-    buffers = [base64.b64decode(buffer) for buffer in content["buffers"]]
-    if kind == "comm_open":
-        if identity in _comms:
-            return  # `rustray.logs` shows the output of the task again
-        _comms[identity] = comm.create_comm(
-            comm_id=identity,
-            target_name=content["target_name"],
-            data=data,
-            metadata=content["metadata"],
-            buffers=buffers,
-        )
-        with contextlib.suppress(Exception):  # the kernel may not have the library of this widget
-            from ipywidgets import Widget
-
-            message = {"metadata": content["metadata"], "content": {"data": data}, "buffers": buffers}
-            Widget.handle_comm_opened(_comms[identity], message)
-    elif identity in _comms and kind == "comm_msg":
-        _comms[identity].send(data, buffers=buffers)
-        with contextlib.suppress(Exception):  # as above; the page has received the message in any case
-            from rustray.integrations.ipywidgets import update_copy
-
-            update_copy(identity, data, buffers)
-    elif identity in _comms:
-        _comms.pop(identity).close()

@@ -22,8 +22,6 @@ from typing import NamedTuple
 
 STREAMS = ("stdout", "stderr")
 UPDATE, CLEAR = "update_display_data", "clear_output"
-COMMS = ("comm_open", "comm_msg", "comm_close")
-"""The messages of widgets."""
 UNENDED = "\r\n"
 REPORT_S = 1.0
 """Seconds after which repeated lines are reported. Hidden lines are reported when no line was hidden for this time."""
@@ -134,7 +132,7 @@ class Transcript:
         if kind in STREAMS:
             for piece in _lines(text):
                 self._add_piece(now, kind, piece, source, shown)
-        elif kind == UPDATE or kind in COMMS:
+        elif kind == UPDATE:
             shown.append((kind, text))  # it changes an earlier display, so an unfinished line can continue
         elif kind == CLEAR:
             self._limit, self._open = _cell_limit(), None

@@ -15,6 +15,8 @@ from traitlets.config import SingletonConfigurable
 
 from rustray.integrations import host
 
+WIDGET_VIEW = "application/vnd.jupyter.widget-view+json"
+
 
 def set_up_worker() -> None:
     """Create the shell that `get_ipython()` and `display()` use."""
@@ -33,6 +35,8 @@ class TaskPublisher(DisplayPublisher):
         update: bool = False,
         **_others: Any,
     ) -> None:
+        # The page cannot reach a widget of a worker, and would show an error instead of its text.
+        data = {kind: value for kind, value in data.items() if kind != WIDGET_VIEW}
         content = {"data": data, "metadata": metadata or {}, "transient": transient or {}}
         host.publish("update_display_data" if update else "display_data", content)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from typing import Any, NamedTuple
 
 from ipywidgets import CallbackDispatcher, Widget
@@ -73,10 +72,3 @@ def _fill(widget: Widget, state: _State) -> None:
     vars(widget).update(state.attributes)
     for call, name, event in state.observers:
         widget.observe(call, All if name is None else name, event)
-
-
-def update_copy(identity: str, message: dict[str, Any], buffers: list[bytes]) -> None:
-    """Apply an update to the kernel's copy of a task's widget. See `console.cells`."""
-    module = sys.modules[Widget.__module__]
-    module._put_buffers(message["state"], message["buffer_paths"], buffers)
-    module._instances[identity].set_state(message["state"])

@@ -30,7 +30,7 @@ WITH_SETTINGS = (
     *("rdkit.Chem",),
 )
 """The modules that have the settings."""
-WITH_WORKER_SETUP = ("IPython", "comm", "cvxpy", "duckdb", "joblib.parallel", "matplotlib", "tqdm.notebook")
+WITH_WORKER_SETUP = ("IPython", "cvxpy", "duckdb", "joblib.parallel", "matplotlib", "tqdm.notebook")
 """The modules after whose import the setup runs."""
 
 _FILES = {"IPython": "ipython", "_ctypes": "ctypes", "jaxlib": "jax"}

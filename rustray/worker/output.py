@@ -189,8 +189,7 @@ class TaskOutput:
         self._channels = channels
         self._displays = RateLimit(burst=64 << 20, per_second=4 << 20)
         self._updates: dict[str, tuple[str, dict[str, Any], Running]] = {}
-        """The latest update of each display and widget, as type, content and task. `tick` sends them about ten times a
-        second."""
+        """The latest update of each display, as type, content and task. `tick` sends them about ten times a second."""
         self._had_displays = False
         self._updates_lock = threading.RLock()  # a signal handler may publish a display
         self._log = log = log or WorkerLog(os.dup(1))  # the user's code may redirect its own output
@@ -235,7 +234,7 @@ class TaskOutput:
     def publish(self, kind: str, content: dict[str, Any], task: Running | None = None) -> None:
         """Send a Jupyter message of the type `kind` to the cell of a task, by default the running one."""
         if self._forked:  # this process has no connection, so only the text of the display appears
-            if text := content.get("data", {}).get("text/plain"):  # messages of widgets have no text
+            if text := content.get("data", {}).get("text/plain"):  # `clear_output` has no data
                 print(text)
             return
         task = task or running.get() or self._main_task()
@@ -246,12 +245,6 @@ class TaskOutput:
             display = content["transient"].get("display_id", "")
             self._updates.pop(display, None)  # the new update moves to the end
             self._updates[display] = kind, content, task
-            return
-        if kind == "comm_msg" and content["data"].get("method") == "update" and not content["buffers"]:
-            before = self._updates.pop(content["comm_id"], None)
-            if before is not None:
-                content["data"]["state"] = {**before[1]["data"]["state"], **content["data"]["state"]}
-            self._updates[content["comm_id"]] = kind, content, task
             return
         self._send_updates()
         self._send_log(task)

@@ -162,15 +162,8 @@ def test_drawings_and_widgets_of_libraries(notebook: Notebook) -> None:
     assert notebook.run("show(row(*plots))").error == ""
     shown = notebook.run("%%remote\nipywidgets.VBox([ipywidgets.IntSlider(value=3)])")
     assert "comm_open" in shown.order and "value=3" in (shown.value or "")
-    shown = notebook.run(
-        "%%remote\nbar = ipywidgets.IntProgress(description='fit')\ndisplay(ipywidgets.HBox([bar]))\n"
-        "for step in range(50):\n    bar.value += 1"
-    )
-    (data,) = shown.displays
-    view = data["application/vnd.jupyter.widget-view+json"]
-    assert shown.order.count("comm_open") >= 2 and shown.order.count("comm_msg") < 50
-    kept = "ipywidgets.widgets.widget._instances[{!r}].children[0].value"
-    notebook.wait_until(lambda: notebook.run(kept.format(view["model_id"])).value == "50")
+    shown = notebook.run("%%remote\ndisplay(ipywidgets.IntProgress(value=7))")
+    assert shown.displays == [{"text/plain": "IntProgress(value=7)"}]
     shown = notebook.run("%%remote\nfrom tqdm.notebook import tqdm\nfor _ in tqdm(range(3)): pass")
     assert "3/3" in shown.text["stderr"]
 
