@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from operator import itemgetter
 from typing import cast
 
-from rustray.metrics.series import Series
 from rustray.model.rows import HistogramRow, LinkRow
 from rustray.wire.messages import queries
 
@@ -42,7 +41,6 @@ def render(query: queries.Querier) -> str:
     lines: list[str] = []
     for metric in METRICS:
         lines += _lines(metric, answers[metric.source])
-    lines += _custom_lines(query(queries.ListSeries()))
     # Names and tags may have lone surrogates, which cannot be encoded.
     return "\n".join(lines).encode("utf-8", "replace").decode() + "\n"
 
@@ -80,37 +78,12 @@ def _lines(metric: ExportedMetric, rows: Iterable[Row]) -> list[str]:
     return lines
 
 
-def _custom_lines(rows: Iterable[Series]) -> list[str]:
-    """Return the metrics that programs have defined. A metric is omitted if another metric has the same name."""
-    kinds, lines = {metric.name: "" for metric in METRICS}, []
-    for row in sorted(rows, key=lambda row: row.name):
-        kind = row.kind
-        name = f"rustray_{row.name}"
-        if kind == "counter" and not name.endswith("_total"):
-            name += "_total"
-        if name not in kinds:
-            text = row.help.translate(_ESCAPES)
-            lines += [f"# HELP {name} {text}", f"# TYPE {name} {kind}"]
-        if kinds.setdefault(name, kind) != kind:
-            continue
-        labels = dict(row.tags)
-        if kind == "histogram":
-            lines += _histogram(
-                name, labels, {"bounds": row.bounds, "counts": row.counts, "sum": row.value}, 1
-            )
-        else:
-            lines.append(f"{name}{_labels(labels)} {_number(row.value)}")
-    return lines
-
-
-def _histogram(
-    name: str, labels: Mapping[str, object], histogram: HistogramRow, every: int = EVERY_BOUND
-) -> list[str]:
+def _histogram(name: str, labels: Mapping[str, object], histogram: HistogramRow) -> list[str]:
     lines, seen = [], 0
     bounds = (*histogram["bounds"], float("inf"))
     for index, (bound, count) in enumerate(zip(bounds, histogram["counts"], strict=True)):
         seen += count
-        if index % every == 0 or index == len(bounds) - 1:
+        if index % EVERY_BOUND == 0 or index == len(bounds) - 1:
             lines.append(f"{name}_bucket{_labels({**labels, 'le': _number(bound)})} {seen}")
     lines.append(f"{name}_sum{_labels(labels)} {_number(histogram['sum'])}")
     lines.append(f"{name}_count{_labels(labels)} {seen}")

@@ -218,7 +218,7 @@ class OptionError(RustRayError, ValueError, TypeError):
 
 
 class UnsupportedError(RustRayError, NotImplementedError):
-    """The connected cluster of Ray or Dask does not support this operation."""
+    """RustRay, or the connected cluster of Ray or Dask, does not support this operation."""
 
 
 class SessionError(RustRayError, RuntimeError):

@@ -133,7 +133,6 @@ class Head:
         on(node_head.PackagesChanged, members.on_packages_changed)
         on(node_head.UsageSample, metrics.on_sample)
         on(node_head.TaskReport, metrics.on_task_report)
-        on(client_node.NewSeries, lambda message, _node: metrics.custom.add(message.rows))
         on(client_node.MeasuredRunTimes, run_times.on_run_times)
         on(node_head.WorkerMemory, run_times.on_worker_memory)
         on(node_head.Gathered, remote.on_gathered)

@@ -13,7 +13,6 @@ from typing import NamedTuple, cast
 
 from rustray.head.commits import Part, Shared
 from rustray.metrics.functions import Functions, PackedMetrics
-from rustray.metrics.series import CustomMetrics, Series
 from rustray.metrics.task_events import Event, RunningTask, TaskEvents
 from rustray.model.rows import ClusterSample, GpuRow, NodeSample
 from rustray.scheduler.status import LeaseTotals
@@ -171,7 +170,6 @@ class NodeMetrics(Part):
         super().__init__(shared)
         history.become_leader(epoch)
         self.samples, self.functions, self.events = history.samples, history.functions, history.events
-        self.custom = history.custom
         self._received: dict[str, float] = {}
         """When the latest sample of each node was received, by the clock of this machine."""
         self.running: dict[str, list[RunningTask]] = {}
@@ -215,14 +213,13 @@ EPOCH_SHIFT = 32
 
 
 class HistoryChanges(Message):
-    """From the leader to the other heads: new metrics. `custom` is None if these series have not changed."""
+    """From the leader to the other heads: new metrics."""
 
     epoch: int
     cluster: list[ClusterSample]
     nodes: list[LatestSample]
     functions: dict[str, PackedMetrics]
     events: list[Event]
-    custom: list[Series] | None
 
 
 class History:
@@ -235,7 +232,6 @@ class History:
         self.samples = Samples()
         self.functions = Functions()
         self.events = TaskEvents()
-        self.custom = CustomMetrics()
         self._epoch = 0
         self._sent_until = 0.0
         self._messages = 0
@@ -255,10 +251,7 @@ class History:
         if cluster:
             self._sent_until = cluster[-1]["time"]
         functions = self.functions.changes(everything)
-        custom = self.custom.rows() if everything or self.custom.changed else None
-        packed = encode(
-            [HistoryChanges(self._epoch, cluster, nodes, functions, self.events.changes(), custom)]
-        )
+        packed = encode([HistoryChanges(self._epoch, cluster, nodes, functions, self.events.changes())])
         return packed if len(packed) <= MAX_MESSAGE_BYTES else b""
 
     def apply(self, packed: bytes) -> None:
@@ -269,5 +262,3 @@ class History:
             self.samples.apply(changes.cluster, changes.nodes)
             self.functions.apply(changes.functions)
             self.events.add(changes.events)
-            if changes.custom is not None:
-                self.custom.replace(changes.custom)

@@ -102,7 +102,6 @@ class Queries(Part):
             queries.ListFunctionMetrics,
             lambda query, answer: answer(metrics.functions.rows(query.histograms)),
         )
-        on(queries.ListSeries, lambda _, answer: answer(metrics.custom.rows()))
         on(queries.ListTaskEvents, lambda query, answer: answer(self.task_events(query.cursor)))
 
     def on_ask(self, ask: Ask, _node: str) -> None:

@@ -167,7 +167,6 @@ class NodeAgent:
         on(client_node.TaskCounts, self.task_metrics.on_task_counts)
         on(client_node.TasksRan, self.task_metrics.on_tasks_ran)
         on(client_node.TasksOwned, self.task_metrics.on_tasks_owned)
-        on(client_node.NewSeries, lambda message, _client: self.task_metrics.custom.add(message.rows))
         on(client_node.TaskDescribed, self._to_head)
         on(client_node.MeasuredRunTimes, self._to_head)
         on(client_node.CreateActor, self.actors.on_create)

@@ -6,7 +6,6 @@ import time
 from collections.abc import Mapping
 
 from rustray.metrics.functions import Owned, Ran
-from rustray.metrics.series import CustomMetrics
 from rustray.metrics.task_events import BUDGET, CANCELLED, FAILED, Event, RunningTask, notable
 from rustray.model.ids import ClientNumber, is_internal_code, number_of, task_id
 from rustray.node.worker_pool import WorkerPool
@@ -36,7 +35,6 @@ class MetricsCollector:
         self._changed = False
         self._events: list[Event] = []
         self._skipped = 0
-        self.custom = CustomMetrics()
 
     def on_task_counts(self, message: TaskCounts, _client: ClientNumber) -> None:
         self.finished += message.finished

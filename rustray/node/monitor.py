@@ -14,7 +14,6 @@ import psutil
 from rustray.model.rows import GpuRow
 from rustray.system.limits import usable_cpus
 from rustray.system.processes import this_place
-from rustray.wire.messages.client_node import NewSeries
 from rustray.wire.messages.node_head import LinkUsage, UsageSample
 
 if TYPE_CHECKING:
@@ -116,8 +115,6 @@ class Monitor:
         node.head(UsageSample(self._id, values, self._gpus.rows, self._link_rows(now)))
         if not node.outage.lasts and (message := metrics.take()) is not None:
             node.head(message)
-        if not node.outage.lasts and (rows := metrics.custom.take()):
-            node.head(NewSeries(rows))
 
     def _link_rows(self, now: float) -> list[LinkUsage]:
         node = self._node

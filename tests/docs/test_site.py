@@ -17,7 +17,7 @@ import rustray
 import rustray.util
 from tests.support import ROOT
 
-NOT_PUBLIC = {"actor_group", "pool_workers"}
+NOT_PUBLIC = {"actor_group", "metrics", "pool_workers"}
 """The modules in `rustray.util` that are not for users."""
 MODULES = [
     "rustray",

@@ -51,7 +51,7 @@ assert not builds.changed_files("program")
 edit("util/queue.py")
 assert "Restart the program" in builds.with_remedy("refused", "program")
 assert "Restart the cluster" in builds.version_mismatch(("other", builds.PYTHON), "program")
-import rustray.util.metrics
+import rustray.util.accelerators
 with pytest.raises(VersionMismatchError, match="queue.py has changed.*Restart"):
     import rustray.util.queue
 """
@@ -70,7 +70,7 @@ def load(module):
 address = rustray.init("local", num_cpus=1)["address"]
 edit("util/queue.py")
 forked = load.options(runtime_env={"env_vars": {"A": "1"}})
-rustray.get(forked.remote("rustray.util.metrics"))
+rustray.get(forked.remote("rustray.util.accelerators"))
 with pytest.raises(VersionMismatchError, match="queue.py has changed"):
     rustray.get(forked.remote("rustray.util.queue"))
 with pytest.raises(RustRayError, match="another build.*Restart the cluster"):

@@ -15,11 +15,8 @@ import pytest
 
 import rustray
 from rustray import cloudpickle, exceptions
-from rustray.client.session import current
-from rustray.dashboard import prometheus
 from rustray.runtime_env import RuntimeEnv
 from rustray.util import inspect_serializability, placement_group, remove_placement_group
-from rustray.util.metrics import Counter, Gauge, Histogram
 from rustray.util.queue import Queue
 from rustray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 from rustray.util.state import list_tasks
@@ -362,6 +359,8 @@ def test_small_arrays_are_aligned() -> None:
 def test_helpers_of_ray_util(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(ImportError, match="ActorGroup.*Use a list of actors"):
         __import__("rustray.util.actor_group")
+    with pytest.raises(rustray.errors.UnsupportedError, match="prometheus_client"):
+        __import__("rustray.util.metrics")
 
     lock = __import__("threading").Lock()
     works, failures = inspect_serializability({"a": [lock]}, name="settings")
@@ -485,35 +484,3 @@ def test_a_timeout_while_an_actor_runs_a_call(tmp_path: Path) -> None:
         rustray.get(ref, timeout=0.05)
     gate.open()
     rustray.get(ref)
-
-
-def test_metrics_of_a_program() -> None:
-    runs = Counter("runs", tag_keys=("place",)).set_default_tags({"place": "task"})
-
-    @rustray.remote
-    def work() -> None:
-        runs.set_default_tags({"place": "task"}).inc()
-        Histogram("sizes", boundaries=[1, 2]).observe(1.5)
-
-    def samples() -> list[str]:
-        return prometheus.render(current().requests.query).splitlines()
-
-    runs.inc(2, tags={"place": "driver"})
-    Gauge("level").set(5)
-    rustray.get([work.remote() for _ in range(3)])
-    expected = {
-        'rustray_runs_total{place="driver"} 2.0',
-        'rustray_runs_total{place="task"} 3.0',
-        "rustray_level 5.0",
-    }
-    eventually(lambda: {*expected, 'rustray_sizes_bucket{le="2.0"} 3'} <= set(samples()))
-    for error, call in [
-        (ValueError, lambda: runs.inc(0)),
-        (ValueError, lambda: runs.set_default_tags({"other": "x"})),
-        (ValueError, lambda: Gauge("g", tag_keys=("a",)).set(1)),
-        (ValueError, lambda: Histogram("h", boundaries=[])),
-        (TypeError, lambda: runs.inc(1, tags={"place": 1})),  # type: ignore[dict-item]
-        (TypeError, lambda: Gauge("g", tag_keys="a")),  # type: ignore[arg-type]
-    ]:
-        with pytest.raises(error):
-            call()

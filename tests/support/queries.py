@@ -7,7 +7,6 @@ from rustray.wire.messages import queries
 
 _NAMES: dict[object, str] = {
     **{kind: name for name, kind in QUERIES.items()},
-    queries.ListSeries: "custom_metrics",
     queries.ListActors: "actors",
     queries.ListObjects: "objects",
     queries.ListGroups: "group_table",

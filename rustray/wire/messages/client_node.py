@@ -6,7 +6,6 @@ The node passes some of them on to the head. If such a message has the fields `c
 from typing import Literal
 
 from rustray.metrics.functions import Measured, Owned, Ran
-from rustray.metrics.series import Series
 from rustray.metrics.task_events import Event, RunningTask
 from rustray.model.descriptions import Description
 from rustray.model.ids import NO_CLIENT, NO_JOB, ClientNumber, JobNumber, LeaseNumber, NodeNumber
@@ -373,12 +372,6 @@ class TasksOwned(ClientToNode):
     """The state of the tasks that the client has submitted."""
 
     rows: list[Owned]
-
-
-class NewSeries(ClientToNode, Reported):
-    """New values of the metrics that programs have defined."""
-
-    rows: list[Series]
 
 
 class MeasuredRunTimes(ClientToNode, Reported):

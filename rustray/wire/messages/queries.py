@@ -17,7 +17,6 @@ from typing import (
 )
 
 from rustray.metrics.errors import ErrorGroup
-from rustray.metrics.series import Series
 from rustray.metrics.task_events import EventPage
 from rustray.model.descriptions import DemandFacts, Description
 from rustray.model.durable import VersionInfo
@@ -662,10 +661,6 @@ class ListFunctionMetrics(HeadQuery[list[FunctionRow]]):
     """The metrics of each function."""
 
     histograms: bool = True
-
-
-class ListSeries(HeadQuery[list[Series]]):
-    """The metrics that programs have defined."""
 
 
 class ListTaskEvents(HeadQuery[EventPage]):

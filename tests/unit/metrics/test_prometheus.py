@@ -12,7 +12,6 @@ import pytest
 from rustray.dashboard import prometheus
 from rustray.dashboard.prometheus import METRICS
 from rustray.metrics.functions import FUNCTIONS, OTHER, Functions
-from rustray.metrics.series import CustomMetrics, Series
 from tests.support.queries import name_of
 from tests.unit.metrics.test_functions import owned, ran
 
@@ -52,7 +51,6 @@ def answers() -> dict[str, Any]:
         "function_metrics": functions.rows(),
         "levels": [{"level": 0, "waiting": 1, "running": 2, "suspended": 0, "quantum_s": 0.02}],
         "heads": [HEAD],
-        "custom_metrics": [],
         "network": [{"from": "h:1", "to": "n1", "rtt_s": 0.001, "bytes_per_s": None}],
         "objects": [{"node": "n1", "used": 1, "capacity": 2, "spilled": 0, "count": 1, "objects": []}],
     }
@@ -90,25 +88,6 @@ def test_histograms_are_cumulative_and_labels_escaped() -> None:
     assert samples[f"rustray_task_run_seconds_count{{{label}}}"] == "3"
     assert samples[f"rustray_task_run_seconds_sum{{{label}}}"] == "1.5"
     assert samples[f"rustray_task_failed_total{{{label}}}"] == "1"
-
-
-def test_metrics_of_programs() -> None:
-    metrics = CustomMetrics()
-    for _ in range(2):
-        metrics.add([Series("requests", "counter", "", (("model", "a"),), 1.5, (), ())])
-        metrics.add(
-            [Series("length", "gauge", "", (), 3, (), ()), Series("heads", "gauge", "", (), 3, (), ())]
-        )
-        metrics.add([Series("seconds", "histogram", "", (), 2.5, (1.0, 2.0), (1, 0, 1))])
-    metrics.add([Series("requests", "gauge", "", (), 1, (), ())])
-    samples = rendered(custom_metrics=metrics.rows())
-    assert samples['rustray_requests_total{model="a"}'] == "3.0" and samples["rustray_length"] == "3"
-    buckets = [samples[f'rustray_seconds_bucket{{le="{bound}"}}'] for bound in ("1.0", "2.0", "+Inf")]
-    assert (buckets, samples["rustray_seconds_sum"], samples["rustray_seconds_count"]) == (
-        ["2", "2", "4"],
-        "5.0",
-        "4",
-    )
 
 
 def test_names_with_invalid_characters_are_encoded() -> None:
