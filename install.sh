@@ -6,11 +6,11 @@
 #   ./install.sh docs      build the documentation site, and serve it on this machine
 #   ./install.sh test      install with the test tools, then check the source and the documentation, and run the tests that
 #                          are not marked as slow
-#   ./install.sh test all  run all tests, also with other libraries and with real clusters of Ray, Dask, Slurm and Kubernetes
+#   ./install.sh test all  run all tests, also with other libraries and with real clusters of Ray, Dask and Slurm
 #
 # It uses the newest Python on PATH, from 3.11 to 3.15. The variable PYTHON chooses another one. pip downloads the packages
 # from its configured index. If Python's venv module is missing, apt-get installs it. `test` also installs Chromium; without
-# it, the browser tests are skipped. `test all` also installs Slurm, an SSH server, nftables, and with micromamba, Kubernetes and Helm.
+# it, the browser tests are skipped. `test all` also installs Slurm, an SSH server and nftables.
 # Only root can run their tests. `test all` fails if a package is missing. It needs Python 3.11 to 3.14, because some of
 # the libraries have no wheels for 3.15.
 set -euo pipefail
@@ -125,19 +125,6 @@ add_servers() {
     if ! command -v nft >/dev/null || ! command -v ip >/dev/null || ! command -v tcsh >/dev/null; then
         add_packages nftables iproute2 tcsh
     fi
-    PATH=$PATH:$PWD/$venv/kubernetes/bin
-    if ! command -v kube-apiserver >/dev/null || ! command -v helm >/dev/null; then add_kubernetes; fi
-}
-
-# Debian has no package of the Kubernetes servers, but conda-forge has one.
-add_kubernetes() {
-    local folder="$venv/kubernetes"
-    command -v micromamba >/dev/null || { say "micromamba is missing, so Kubernetes cannot be installed"; return; }
-    say "Installing Kubernetes"
-    rm -rf "$folder"
-    micromamba create -y -q -p "$folder" -c conda-forge etcd "kubernetes-server=1.34" "kubernetes-client=1.34" \
-        "kubernetes-helm=4" >/dev/null 2>&1 \
-        || { rm -rf "$folder"; say "Cannot install Kubernetes"; }
 }
 
 add_packages() {
@@ -239,7 +226,7 @@ case "$*" in
         create_venv
         "$venv/bin/python" -c 'import sys; sys.exit(sys.version_info >= (3, 15))' \
             || die "some libraries of these tests have no wheels for Python 3.15. Run: PYTHON=python3.14 ./install.sh test all"
-        install jupyter,examples,test,docs,libraries,engines,launchers
+        install jupyter,examples,test,docs,libraries,engines
         add_pytorch
         add_old_versions ipykernel-6.29 "ipykernel==6.29.*"
         add_old_versions lowest -r tests/lowest-versions.txt

@@ -18,7 +18,7 @@ nav:
       - Keep results as named values: docs/objects.md
       - docs/cache.md
       - Start and stop clusters: docs/cluster.md
-      - Use Slurm, SSH, Kubernetes, Ray or Dask: docs/engines.md
+      - Use Slurm, SSH, Ray or Dask: docs/engines.md
       - docs/how-to/testing.md
       - docs/diagnose.md
       - docs/troubleshooting.md

@@ -60,7 +60,7 @@ def add_commands(parser: Parser) -> None:
         run_scale,
         "Change the number of a cluster's nodes on this machine, or on other machines with --on.",
         "The newest nodes are removed first. They finish their tasks before they stop.\n\n"
-        "With --on, arguments after '--' are options of sbatch or ssh, or of the pods: "
+        "With --on, arguments after '--' are options of sbatch or ssh: "
         "rustray scale 4 --on slurm -- --partition=gpu --time=1:00:00",
     )
     scale.add_argument("nodes", type=int, nargs="?", metavar="NODES", help="the new number of nodes")
@@ -72,7 +72,7 @@ def add_commands(parser: Parser) -> None:
         "--on",
         default="",
         metavar="WHERE",
-        help="slurm, ssh:HOST,HOST, kubernetes, or a section of launchers.toml",
+        help="slurm, ssh:HOST,HOST, or a section of launchers.toml",
     )
     scale.add_argument("--min", type=int, metavar="N", help="with --on: keep at least N nodes (default 0)")
     scale.add_argument("--max", type=int, metavar="N", help="with --on: start up to N nodes while tasks wait")

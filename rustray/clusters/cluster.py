@@ -137,10 +137,10 @@ class Cluster:
         ----------
         nodes: the number of nodes. With `max_nodes`, this is the minimum.
         force: allow 0 nodes on this machine.
-        on: where the nodes run: "slurm", "ssh:HOST,HOST", "kubernetes", or a section of `launchers.toml`. The default
+        on: where the nodes run: "slurm", "ssh:HOST,HOST", or a section of `launchers.toml`. The default
             is this machine.
         max_nodes: more nodes are started while tasks wait, up to this number. Idle nodes are released after 5 minutes.
-        arguments: options of sbatch or ssh, or of the pods, for example ["--partition=gpu"].
+        arguments: options of sbatch or ssh, for example ["--partition=gpu"].
 
         On this machine, new nodes have the same settings as the first ones. The newest nodes are removed first. They
         have up to a minute to finish their tasks. 0 nodes need `force`, because programs on this machine lose their

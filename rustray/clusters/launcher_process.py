@@ -28,7 +28,6 @@ from typing import NamedTuple, TypeVar
 from rustray.clusters import processes, registry
 from rustray.clusters.autoscaler import Autoscaler, LaunchedNode, SlotDemand
 from rustray.clusters.connection import Contact, reach
-from rustray.clusters.kubernetes import Kubernetes
 from rustray.clusters.launchers import ClusterAccess, Launcher, LaunchTarget, Slurm, Ssh
 from rustray.clusters.registry import Process
 from rustray.errors import ClusterStartError, OptionError, RustRayError
@@ -142,7 +141,7 @@ def create(name: str, group: Sequence[Process], on: str, arguments: Sequence[str
     head = next(process for process in group if process.role == "head")
     _check_reachable(name, head, target)
     cluster_id = _id(name, group)
-    kind = {"slurm": Slurm, "kubernetes": Kubernetes}.get(target.on, Ssh)
+    kind = Slurm if target.on == "slurm" else Ssh
     return kind(target, ClusterAccess(cluster_id, head.heads, _secrets(cluster_id), bool(head.tls_folder)))
 
 

@@ -68,11 +68,11 @@ class LaunchTarget:
 
     Attributes
     ----------
-    on: "slurm", "ssh:HOST,HOST" or "kubernetes".
+    on: "slurm" or "ssh:HOST,HOST".
     name: the name that the user has given, such as "slurm" or a section of a configuration file.
-    arguments: options of sbatch or ssh, or of the pods.
+    arguments: options of sbatch or ssh.
     setup: shell commands that run before the node starts, such as ``module load python``.
-    python: the Python interpreter on the other machines; "" for the path of this interpreter, or "python3" in a pod.
+    python: the Python interpreter on the other machines; "" for the path of this interpreter.
     """
 
     on: str
@@ -101,8 +101,8 @@ class LaunchTarget:
             if name not in names:
                 raise unknown_name(f"setting of the launcher {on!r}", name, names)
         target = cls(**{"on": on, **section, "name": label(on)})
-        if target.on not in ("slurm", "kubernetes") and not target.on.startswith("ssh:"):
-            raise unknown_name("launcher", on, ("slurm", "ssh:HOST,...", "kubernetes", *settings))
+        if target.on != "slurm" and not target.on.startswith("ssh:"):
+            raise unknown_name("launcher", on, ("slurm", "ssh:HOST,...", *settings))
         return replace(target, arguments=(*target.arguments, *arguments))
 
     def own_host(self) -> str:
@@ -120,7 +120,7 @@ class LaunchTarget:
 
 
 def label(text: str) -> str:
-    """Return `text` as a valid name of a job, pod or label. Other characters are replaced by "-"."""
+    """Return `text` as a valid name of a job or label. Other characters are replaced by "-"."""
     return re.sub(r"[^a-zA-Z0-9.-]+", "-", text).strip("-.")
 
 

@@ -204,7 +204,7 @@ function Scale({ cluster: { name, nodes }, isBusy, actions }: IScaleProps): JSX.
       <button
         className="rr-Button"
         aria-label={`Nodes of ${name} on other machines`}
-        title="Nodes on Slurm, over SSH or on Kubernetes"
+        title="Nodes on Slurm or over SSH"
         {...onClickUnless(isBusy, () => actions.launch(name))}
       >
         …

@@ -25,9 +25,9 @@ export function isOverSsh(cluster: ICluster): boolean {
 
 export interface ILaunchOptions {
   nodes: number;
-  /** "slurm", "ssh:HOST,HOST", "kubernetes", or a section of launchers.toml. */
+  /** "slurm", "ssh:HOST,HOST", or a section of launchers.toml. */
   on: string;
-  /** Options of sbatch or ssh, or of the pods. */
+  /** Options of sbatch or ssh. */
   arguments: string;
 }
 

@@ -18,7 +18,7 @@ MEMBERSHIP = ClusterAccess("work-1234", ["head:6380"], "/home/me/.rustray/work-1
 def test_targets_have_names_in_configuration_files(tmp_path: Path) -> None:
     own, site = tmp_path / "own.toml", tmp_path / "site.toml"
     own.write_text('[gpu]\non = "slurm"\narguments = ["--partition=gpu"]\nsetup = "module load cuda"\n')
-    site.write_text('[gpu]\non = "kubernetes"\n[slurm]\narguments = ["--account=lab"]\n')
+    site.write_text('[gpu]\non = "ssh:host"\n[slurm]\narguments = ["--account=lab"]\n')
     paths = (str(own), str(site))
     gpu = LaunchTarget.read("gpu", ["--time=60"], paths)
     assert (gpu.on, gpu.name, gpu.setup) == ("slurm", "gpu", "module load cuda")
