@@ -289,6 +289,16 @@ def running_cell() -> str | None:
     return None if shell is None else shell.get_parent().get("header", {}).get("msg_id")
 
 
+def card_metadata(card: str) -> dict[str, object]:
+    """Return the metadata for the display of a card in the running cell, and for all its updates.
+
+    After a reload of the page, JupyterLab finds the card by this metadata (`cards.ts`).
+    """
+    shell = kernel_shell()
+    cell = None if shell is None else shell.get_parent().get("metadata", {}).get("cellId")
+    return {"rustray": {"card": card, "cell": cell}} if cell else {}
+
+
 def is_redirected(kind: str) -> bool:
     """Return whether the user has replaced the kernel's stream, as `%%capture` does."""
     return not hasattr(sys.stderr if kind == "stderr" else sys.stdout, "pub_thread")

@@ -1,12 +1,11 @@
-"""ipykernel: finds the kernel of this process, and intercepts its messages. This file does not import ipykernel."""
+"""ipykernel: finds the kernel of this process, and notices its end. This file does not import ipykernel."""
 
 from __future__ import annotations
 
 import contextlib
 import sys
 import time
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from ipykernel.zmqshell import ZMQInteractiveShell
@@ -49,26 +48,3 @@ def is_restart() -> bool:
 def _shutdown_request() -> dict[str, object] | None:
     message = getattr(getattr(kernel_shell(), "kernel", None), "_shutdown_message", None)
     return None if message is None else message["content"]
-
-
-class Interception:
-    """Replaces `session.send` of a kernel and its handler of `comm_info_request`, between `begin` and `end`.
-
-    The attributes `send` and `answer_comms` are the replaced functions.
-    """
-
-    def __init__(self, kernel: Any) -> None:
-        self._session, self._handlers = kernel.session, kernel.control_handlers
-        self.send: Callable[..., Any] = self._session.send
-        self.answer_comms: Callable[..., Any] = self._handlers["comm_info_request"]
-
-    def begin(self, send: Callable[..., object], answer_comms: Callable[..., object]) -> None:
-        self._own = send, answer_comms
-        self._session.send, self._handlers["comm_info_request"] = self._own
-
-    def end(self) -> bool:
-        """Restore both functions. Return False if this would remove a later patch of another library."""
-        if (self._session.send, self._handlers["comm_info_request"]) != self._own:
-            return False
-        self._session.send, self._handlers["comm_info_request"] = self.send, self.answer_comms
-        return True

@@ -32,6 +32,7 @@ class MapCard:
         self._id = f"rustray-{id}"
         self._shown = 0.0
         self._is_attached = bool(label)
+        self._metadata: dict[str, object] = {}
         self._parent: Mapping[str, object] | None = None
 
     def _line(self) -> str:
@@ -60,8 +61,9 @@ class MapCard:
     def display(self) -> None:
         from IPython.display import display
 
+        self._metadata = cells.card_metadata(self._id)
         self._shown = time.monotonic()
-        display(self, display_id=self._id)
+        display(self, display_id=self._id, metadata=self._metadata)
         if (shell := kernel_shell()) is not None:
             if self._is_attached:
                 self._parent = shell.get_parent()
@@ -78,7 +80,7 @@ class MapCard:
             with self._state.changed:  # an older state must not arrive last
                 self._shown = time.monotonic()
                 data = {"text/plain": repr(self), "text/html": self._repr_html_()}
-                content = {"data": data, "metadata": {}, "transient": {"display_id": self._id}}
+                content = {"data": data, "metadata": self._metadata, "transient": {"display_id": self._id}}
                 cells.publish(
                     shell, self._parent or shell.get_parent(), "update_display_data", json.dumps(content)
                 )

@@ -105,6 +105,7 @@ class CellCard:
         self._display_id = f"rustray-{state.cell}"
         self.is_shown = False
         self._from_before = from_before
+        self._metadata: dict[str, object] = {}
         self._parent: Mapping[str, object] | None = None
         """For a cell of an earlier kernel, the request of the notebook cell that has attached it."""
         self._lock = threading.Lock()
@@ -127,10 +128,11 @@ class CellCard:
     def display(self) -> None:
         from IPython.display import display
 
+        self._metadata = cells.card_metadata(self._display_id)
         self.is_shown = True
         if self._from_before and (shell := kernel_shell()) is not None:
             self._parent = shell.get_parent()
-        display(self, display_id=self._display_id)
+        display(self, display_id=self._display_id, metadata=self._metadata)
 
     def update(self, state: CellState) -> None:
         """Show a new state. Any thread can call this.
@@ -147,7 +149,7 @@ class CellCard:
                 return  # a terminal cannot change printed text
             content = {
                 "data": {"text/plain": repr(self), "text/html": self._repr_html_()},
-                "metadata": {},
+                "metadata": self._metadata,
                 "transient": {"display_id": self._display_id},
             }
             # Front ends find the card by its id. Clients without a front end only listen to the running cell.

@@ -18,7 +18,6 @@ from rustray.notebook.cell_magics import ACTOR, REMOTE, CellMagics, print_hint
 from rustray.notebook.cell_run import named_cells
 from rustray.notebook.commands import Text
 from rustray.notebook.connect import already_connected
-from rustray.notebook.kept_outputs import keep_outputs, stop_keeping_outputs
 from rustray.notebook.line_magic import RUSTRAY, ConsoleMagics
 from rustray.text.command_line import Parser
 
@@ -32,7 +31,6 @@ MAGICS = (ConsoleMagics, CellMagics)
 def load(ipython: InteractiveShell) -> None:
     """Add the magics to this shell, and the variables `rustray` and `rustray_cells`."""
     tracebacks.install()
-    keep_outputs()
     ipython.register_magics(*MAGICS)
     attach_completer(ipython)
     _unregister(ipython)
@@ -45,7 +43,6 @@ def load(ipython: InteractiveShell) -> None:
 
 def unload(ipython: InteractiveShell) -> None:
     """Remove the magics from this shell. The connection to the cluster stays."""
-    stop_keeping_outputs()
     detach_completer(ipython)
     _unregister(ipython)
     manager = ipython.magics_manager

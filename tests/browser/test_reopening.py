@@ -1,4 +1,4 @@
-"""Outputs that arrive while the notebook is closed."""
+"""Cards continue after a reload of the page."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from playwright.sync_api import Page, expect
 
 from rustray import clusters
 from rustray.clusters import Cluster
+from tests.support import eventually
 
 from .lab import Lab
 from .notebook import cell_with, kernel_is_ready, output_of, run_cell, write_notebook
@@ -17,16 +18,18 @@ pytestmark = pytest.mark.slow
 
 
 CONNECT = "%load_ext rustray\n%rustray init --name reopened"
-STEPS = """\
-%%remote {options}
+WAIT = """\
 import time
 from pathlib import Path
-for step in range(3):
-    while not Path(f"{name}{{step}}").exists():
-        time.sleep(0.05)
-    print("{name}", step)
-{name} = 6 * 7
-{name}"""
+
+def wait(name):
+    while not Path(name).exists():
+        time.sleep(0.05)"""
+CELLS = {
+    "back": "%%remote -b --num-cpus 0\nwait('back')",
+    "mapped": "results = rustray.map(wait, ['mapped'], block=False, num_cpus=0)",
+    "front": "%%remote --num-cpus 0\nwait('front')",
+}
 
 
 @pytest.fixture(scope="module")
@@ -36,32 +39,30 @@ def cluster(lab: Lab) -> Iterator[Cluster]:
     cluster.stop()
 
 
-def test_outputs_appear_when_the_notebook_is_opened_again(lab: Lab, page: Page, cluster: Cluster) -> None:
-    folder = lab.notebooks / "reopening"
+@pytest.mark.parametrize("is_saved", [False, True])
+def test_cards_continue_after_a_reload(lab: Lab, page: Page, cluster: Cluster, is_saved: bool) -> None:
+    workspace = f"reopening-{is_saved}"
+    folder = lab.notebooks / workspace
     folder.mkdir()
-    background = STEPS.format(name="back", options="-b --num-cpus 0")
-    waiting = STEPS.format(name="front", options="--num-cpus 0")
-    write_notebook(folder / "again.ipynb", CONNECT, background, waiting)
-    address = lab.page("reopening", "reopening/again.ipynb")
-    page.goto(address)
+    file = folder / "again.ipynb"
+    write_notebook(file, CONNECT, WAIT, *CELLS.values())
+    page.goto(lab.page(workspace, f"{workspace}/again.ipynb"))
     kernel_is_ready(page)
     run_cell(cell_with(page, "init --name"))
-    for name in ("back", "front"):
-        run_cell(cell_with(page, f"{name} = 6"))
-        (folder / f"{name}0").touch()
-        expect(output_of(cell_with(page, f"{name} = 6")).filter(has_text=f"{name} 0")).to_be_visible()
+    run_cell(cell_with(page, "def wait"))
+    cells = {name: cell_with(page, f"'{name}'") for name in CELLS}
+    for cell in cells.values():
+        run_cell(cell)
+        expect(output_of(cell).filter(has_text="\u25cf")).to_be_visible()
+    if is_saved:
+        page.keyboard.press("Control+s")
+        eventually(lambda: file.read_text().count('"card"') == len(CELLS))
 
-    page.goto("about:blank")
-    for name in ("back", "front"):
-        (folder / f"{name}1").touch()
-    page.wait_for_timeout(2000)
-    page.goto(address)
-    for name in ("back", "front"):
-        cell = cell_with(page, f"{name} = 6")
-        for step in range(2):  # a progress card may be between the lines
-            expect(output_of(cell).filter(has_text=f"{name} {step}")).to_be_visible()
-        (folder / f"{name}2").touch()
-        expect(output_of(cell).filter(has_text=f"{name} 2")).to_be_visible()
-    expect(output_of(cell_with(page, "front = 6")).filter(has_text="42")).to_be_visible()
-    expect(cell_with(page, "front = 6").locator(".jp-InputPrompt")).to_contain_text("[3]")
-    expect(output_of(cell_with(page, "back = 6")).filter(has_text="done after")).to_be_visible()
+    page.reload()
+    for name, cell in cells.items():
+        card = output_of(cell).filter(has_text="\u25cf")
+        # A change shows that the new page receives the updates.
+        expect(card).not_to_have_text(card.text_content() or "")
+        (folder / name).touch()
+        expect(card).to_contain_text("done after")
+        expect(card).to_have_count(1)

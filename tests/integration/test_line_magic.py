@@ -225,17 +225,6 @@ def test_a_named_cluster_from_start_to_stop() -> None:
 
 
 @pytest.mark.slow
-def test_unloading_the_extension_removes_its_patches_of_the_kernel(notebook: Notebook) -> None:
-    patches = (
-        "kernel = get_ipython().kernel\n"
-        "{f.__module__.partition('.')[0] for f in (kernel.session.send, kernel.control_handlers['comm_info_request'])}"
-        " & {'rustray'}"
-    )
-    assert notebook.run(f"%unload_ext rustray\n{patches}").value == "set()"
-    assert notebook.run(f"%load_ext rustray\n{patches}").value == "{'rustray'}"
-
-
-@pytest.mark.slow
 def test_cache_lists_the_results_of_a_function_from_any_cell(notebook: Notebook) -> None:
     define = "import os\ndef cached_draw(x):\n    return os.urandom(8).hex()\n"
     call = "print(rustray.map(cached_draw, [1], cache=True)[0])"

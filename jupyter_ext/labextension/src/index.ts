@@ -3,9 +3,9 @@
 import { ILabShell, ILayoutRestorer, JupyterFrontEnd, JupyterFrontEndPlugin } from '@jupyterlab/application';
 import { ICommandPalette, IThemeManager, WidgetTracker } from '@jupyterlab/apputils';
 import { INotebookTracker } from '@jupyterlab/notebook';
+import { continueCards } from './cards';
 import { addCommands, CommandIDs } from './commands';
 import { DashboardTab } from './dashboard';
-import { showKeptOutputs } from './kept_outputs';
 import { RustRayServer, Theme } from './server';
 import { Sidebar } from './sidebar';
 
@@ -42,7 +42,7 @@ const plugin: JupyterFrontEndPlugin<void> = {
     const theme = (): Theme => (themes?.theme && !themes.isLight(themes.theme) ? 'dark' : 'light');
     const tabs = new WidgetTracker<DashboardTab>({ namespace: 'rustray-dashboard' });
     themes?.themeChanged.connect(() => tabs.forEach(tab => tab.content.setTheme(theme())));
-    notebooks.widgetAdded.connect((_, panel) => void showKeptOutputs(panel));
+    notebooks.widgetAdded.connect((_, panel) => continueCards(panel));
     addCommands({ app, server, sidebar, notebooks, theme, tabs: shell && tabs });
     void restorer?.restore(tabs, {
       command: CommandIDs.dashboard,

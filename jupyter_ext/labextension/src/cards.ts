@@ -1,0 +1,51 @@
+// Lets the progress cards of cells and maps continue after a reload of the page.
+//
+// JupyterLab only updates the outputs of cells that this page has started. So each update of a card names the card and
+// its cell in the metadata (`card_metadata` in `rustray/console/cells.py`).
+
+import { CodeCell } from '@jupyterlab/cells';
+import { NotebookPanel } from '@jupyterlab/notebook';
+import { KernelMessage } from '@jupyterlab/services';
+
+const KEY = 'rustray';
+
+interface ICardPlace {
+  card: string;
+  cell: string;
+}
+
+function placeOf(metadata: { readonly [key: string]: unknown }): ICardPlace | undefined {
+  return metadata[KEY] as ICardPlace | undefined;
+}
+
+/** Show the updates of cards whose cells an earlier page has started. */
+export function continueCards(panel: NotebookPanel): void {
+  panel.sessionContext.iopubMessage.connect((_, message) => {
+    if (!KernelMessage.isUpdateDisplayDataMsg(message)) {
+      return;
+    }
+    const { data, metadata } = message.content;
+    const place = placeOf(metadata ?? {});
+    if (!place) {
+      return;
+    }
+    const cell = panel.content.widgets.find(widget => widget.model.id === place.cell);
+    // A cell that this page has started updates its card itself.
+    if (!(cell instanceof CodeCell) || cell.outputArea.future) {
+      return;
+    }
+    const { outputs } = cell.model;
+    const output = { output_type: 'display_data', data, metadata };
+    for (let index = 0; index < outputs.length; index++) {
+      if (placeOf(outputs.get(index).metadata)?.card === place.card) {
+        outputs.set(index, output);
+        return;
+      }
+    }
+    // The notebook was saved without this card. Outputs from its file must not become trusted.
+    if (outputs.length === 0) {
+      cell.model.trusted = true;
+    }
+    outputs.add(output);
+  }, panel);
+}
