@@ -30,19 +30,19 @@ def test_the_pages_are_current(report: ModuleType) -> None:
 
 def test_the_page_shows_ratios_of_pairs_short_targets_losses_and_load(report: ModuleType) -> None:
     samples = {
-        "chain": {"rustray": [1, 2, 9], "earlier": [2, 4, 9], "frisky": [0.5]},
+        "wait_loop": {"rustray": [1, 2, 9], "earlier": [2, 4, 9], "ray": [0.5]},
         "other_node": {"rustray": [4000], "earlier": [1000]},
         "idle_actors": {"rustray": [1.5]},
     }
     rows = {
         key: {"date": "D", "machine": "M", "busy_cores": 0, "samples": each} for key, each in samples.items()
     }
-    rows["chain"]["busy_cores"] = 1
-    page = report.results_page({"notes": {"chain": "The reason."}, "rows": rows})
-    assert "| 2 s | RustRay 8ddd0ff4 4 s; Frisky 0.5 s | 2x | 3x | **no** | 3 |" in page
+    rows["wait_loop"]["busy_cores"] = 1
+    page = report.results_page({"notes": {"wait_loop": "The reason."}, "rows": rows})
+    assert "| 2 s | RustRay 8ddd0ff4 4 s; Ray 0.5 s | 2x | 15x | **no** | 3 |" in page
     assert "| 4,000/s | RustRay 8ddd0ff4 1,000/s | 4x | 3x | yes | 1 |" in page
     assert "| at most 2 | yes |" in page
-    assert "dependent tasks: The reason.\n" in page and "dependent tasks: Frisky is 4 times better.\n" in page
+    assert "3,000 refs: The reason.\n" in page and "3,000 refs: Ray is 4 times better.\n" in page
     assert "Other programs used the machine during 1 of the rows" in page
 
 
