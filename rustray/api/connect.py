@@ -6,7 +6,6 @@ import atexit
 import importlib
 import inspect
 import os
-import threading
 import warnings
 from collections.abc import Callable, Mapping
 from typing import Any, Literal
@@ -15,6 +14,7 @@ from rustray import runtime_env as runtime_envs
 from rustray import serialization
 from rustray.api import debug
 from rustray.api.functions import driver_environment
+from rustray.client import session as this_process
 from rustray.client.imports import ImportReporter
 from rustray.client.node_backend import NodeBackend
 from rustray.client.session import Session, current, current_or_none, is_connected, set_auto_init, set_current
@@ -49,7 +49,6 @@ IGNORED_INIT = frozenset(
 )
 """Arguments of `ray.init` that have no effect here. They are accepted so that programs for Ray work."""
 
-_init_lock = threading.RLock()
 _server: processes.StartedProcess | processes.AdoptedServer | None = None
 _must_keep_server: Callable[[], bool] | None = None
 """Returns whether the server must continue to run after this process, because the next kernel will use it."""
@@ -187,7 +186,7 @@ def init(
     spill_folder = option_checks.text_or_none("object_spilling_directory", object_spilling_directory or None)
     if runtime_env is not None:
         runtime_env = runtime_envs.RuntimeEnv(option_checks.mapping_or_none("runtime_env", runtime_env))
-    with _init_lock:
+    with this_process.init_lock:
         session = current_or_none()
         if session is not None and session.ended is None:
             if ignore_reinit_error:
@@ -288,7 +287,7 @@ def init_again(
     new: always start a new cluster.
     """
     global _server, _must_keep_server
-    with _init_lock:
+    with this_process.init_lock:
         session = current_or_none()
         if session is not None and session.ended is None:
             raise SessionError.already_initialised()
@@ -347,12 +346,15 @@ def _connect(
     session.code.update_packages = update_packages
     session.info["given_env"] = runtime_env, []
     session.on_tick.append(ImportReporter(session.send, surroundings).tick)
-    _attach(session, log_to_driver)
+    files = None
     if _server is None or isinstance(_server, processes.StartedProcess) and _server.settings.role == "node":
         from rustray.project.program import ProgramFiles  # an embedded server has no other machines
 
         output.on_written = session.project.on_written
-        ProgramFiles(session)
+        files = ProgramFiles(session)
+    _attach(session, log_to_driver)
+    if files is not None:
+        files.resume()
     return session
 
 
@@ -369,7 +371,6 @@ def _connect_engine(address: str, options: dict[str, Any], log_to_driver: bool) 
 
 def _attach(session: Session, log_to_driver: bool) -> None:
     """Make `session` the session of this process, and show the output of its tasks."""
-    set_current(session)
     session.on_end.append(session.code.watch_modules())
     debug.install()
     session.questions.on(
@@ -380,6 +381,8 @@ def _attach(session: Session, log_to_driver: bool) -> None:
         cells.attach(session)
     # The user may pickle a ref, for example into a file. Then its object stays until the session ends.
     serialization.on_ref_pickled_outside(lambda ref: session.objects.pin(session.sharing.share([ref])))
+    # This comes last, because other threads use the session at once.
+    set_current(session)
 
 
 def _context(session: Session) -> Context:
@@ -411,7 +414,7 @@ def shutdown(_exiting_interpreter: bool = False) -> None:
     SessionError: a task or an actor has called this function.
     """
     global _server, _must_keep_server
-    with _init_lock:
+    with this_process.init_lock:
         session = current_or_none()
         if session is not None:
             if session.is_worker:
@@ -428,10 +431,9 @@ def shutdown(_exiting_interpreter: bool = False) -> None:
 
 
 def _after_fork_in_child() -> None:
-    # The cluster belongs to the parent process. A thread of the parent may have held the lock, so create a new lock.
-    global _server, _init_lock
+    # The cluster belongs to the parent process.
+    global _server
     _server = None
-    _init_lock = threading.RLock()
 
 
 os.register_at_fork(after_in_child=_after_fork_in_child)

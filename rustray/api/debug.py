@@ -14,6 +14,7 @@ from rustray.console import cells
 from rustray.console.transcript import UNENDED
 from rustray.errors import ObjectLostError, OptionError, RustRayError, SessionError, UnsupportedError
 from rustray.errors.task_error import Kept, TaskError, plain_error
+from rustray.integrations.modules import ipython_shell
 from rustray.model.ids import ClientNumber
 from rustray.model.option_checks import type_text
 from rustray.wire.messages.client_node import AskDriver
@@ -139,7 +140,7 @@ def _interact(session: Session, kept: Kept, can_repeat: bool) -> bool:
 
 def install() -> None:
     """Let `%debug` and `%pdb` open the frames of a failed task. IPython has no hook for this."""
-    shell = sys.modules["IPython"].get_ipython() if "IPython" in sys.modules else None
+    shell = ipython_shell()
     if shell is None or "debugger" in vars(shell):
         return
     local = shell.debugger

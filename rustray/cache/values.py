@@ -23,6 +23,7 @@ from rustray.cache import LIVE_VALUES, Uncacheable
 from rustray.cache.bytecode import stable_repr
 from rustray.cache.paths import LIKE_PATH, Paths
 from rustray.integrations import class_name
+from rustray.integrations.modules import imported
 from rustray.serialization.bindings import SMALL
 from rustray.serialization.hooks import collecting
 from rustray.serialization.markers import reduce_marker
@@ -213,7 +214,7 @@ def _hidden_texts(value: Any, name: str) -> list[list[Any]]:
     if name.startswith("polars.") and name.endswith((".DataFrame", ".Series")):
         columns = [value] if name.endswith(".Series") else value.get_columns()
         return [each.to_list() for each in columns if type(each.dtype).__name__ in _POLARS_TEXTS]
-    if "numpy" in sys.modules and isinstance(value, sys.modules["numpy"].ndarray | sys.modules["numpy"].void):
+    if (numpy := imported("numpy")) and isinstance(value, numpy.ndarray | numpy.void):
         columns = [value[field] for field in value.dtype.names] if value.dtype.names else [value]
         return [
             each.ravel().tolist() for each in columns if hasattr(each, "dtype") and each.dtype.kind in "UT"

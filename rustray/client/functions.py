@@ -179,7 +179,7 @@ class ModuleChanges:
     def edited(self) -> list[tuple[str, int]]:
         """List the modules that were reloaded or that %autoreload has changed, with the time of the last edit."""
         edited, folder = [], working_directory()
-        for name, module in list(sys.modules.items()):
+        for name, module in sys.modules.copy().items():
             attributes = getattr(module, "__dict__", {})
             spec = attributes.get("__spec__")  # `importlib.reload` replaces it
             path = getattr(spec, "origin", None)

@@ -54,7 +54,7 @@ def used_modules() -> tuple[list[str], list[str]]:
     installed: dict[str, list[str]] = {}
     used: list[str] = []
     own, own_modules = set(), {}
-    for name, module in list(sys.modules.items()):
+    for name, module in sys.modules.copy().items():
         if not issubclass(type(module), ModuleType):
             continue
         variables = object.__getattribute__(module, "__dict__")  # without loading a lazy module

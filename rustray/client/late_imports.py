@@ -48,7 +48,7 @@ def late_imports(modules: Mapping[str, dict[str, object]], packages: Set[str]) -
 
     `packages` are the names of the installed packages.
     """
-    order = {name: place for place, name in enumerate(list(sys.modules))}
+    order = {name: place for place, name in enumerate(sys.modules.copy())}
     return {
         name
         for module, variables in modules.items()
@@ -65,7 +65,7 @@ def _search(module: str, variables: dict[str, object]) -> set[tuple[str, str]]:
     if found is None or module == "__main__" or spec is not variables.get("__spec__"):
         origins = {
             name: str(object.__getattribute__(value, "__dict__").get("__name__"))
-            for name, value in list(variables.items())
+            for name, value in variables.copy().items()
             if issubclass(type(value), ModuleType)
         }
         found = {

@@ -7,6 +7,7 @@ from __future__ import annotations
 import contextlib
 import os
 import sys
+import threading
 import time
 import traceback
 from collections.abc import Callable
@@ -68,6 +69,7 @@ class Session:
         self.on_tick: list[Callable[[], None]] = [self.output.tick]  # called about ten times a second
         self.on_end: list[Callable[[], None]] = []  # the session has ended for any reason
         self.on_leave: list[Callable[[], None]] = []  # this process leaves a cluster that continues to run
+        self._reported: set[object] = set()  # the functions of these lists that have raised an exception
         self.questions = Dispatcher[[Callable[[object], None]]]()
         """Functions that answer other processes of the job (`Requests.ask_driver`). Each call has its own thread."""
         self.questions.on(MainValue, lambda query, answer: answer(self._pack_main_value(query.name)))
@@ -183,9 +185,12 @@ class Session:
             try:
                 call()
             except Exception as error:
-                # Many of these functions write to the user's own streams, which may fail. The session continues.
-                if call in calls:
-                    calls.remove(call)
+                # Many of these functions write to the user's own streams, which may fail. The session continues, and
+                # the function stays, because its next call may succeed.
+                code = getattr(call, "__code__", call)  # a method would keep its object alive
+                if code in self._reported:
+                    continue
+                self._reported.add(code)
                 with contextlib.suppress(Exception):  # standard error may be closed as well
                     traceback.print_exception(error)
 
@@ -229,6 +234,8 @@ _forked = False
 _auto_init: Callable[[], Session] | None = None
 _no_auto_init = ""
 """The reason why `auto_init` must not open a session, or ""."""
+init_lock = threading.RLock()
+"""Held while a session is opened or closed. A fork replaces it, so do not import it by its name."""
 
 
 def current() -> Session:
@@ -260,13 +267,15 @@ def set_current(session: Session | None) -> None:
 def auto_init(open_session: Callable[[], Session] | None = None) -> Session:
     """Return the session of this process. If there is none, open it with default settings, as Ray does."""
     session = _current
-    if session is None:
-        if _auto_init is None or _forked:
+    if session is not None:
+        return session
+    with init_lock:
+        # Another thread may have opened a session in the meantime.
+        if _current is not None or _auto_init is None or _forked:
             return current()
         if _no_auto_init:
             raise SessionError(_no_auto_init)
         return (open_session or _auto_init)()
-    return session
 
 
 def forbid_auto_init(reason: str) -> None:
@@ -286,7 +295,8 @@ def set_auto_init(open_session: Callable[[], Session]) -> None:
 
 def _after_fork_in_child() -> None:
     # The child has copies of the parent's sockets. It must not write to them.
-    global _current, _forked
+    global _current, _forked, init_lock
+    init_lock = threading.RLock()  # a thread of the parent may have held the lock
     if _current is not None:
         _current.abandon()
         _current = None

@@ -99,6 +99,6 @@ def _count_calls() -> None:
         setattr(os, name, counted(getattr(os, name), "os"))
     if chdir in os.supports_fd:
         os.supports_fd.add(os.chdir)
-    for name, module in list(sys.modules.items()):  # after `from os import chdir`
+    for name, module in sys.modules.copy().items():  # after `from os import chdir`
         if name != os.name and type(module) is type(os) and vars(module).get("chdir") is chdir:
             vars(module)["chdir"] = os.chdir

@@ -22,6 +22,7 @@ from rustray.client.threads import Shield
 from rustray.client.wait_lists import Waitable, WaitList
 from rustray.errors import GetTimeoutError, error_packing
 from rustray.errors.task_error import TaskError, plain_error
+from rustray.integrations.modules import ipython_shell
 from rustray.metrics.runs import Step
 from rustray.model.waiters import Waiters
 
@@ -419,6 +420,6 @@ def _call_site() -> str:
     ):
         frame = frame.f_back
     file, line = frame.f_code.co_filename, frame.f_lineno
-    shell = getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)()
+    shell = ipython_shell()
     cell = getattr(getattr(shell, "compile", None), "_filename_map", {}).get(file)
     return f"{os.path.basename(file)}:{line}" if cell is None else f"cell {cell}, line {line}"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import sys
 from collections import defaultdict
 from collections.abc import Iterator
 from html import escape
@@ -12,6 +11,7 @@ from time import time as now
 from typing import NamedTuple
 
 from rustray.errors.task_error import SourceLine, is_own_file
+from rustray.integrations.modules import ipython_shell
 from rustray.model.rows import ProfileRow
 from rustray.text import colours, counted, duration
 from rustray.text.table import html_table
@@ -133,7 +133,7 @@ class Profile:
 
 def short_file(file: str) -> str:
     """Return the name of a file without its folder, or the name of a cell."""
-    shell = sys.modules["IPython"].get_ipython() if "IPython" in sys.modules else None
+    shell = ipython_shell()
     cell = shell.compile.format_code_name(file) if hasattr(shell, "compile") and shell else None
     return " ".join(cell) if cell else os.path.basename(file)
 

@@ -8,7 +8,6 @@ The frames of the cell come first, then the frames of tasks that waited, and las
 from __future__ import annotations
 
 import re
-import sys
 import traceback
 from collections.abc import Callable, Iterable, Iterator
 from types import TracebackType
@@ -26,6 +25,7 @@ from rustray.errors.task_error import (
     without_rustray,
     worker_text,
 )
+from rustray.integrations.modules import ipython_shell
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -41,8 +41,7 @@ def install() -> None:
     """Make IPython show errors as described above."""
     RustRayError._render_traceback_ = _render_own  # type: ignore[attr-defined]
     TaskError._render_traceback_ = _render  # type: ignore[attr-defined]
-    ipython = sys.modules.get("IPython")
-    shell = None if ipython is None else ipython.get_ipython()
+    shell = ipython_shell()
     # A handler of the user has precedence.
     if shell is not None and getattr(shell, "custom_exceptions", None) == ():
         shell.set_custom_exc((KeyboardInterrupt, *_RAISED), _show)

@@ -116,7 +116,7 @@ def _send_package(client: distributed.Client) -> None:
                 files.extractall(path)
             # The worker may have loaded another version of RustRay.
             sys.path[:] = [path, *(other for other in sys.path if "rustray-" not in os.path.basename(other))]
-            for module in [module for module in sys.modules if module.partition(".")[0] == "rustray"]:
+            for module in [module for module in sys.modules.copy() if module.partition(".")[0] == "rustray"]:
                 del sys.modules[module]
 
     client.register_plugin(Package(), name="rustray")  # replaces the plugin of an earlier program

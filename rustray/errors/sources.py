@@ -26,13 +26,23 @@ _imported: dict[str, _Imported] = {}
 _seen: set[str] = set()
 
 
+def modules_after(count: int) -> set[str]:
+    """Return the names in `sys.modules` after the first `count`. Return none if another thread changes it meanwhile.
+
+    This is the only loop over `sys.modules` without a copy. A copy would unshare 2 MiB of a warm worker's memory.
+    """
+    try:
+        return set(islice(reversed(sys.modules), max(0, len(sys.modules) - count)))
+    except RuntimeError:
+        return set()
+
+
 def remember_new() -> None:
     """Read the files of the modules that were imported since the last call. Without such modules, this is very fast."""
     if len(sys.modules) != len(_seen):
-        # New modules are at the end. A visit of all names would copy 2 MiB of a warm worker's shared memory.
-        names = set(islice(reversed(sys.modules), max(0, len(sys.modules) - len(_seen))))
+        names = modules_after(len(_seen))
         if not names or not names.isdisjoint(_seen):
-            names = set(sys.modules)
+            names = set(sys.modules.copy())
             _seen.intersection_update(names)
         for name in names - _seen:
             _remember(name)

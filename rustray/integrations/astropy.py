@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 from typing import TYPE_CHECKING
 
 import numpy as np
 
 from rustray.integrations import Reduced, Reducer, class_name, pickles_like, set_attributes
+from rustray.integrations.modules import imported
 from rustray.integrations.numpy import reduce_subclass
 
 if TYPE_CHECKING:
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 def find_reducer(kind: type) -> Reducer | None:
     if class_name(kind) in ("astropy.table.column.Column", "astropy.table.column.MaskedColumn"):
         return _reduce_column
-    units = sys.modules.get("astropy.units.quantity")
+    units = imported("astropy.units.quantity")
     if units is not None and issubclass(kind, units.Quantity) and pickles_like(kind, units.Quantity):
         return reduce_subclass
     return None

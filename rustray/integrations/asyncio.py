@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import sys
+from rustray.integrations.modules import imported
 
 
 def forget_closed_loop() -> None:
     """Forget a closed event loop. After `asyncio.run`, `asyncio.get_event_loop` would fail otherwise."""
-    events = sys.modules.get("asyncio.events")
-    # The name is missing while another thread imports asyncio. Python plans to remove policies in version 3.16.
+    events = imported("asyncio.events")
+    # Python plans to remove policies in version 3.16.
     policy = getattr(events, "_event_loop_policy", None)
     if policy is None:
         return

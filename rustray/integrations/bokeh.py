@@ -6,6 +6,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from rustray.integrations import Reduced, Reducer, Settings, SettingsAccess
+from rustray.integrations.modules import imported
 
 if TYPE_CHECKING:
     from bokeh.core.serialization import Serialized
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
 
 def find_reducer(kind: type) -> Reducer | None:
     has_own_reduce = any("__reduce__" in vars(base) for base in kind.__mro__[:-1])
-    models = sys.modules.get("bokeh.model")
+    models = imported("bokeh.model")
     is_model = models is not None and issubclass(kind, models.Model)
     return _reduce_drawing if is_model and not has_own_reduce else None
 

@@ -17,6 +17,7 @@ from types import ModuleType
 from typing import NamedTuple
 
 from rustray.integrations import Settings
+from rustray.integrations.modules import imported
 
 
 class Access(NamedTuple):
@@ -81,10 +82,14 @@ _frozen: ContextVar[str | None] = ContextVar("rustray_settings", default=None)
 
 
 def access(name: str) -> Access | None:
-    """Return None if the library is not imported, or its import has not come far enough."""
+    """Return None unless the library is completely imported."""
+    return access_of(name, imported(name))
+
+
+def access_of(name: str, module: ModuleType | None) -> Access | None:
     try:
-        return LIBRARIES[name](sys.modules[name]) if name in sys.modules else None
-    except (KeyError, AttributeError):
+        return None if module is None else LIBRARIES[name](module)
+    except AttributeError:  # a module of the program has the name of the library
         return None
 
 

@@ -11,6 +11,7 @@ import sys
 from collections.abc import Iterator, Mapping
 
 from rustray.integrations import Settings, SettingsAccess, call_settings
+from rustray.integrations.modules import imported
 from rustray.integrations.registry import WITH_SETTINGS, integration
 
 MODULES = tuple(dict.fromkeys((*WITH_SETTINGS, *call_settings.LIBRARIES)))
@@ -28,8 +29,8 @@ def _access(name: str) -> SettingsAccess:
 def read_settings() -> dict[str, Settings]:
     by_name = {}
     for name in MODULES:
-        if name in sys.modules:
-            # The library may be half imported, or have other names for these settings in this version.
+        if imported(name):
+            # The library may have other names for these settings in this version.
             with contextlib.suppress(Exception):
                 by_name[name] = _access(name).read()
     return {name: settings for name, settings in by_name.items() if settings}
@@ -45,7 +46,8 @@ def use_settings(settings: Mapping[str, Settings]) -> Iterator[None]:
     global _wanted
     _wanted = settings
     for name in settings:
-        on_import(name)
+        if imported(name):
+            on_import(name)
     try:
         yield
     finally:

@@ -18,6 +18,7 @@ from dask.typing import Key
 from dask.utils import key_split
 
 from rustray.errors import UnsupportedError
+from rustray.integrations.modules import imported
 
 Graph = dict[Key, GraphNode]
 Annotations = dict[Key, dict[str, Any]]
@@ -33,7 +34,7 @@ def separate_writes(graph: Graph, annotations: Annotations) -> tuple[Graph, set[
     Dask fuses each write with the tasks that compute the block. In the new graph, they are separate tasks again.
     The new tasks are added to `annotations`.
     """
-    if "dask.array.core" not in sys.modules:
+    if not imported("dask.array.core"):
         return graph, set()
     separated: Graph = {}
     writes: set[Key] = set()
@@ -66,7 +67,7 @@ def check_call_of_executor(function: object, args: Sequence[Any]) -> None:
 
 def _closes_target(node: GraphNode) -> bool:
     """Return whether this is the last task of xarray's `to_netcdf(compute=False)`."""
-    close = getattr(sys.modules.get("xarray.backends.api"), "_finalize_store", None)
+    close = getattr(imported("xarray.backends.api"), "_finalize_store", None)
     return isinstance(node, Task) and node.func is close
 
 
@@ -129,7 +130,7 @@ def _needs_program(node: GraphNode, graph: Graph) -> bool:
 
 
 def _is_zarr_in_files(target: object) -> bool:
-    zarr = sys.modules.get("zarr")
+    zarr = imported("zarr")
     if zarr is None or not isinstance(target, zarr.Array):
         return False
     protocols = getattr(getattr(target.store, "fs", None), "protocol", ())

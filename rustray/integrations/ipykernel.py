@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-import sys
 import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
+
+from rustray.integrations.modules import imported
 
 if TYPE_CHECKING:
     from ipykernel.zmqshell import ZMQInteractiveShell
@@ -17,7 +18,7 @@ RESTART_S = 0.25
 
 def kernel_shell() -> ZMQInteractiveShell | None:
     """Return the shell of this process's Jupyter kernel, or None outside a notebook."""
-    ipykernel = sys.modules.get("ipykernel.zmqshell")
+    ipykernel = imported("ipykernel.zmqshell")
     if ipykernel is None:
         return None
     shell_class = ipykernel.ZMQInteractiveShell

@@ -8,6 +8,8 @@ from __future__ import annotations
 import sys
 from typing import Any
 
+from rustray.integrations.modules import imported
+
 
 class RandomSeeds:
     def __init__(self) -> None:
@@ -21,13 +23,14 @@ class RandomSeeds:
 
     def renew(self) -> None:
         """Give each global generator a new seed, if a task may have set one."""
+        # The tests with `in` save the calls for libraries that are not used.
         modules = sys.modules
-        if "random" in modules and modules["random"]._inst.gauss_next is not self._gauss:
-            self._seed_random(modules["random"])
-        if "numpy.random" in modules:
-            self._check_numpy(modules["numpy.random"])
-        if "torch" in modules:
-            self._check_torch(modules["torch"])
+        if (random := imported("random")) and random._inst.gauss_next is not self._gauss:
+            self._seed_random(random)
+        if "numpy.random" in modules and (numpy_random := imported("numpy.random")):
+            self._check_numpy(numpy_random)
+        if "torch" in modules and (torch := imported("torch")):
+            self._check_torch(torch)
 
     # A new seed costs much more than a check. So each check uses a part of the state that a seed always replaces. This
     # part may also change when a task only draws numbers. Then the new seed does no harm.
@@ -37,10 +40,7 @@ class RandomSeeds:
         random._inst.gauss_next = self._gauss = random.gauss(0.0, 1.0)
 
     def _check_numpy(self, numpy_random: Any) -> None:
-        try:
-            bits = numpy_random.get_bit_generator()
-        except AttributeError:  # another thread is importing NumPy
-            return
+        bits = numpy_random.get_bit_generator()
         if bits is not self._numpy_bits:  # the first check, or the task has called `set_bit_generator`
             if type(bits) is not numpy_random.MT19937:
                 numpy_random.set_bit_generator(bits := numpy_random.MT19937())
@@ -51,7 +51,7 @@ class RandomSeeds:
         self._numpy_word = self._numpy_key[1]
 
     def _check_torch(self, torch: Any) -> None:
-        generator = getattr(torch, "default_generator", None)  # None while another thread imports PyTorch
+        generator = getattr(torch, "default_generator", None)  # a module of the program may have this name
         if generator is not None and generator.initial_seed() != self._torch_seed:
             self._torch_seed = torch.seed()
 

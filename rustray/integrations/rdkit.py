@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import sys
 from typing import TYPE_CHECKING
 
 from rustray.integrations import Reduced, Reducer, Settings, SettingsAccess, class_name
+from rustray.integrations.modules import imported
 
 if TYPE_CHECKING:
     from rdkit.Chem import Mol
@@ -31,7 +31,7 @@ _OPTIONS = ("molSize", "ipython_useSVG", "ipython_3d", "ipython_maxProperties")
 
 def _read_settings() -> Settings:
     """Return how RDKit draws molecules in this notebook, or {} if the notebook has not enabled drawings."""
-    drawing = sys.modules.get("rdkit.Chem.Draw.IPythonConsole")
+    drawing = imported("rdkit.Chem.Draw.IPythonConsole")
     return {} if drawing is None else {name: getattr(drawing, name) for name in _OPTIONS}
 
 

@@ -7,16 +7,14 @@ pickle calls `Normal.__new__` without arguments, which returns a standard normal
 from __future__ import annotations
 
 import functools
-import sys
 from typing import Any
 
 from rustray.integrations import Reduced, Reducer, pickles_like, set_attributes
+from rustray.integrations.modules import imported
 
 
 def find_reducer(kind: type) -> Reducer | None:
-    base = getattr(
-        sys.modules.get("scipy.stats._distribution_infrastructure"), "_ProbabilityDistribution", None
-    )
+    base = getattr(imported("scipy.stats._distribution_infrastructure"), "_ProbabilityDistribution", None)
     is_distribution = base is not None and issubclass(kind, base)
     return _reduce_distribution if is_distribution and pickles_like(kind, object) else None
 

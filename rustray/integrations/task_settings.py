@@ -6,14 +6,14 @@ task makes. So the changes of a task stay if it has also imported a module that 
 
 from __future__ import annotations
 
-import inspect
 import json
 import sys
 import threading
-from itertools import islice
 
+from rustray.errors.sources import modules_after
 from rustray.integrations import Settings
-from rustray.integrations.call_settings import EXPIRED, LIBRARIES, access, current, watch
+from rustray.integrations.call_settings import EXPIRED, LIBRARIES, access, access_of, current, watch
+from rustray.integrations.modules import is_importing
 
 _HARMLESS = frozenset({*sys.stdlib_module_names, *LIBRARIES, "rustray"})
 
@@ -24,7 +24,7 @@ class TaskSettings:
         self._expected = ""
         """The result of `current` while no task has changed a setting."""
         self._module_count = 0
-        self._modules = set(sys.modules)
+        self._modules = set(sys.modules.copy())
         self._of_program: dict[str, Settings] = {}
         self._of_imports: dict[str, Settings] = {}
         self._text = ""
@@ -54,21 +54,21 @@ class TaskSettings:
         """Set up a library that a task or an actor has just imported, and leave the other libraries as they are."""
         if threading.current_thread() is threading.main_thread():
             self._note_imports()
-        if (own := self._of_program.get(name)) and (library := access(name)):
+        # The code of the module has ended, but its import ends only after this call.
+        if (own := self._of_program.get(name)) and (library := access_of(name, sys.modules.get(name))):
             library.apply(**library.read() | own)
             self._expected = json.dumps(json.loads(self._expected or "{}") | {name: own})
 
     def _note_imports(self) -> None:
         if self._module_count == len(sys.modules):
             return
-        # New modules are at the end. A visit of all names would copy 2 MiB of a warm worker's shared memory.
-        fresh = set(islice(reversed(sys.modules), max(0, len(sys.modules) - self._module_count)))
+        fresh = modules_after(self._module_count)
         if not fresh or not fresh.isdisjoint(self._modules):
-            names = set(sys.modules)
+            names = set(sys.modules.copy())
             fresh, self._modules = names - self._modules, names
         added = {name for name in fresh if name.partition(".")[0] not in _HARMLESS}
         self._modules |= fresh
-        self._modules -= {name for name in added if _is_being_imported(name)}
+        self._modules -= {name for name in added if is_importing(name)}
         self._module_count = len(self._modules)
         if added:
             old, new = json.loads(self._expected or "{}"), json.loads(current() or "{}")
@@ -77,11 +77,6 @@ class TaskSettings:
                     was, now = (library.defaults | one.get(name, {}) for one in (old, new))
                     changed = {key: value for key, value in now.items() if value != was[key]}
                     self._of_imports.setdefault(name, {}).update(changed)
-
-
-def _is_being_imported(name: str) -> bool:
-    spec = inspect.getattr_static(sys.modules.get(name), "__spec__", None)  # without loading a lazy module
-    return getattr(spec, "_initializing", False)
 
 
 task_settings = TaskSettings()

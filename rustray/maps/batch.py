@@ -23,6 +23,7 @@ from rustray.errors.error_packing import pack_error, pack_system_error
 from rustray.errors.task_error import Frame, user_stack
 from rustray.integrations import Settings
 from rustray.integrations.cell_settings import use_settings
+from rustray.integrations.modules import imported
 from rustray.maps.plan import batch_seconds
 from rustray.maps.records import STALL, Item, Outcome, Point, Stall, decode, encode, items_text
 from rustray.maps.sent_variables import Sent
@@ -151,8 +152,8 @@ class BatchRunner:
                     own.call(value) if task.clock is None else task.clock.run_element(index, own.call, value)
                 )
             finally:
-                if _PLOTS in sys.modules:  # the next element must not draw into the same figure
-                    sys.modules[_PLOTS].show_open(task)
+                if plots := imported(_PLOTS):  # the next element must not draw into the same figure
+                    plots.show_open(task)
 
         return call
 

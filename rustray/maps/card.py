@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 import time
 from collections.abc import Mapping
 from html import escape
@@ -14,6 +13,7 @@ from rustray.client.session import Session
 from rustray.console import cells, output
 from rustray.console.bars import Bar, colour_bar, laid_out
 from rustray.integrations.ipykernel import kernel_shell
+from rustray.integrations.modules import imported
 from rustray.maps.records import Status
 from rustray.maps.state import MapState
 from rustray.text import clock, colours
@@ -105,7 +105,7 @@ class MapBar:
         self._spinner: Any = None
 
     def display(self) -> None:
-        marimo = sys.modules.get("marimo")
+        marimo = imported("marimo")
         if marimo is not None and self._is_blocking and marimo.running_in_notebook():
             self._context = marimo.status.spinner(self._state.layout.name)
             self._spinner = self._context.__enter__()

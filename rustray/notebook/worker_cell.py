@@ -7,7 +7,6 @@ import builtins
 import functools
 import inspect
 import linecache
-import sys
 import traceback
 from collections.abc import Sequence
 from types import CodeType, ModuleType
@@ -17,6 +16,7 @@ from rustray.client.inputs import input_text
 from rustray.errors import OptionError
 from rustray.errors.frames import ENDED_GLOBALS
 from rustray.integrations.cell_settings import use_settings
+from rustray.integrations.modules import imported
 from rustray.maps.records import encode
 from rustray.maps.sent_variables import PickledValue
 from rustray.worker.channel import running
@@ -180,7 +180,7 @@ def show_figures(value: object) -> bool:
 
     Return whether the value contains only parts of figures.
     """
-    if "matplotlib.figure" not in sys.modules:
+    if not imported("matplotlib.figure"):
         return False
     from rustray.integrations import matplotlib_backend
 

@@ -69,7 +69,7 @@ def module_roots() -> list[Root]:
     entries = [os.path.join(working_directory(), entry, "") for entry in module_path()]
     roots = [Root(os.path.normpath(entry), "*") for entry in entries if not is_installed("", entry)]
     by_value = cloudpickle.list_registry_pickle_by_value()
-    for name, module in list(sys.modules.items()):
+    for name, module in sys.modules.copy().items():
         spec = getattr(module, "__dict__", {}).get("__spec__")
         file = getattr(spec, "name", None) == name and getattr(spec, "origin", None) or ""  # not an alias
         if os.path.isabs(file) and not (is_installed(name, file) or name in by_value or name == "__main__"):

@@ -63,9 +63,12 @@ class ProgramFiles:
         self._link.program = self
         session.questions.on(SendProject, lambda query, answer: answer(self._on_asked(query.needs_files)))
         self._machines = OtherMachines(session)
+
+    def resume(self) -> None:
+        """Receive the files of earlier sessions, if their keeper still runs."""
         if self._machines.have_joined:
             with contextlib.suppress(ActorNotFoundError):
-                session.requests.query(FindActor(KEEPER_PREFIX + self._project, KEEPER_PREFIX))
+                self._session.requests.query(FindActor(KEEPER_PREFIX + self._project, KEEPER_PREFIX))
                 self.receive_earlier()
 
     # -- the state for tasks ---------------------------------------------------------------------------

@@ -256,7 +256,7 @@ def versions_for(pickled: bytes) -> VersionInfo:
     """Return the versions of Python and of the packages that a pickle needs, for the process that will restore it."""
     beginning = pickled[:_SEARCHED]
     packages = {}
-    for name, module in list(sys.modules.items()):
+    for name, module in sys.modules.copy().items():
         if "." not in name and name.encode() in beginning:
             version = vars(module).get("__version__")
             if isinstance(version, str):

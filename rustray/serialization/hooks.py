@@ -11,6 +11,7 @@ import gc
 import mmap
 import threading
 from collections.abc import Callable
+from itertools import pairwise
 from pickle import PickleBuffer
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeGuard, TypeVar
@@ -105,6 +106,8 @@ def is_bare_array(value: Any, kind: type) -> TypeGuard[np.ndarray]:
 
 
 _COMMON_TYPES = frozenset("?bBhHiIlLqQefdgFDGSU")
+_MAX_BASES = 100_000
+"""Ends the search if each `base` is a new object."""
 
 
 def is_common(array: np.ndarray) -> bool:
@@ -118,14 +121,21 @@ def is_common(array: np.ndarray) -> bool:
     )
 
 
+def with_bases(array: Any) -> list[Any]:
+    """Return the array, the object whose memory it uses, and so on. Any object may have any `base`, also itself."""
+    chain: dict[int, Any] = {}
+    while array is not None and id(array) not in chain and len(chain) < _MAX_BASES:
+        chain[id(array)] = array
+        array = array.obj if type(array) is memoryview else getattr(array, "base", None)
+    return list(chain.values())
+
+
 def writable_map(array: np.ndarray) -> np.memmap | None:
     """Return the `numpy.memmap` that owns the memory of an array if writes to the array change a file, or None."""
-    owner: Any = array
-    while (base := owner.obj if type(owner) is memoryview else getattr(owner, "base", None)) is not None:
+    for owner, base in pairwise(with_bases(array)):
         if type(base) is mmap.mmap:
             is_shared = getattr(owner, "_mmap", None) is base and owner.mode in ("r+", "w+")
             return owner if is_shared and array.flags.writeable and array.size else None
-        owner = base
     return None
 
 

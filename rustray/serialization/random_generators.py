@@ -7,10 +7,11 @@ copy, all tasks would draw the same numbers, and a seed that a task sets would h
 from __future__ import annotations
 
 import importlib
-import sys
 from collections.abc import Callable
 from contextvars import ContextVar
 from types import ModuleType
+
+from rustray.integrations.modules import imported
 
 GENERATORS: dict[str, tuple[str, Callable[[ModuleType], object]]] = {
     "Random": ("random", lambda random: random.getstate.__self__),
@@ -27,7 +28,7 @@ def reduce_generator(value: object) -> object:
     """Reduce a global generator. The class of the value has a name in `GENERATORS`."""
     name = type(value).__name__
     module, find = GENERATORS[name]
-    if module in sys.modules and value is find(sys.modules[module]):
+    if (library := imported(module)) and value is find(library):
         return _generator, (name,)
     reduce = reduce_own.get()
     return NotImplemented if reduce is None else reduce(value)

@@ -11,7 +11,6 @@ Large arrays and tables are stored once for all tasks of a call. Nested calls ru
 
 from __future__ import annotations
 
-import sys
 import weakref
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -29,6 +28,7 @@ from joblib.parallel import (
 
 from rustray.api.core import cluster_resources, get, put
 from rustray.integrations import call_settings
+from rustray.integrations.modules import imported
 from rustray.serialization.namespaces import OnArrival
 from rustray.util.executor import Executor
 
@@ -163,7 +163,7 @@ class RustRayBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
 def _size(value: Any) -> int:
     """Return the size of an array, a table or a sparse matrix in bytes. Attributes of other values may load data."""
     for module, name, size in _SIZES if type(value).__module__ != "builtins" else ():
-        if isinstance(value, getattr(sys.modules.get(module), name, ())):
+        if isinstance(value, getattr(imported(module), name, ())):
             return int(size(value))
     return 0
 

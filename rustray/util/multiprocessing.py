@@ -54,7 +54,7 @@ class Pool(multiprocessing.pool.ThreadPool):
     ) -> None:
         self._state = "INIT"  # `__del__` reads it
         if not is_initialized():
-            init(ray_address)
+            init(ray_address, ignore_reinit_error=True)  # another thread may be faster
         options = ray_remote_args or {}
         if processes is None:
             processes = capacity(ActorOptions.build(options))

@@ -11,7 +11,6 @@ import multiprocessing
 import operator
 import pickle
 import queue
-import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures.process import BrokenProcessPool
@@ -26,6 +25,7 @@ from rustray.api.functions import RemoteFunction
 from rustray.client.objects import ObjectRef
 from rustray.client.session import auto_init, is_connected
 from rustray.integrations import call_settings
+from rustray.integrations.modules import imported
 from rustray.integrations.registry import integration
 from rustray.model.options import ActorOptions, TaskOptions
 from rustray.serialization.bindings import Bindings
@@ -81,7 +81,7 @@ class TaskWorkers:
         self, function: Callable[..., object], args: Sequence[object], kwargs: object
     ) -> Callable[[], Any]:
         """Return a function that runs the call on the cluster and returns its result. Raises SerializationError."""
-        if "dask.array.core" in sys.modules:
+        if imported("dask.array.core"):
             integration("dask").check_call_of_executor(function, args)
         return partial(self._run, self._stops, self._pack(function, args, kwargs))
 

@@ -28,6 +28,7 @@ from typing import Any
 
 from rustray.errors.short_values import short
 from rustray.errors.task_error import is_own_file
+from rustray.serialization.hooks import with_bases
 from rustray.store.copy_on_write import has_views
 from rustray.system.limits import memory
 
@@ -121,9 +122,8 @@ class Keeper:
         kind: type = type(part)
         if not (self._is_array(kind) and has_views()):
             return False
-        while hasattr(type(part), "base"):
-            part = part.base
-        return part is not None
+        owner = with_bases(part)[-1]
+        return not hasattr(type(owner), "base") or owner.base is not None
 
     def _check_time(self) -> None:
         if time.thread_time() > self._deadline:

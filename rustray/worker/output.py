@@ -20,6 +20,7 @@ from typing import Any, Protocol
 from rustray.client.records import OutputChannel, Running, Task
 from rustray.console.transcript import UNENDED, RateLimit, counted
 from rustray.integrations import worker_setup
+from rustray.integrations.modules import imported
 from rustray.system.files import path_of, unbuffer_c_output
 from rustray.worker import displays
 from rustray.worker.channel import running
@@ -276,7 +277,7 @@ class TaskOutput:
         task.channel.flush()
 
     def show_figures(self, task: Running) -> None:
-        plots = sys.modules.get("rustray.integrations.matplotlib_backend")
+        plots = imported("rustray.integrations.matplotlib_backend")
         if plots is None:
             return  # the task has not used matplotlib
         try:

@@ -138,7 +138,15 @@ class Worker:
         )
         session.questions.on(Debug, lambda query, answer: answer(kept_failures.debug(query, self._output)))
         session.questions.on(StillThere, lambda _query, _answer: None)
-        session.on_tick.append(self._tick)
+        # Separate functions, so that an exception in one of them does not stop the others.
+        session.on_tick += [
+            self._interruption.tick,
+            self._clocks.tick,
+            lambda: kept_failures.tick(time.monotonic()),
+            sources.remember_new,
+            self._collect_garbage,
+            self._tick,
+        ]
         session.on_end.append(lambda: os._exit(1))  # no process can receive the results
         wait_warnings.attach(session, self._waits_for_tasks, self._interruption.place)
 
@@ -417,11 +425,6 @@ class Worker:
 
     def _tick(self) -> None:
         now = time.monotonic()
-        self._interruption.tick()
-        self._clocks.tick()
-        kept_failures.tick(now)
-        sources.remember_new()
-        self._collect_garbage()
         if self._executor.retiring and not self._is_needed():
             self._on_exit_when_idle()
         self._lending.tick(next(iter(self._running_tasks()), None), time.monotonic(), time.process_time())

@@ -17,6 +17,21 @@ from tests.integration.sessions.functions import double
 from tests.support import WAIT_S, run_program
 
 
+def test_first_calls_in_several_threads_share_one_session():
+    program = """
+        from concurrent.futures import ThreadPoolExecutor
+        import rustray
+
+        def work(number):
+            return list(rustray.map(abs, [-number])), rustray.get_runtime_context().get_node_id()
+
+        with ThreadPoolExecutor(4) as threads:
+            values, nodes = zip(*threads.map(work, range(4)))
+        assert values == ([0], [1], [2], [3]) and len(set(nodes)) == 1
+    """
+    run_program(program)
+
+
 class TestInit:
     def test_a_second_init_is_an_error_unless_the_option_is_set(self, cluster):
         with pytest.raises(SessionError, match="already"):

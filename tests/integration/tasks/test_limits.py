@@ -5,7 +5,9 @@ from __future__ import annotations
 import ctypes
 import os
 import subprocess
+import sys
 import time
+from unittest import mock
 
 import pytest
 
@@ -31,6 +33,30 @@ class TestLimits(Limits):
         with pytest.raises(WorkerCrashedError) as raised:
             rustray.get(batch.remote(str, lambda: os._exit(1), str))
         assert raised.value.element == 1
+
+    def test_limits_work_after_an_exception_in_the_periodic_work(self, tmp_path):
+        class Broken:
+            def break_ticks(self):
+                failures = []
+
+                def fail(*_arguments):
+                    failures.append(1)
+                    raise RuntimeError("dictionary changed size during iteration")
+
+                with mock.patch("rustray.errors.sources.modules_after", fail):
+                    sys.modules["just_imported"] = sys
+                    eventually(lambda: len(failures) > 1)
+
+            def hang(self):
+                try:
+                    time.sleep(NEVER_S)
+                finally:
+                    (tmp_path / "cleaned").touch()
+
+        actor = rustray.remote(Broken).remote()
+        rustray.get(actor.break_ticks.remote())
+        assert "killed" not in str(timeout_of(actor.hang.options(timeout=0.1).remote()))
+        assert (tmp_path / "cleaned").exists()
 
     def test_a_generator_keeps_its_first_values(self):
         @rustray.remote(timeout=0.3)

@@ -112,17 +112,18 @@ def test_scheduling_class_is_closed_if_the_session_has_ended(bench: Bench) -> No
     assert ref._entry.state == ERROR
 
 
-def test_failing_tick_function_is_reported_once_and_removed(
+def test_failing_tick_function_is_reported_once_and_stays(
     bench: Bench, capsys: pytest.CaptureFixture[str]
 ) -> None:
     ticks: list[int] = []
 
     def broken() -> None:
+        ticks.append(0)
         raise BrokenPipeError("the terminal is closed")
 
     bench.session.on_tick += [broken, lambda: ticks.append(1)]
-    eventually(lambda: len(ticks) > 2)
-    assert broken not in bench.session.on_tick and bench.session.ended is None
+    eventually(lambda: len(ticks) >= 6)
+    assert ticks[:6] == [0, 1] * 3 and bench.session.ended is None
     assert capsys.readouterr().err.count("BrokenPipeError: the terminal is closed") == 1
 
 

@@ -38,6 +38,30 @@ def restored(packed: Any) -> Any:
     return deserialize(packed.pickle, [bytes(buffer) for buffer in packed.buffers])
 
 
+class OwnBase(bytearray):
+    """Like the arrays of Cython, which SciPy uses."""
+
+    base = property(lambda self: self)
+
+
+class EndlessBases(bytearray):
+    base = property(lambda self: EndlessBases())
+
+
+@pytest.mark.parametrize("owner", [OwnBase, EndlessBases])
+def test_the_search_for_a_file_ends_with_any_base(owner: type) -> None:
+    array = np.frombuffer(owner(b"abc"), np.uint8)
+    assert restored(serialize(array)).tobytes() == b"abc"
+
+
+@pytest.mark.slow
+def test_a_rotation_of_scipy_arrives() -> None:
+    rotation = pytest.importorskip("scipy.spatial.transform").Rotation.from_euler("z", 1)
+    matrix = rotation.as_matrix()
+    assert restored(serialize(rotation)).approx_equal(rotation)
+    assert restored(serialize(matrix)).tolist() == matrix.tolist()
+
+
 VIEWS = {
     "whole": lambda array: array,
     "rows": lambda array: array[5:9],

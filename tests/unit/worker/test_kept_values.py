@@ -72,6 +72,14 @@ def test_a_view_of_the_store_is_copied_and_released(kind: str, tmp_path: Path) -
     assert released and np.asarray(kept["value"][0]).ravel()[-1] == 999 and kept["own"] is own
 
 
+def test_an_array_that_is_its_own_base_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Endless(np.ndarray):
+        base = property(lambda self: self)
+
+    monkeypatch.setattr("rustray.worker.kept_values.has_views", lambda: True)
+    assert list(Keeper(None).variables({"value": np.ones(3).view(Endless)})) == ["value"]
+
+
 class OnGpu:
     def __dlpack__(self) -> None: ...
 
