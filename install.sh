@@ -248,6 +248,7 @@ case "$*" in
         add_servers
         failed=0
         run_tests --need-packages || failed=$?
+        "$venv/bin/python" -m pytest "${in_parallel[@]}" -p tests.support.jumping_clock -m "not slow" tests/unit || failed=$?
         # pytest runs these tests only if their folders are named.
         "$venv/bin/python" -m pytest --need-packages tests/engines tests/launchers tests/ssh || failed=$?
         exit "$failed"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections import Counter
 from collections.abc import Sequence
 from itertools import dropwhile
@@ -11,6 +10,7 @@ from typing import Protocol, runtime_checkable
 
 from rustray.api.actors import ActorHandle
 from rustray.api.explanation import Explanation
+from rustray.client import clock
 from rustray.client.cancellation import unfinished_tasks
 from rustray.client.objects import ObjectRef
 from rustray.client.records import PENDING
@@ -235,7 +235,7 @@ def _without_head(session: Session, details: Description) -> Description:
     """Return the facts that replace the head's answer while there is no head. An ended task needs no such facts."""
     if details["state"] in ("done", "failed", "cancelled", "ended"):
         return {}
-    facts: Description = {"without_head": session.head.text(time.monotonic())}
+    facts: Description = {"without_head": session.head.text(clock.now())}
     if "worker" in details:
         facts["node"] = f"number {node_of(details['worker'])}"
     if "actor" in details:

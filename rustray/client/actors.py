@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import socket
-import time
 from collections import deque
 from collections.abc import Callable, Container, Sequence
 from enum import Enum
 
-from rustray.client import losses
+from rustray.client import clock, losses
 from rustray.client.actor_target import ActorTarget, KeepAlive
 from rustray.client.borrowing import Sharing
 from rustray.client.functions import Method, call_name, group_of
@@ -354,7 +353,7 @@ class ActorChannel:
         in_flight, tasks = self.in_flight, self._actors.tasks
         first = in_flight.get(done.answers[0].number)
         if first is not None:
-            now = time.monotonic()
+            now = clock.now()
             tasks.runs.on_done(first, in_flight.get(done.answers[-1].number, first), done, now, 1, 0.0)
             if not self.concurrent:  # the start of concurrent calls is unknown
                 self.metrics_of(first).answered(first, len(done.answers), done.seconds, now)

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
+from rustray.client import clock
 from rustray.client.node_link import Reply, Requests, Wait
 from rustray.model.ids import ClientNumber
 from rustray.serialization import Packed
@@ -89,7 +89,7 @@ class Blocks:
         """Write the results of a task. If one of them fails, abandon the blocks of the other results."""
         if len(values) > 1:
             with self._lock:
-                self._last = time.monotonic()
+                self._last = clock.now()
                 self._send(*[self._request(shared_memory.size_of(one.pickle, one.buffers)) for one in values])
         locations: list[Location] = []
         try:
@@ -146,7 +146,7 @@ class Blocks:
     def _block(self, size: int) -> tuple[int, int]:
         with self._lock:
             ahead = self._next()
-            now = time.monotonic()
+            now = clock.now()
             self._steady, self._last = now - self._last < STEADY_S, now
         while ahead is not None:
             asked, reply, index = ahead
@@ -177,7 +177,7 @@ class Blocks:
         """Return blocks that were requested in advance but not used."""
         self.flush()  # the submitter of a task may have ended before its result was sent
         with self._lock:
-            if time.monotonic() - self._last < KEEP_AHEAD_S or not all(
+            if clock.now() - self._last < KEEP_AHEAD_S or not all(
                 reply.ready for _size, reply, _index in self._ahead
             ):
                 return

@@ -22,12 +22,12 @@ from __future__ import annotations
 
 import math
 import threading
-import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, islice
 
+from rustray.client import clock
 from rustray.client.actors import ActorChannel
 from rustray.client.functions import call_name
 from rustray.client.inputs import input_of
@@ -131,7 +131,7 @@ class TaskDescriber:
         if task.cancelled:
             details["cancelled"] = True
         if details["state"] == "running" and task.target.is_actor:
-            details["sent_s"] = time.monotonic() - task.submitted
+            details["sent_s"] = clock.now() - task.submitted
         if text := input_of(task):
             details["input"] = text
         return details | self._output_of(task.number)
@@ -147,7 +147,7 @@ class TaskDescriber:
             view = inspection and inspection.view_of(ids.task_id(self._link.client, task.number))
             self._places[task] = now, place_of([line[:3] for line in view.stack]) if view else ""
 
-        now, (asked, place) = time.monotonic(), self._places.get(task, (-math.inf, ""))
+        now, (asked, place) = clock.now(), self._places.get(task, (-math.inf, ""))
         if now - asked >= PLACE_EVERY_S:
             self._places[task] = now, place
             with self._objects.lock:
@@ -196,7 +196,7 @@ class TaskDescriber:
         if details is None:
             return ""
         if head.lost_since is not None:
-            return f"{details['function']}() has no worker yet, and {head.text(time.monotonic())}"
+            return f"{details['function']}() has no worker yet, and {head.text(clock.now())}"
         if waited_s < ASK_HEAD_FROM_S:
             return ""
         try:

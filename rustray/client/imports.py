@@ -11,11 +11,11 @@ import json
 import os
 import re
 import sys
-import time
 from collections.abc import Callable, Iterator
 from math import inf
 from types import FunctionType, ModuleType
 
+from rustray.client import clock
 from rustray.client.functions import code_of, is_installed
 from rustray.client.late_imports import SourceWithLateImports, late_imports
 from rustray.client.surroundings import Changes, Surroundings
@@ -105,7 +105,7 @@ class ImportReporter:
             changes = self._surroundings.changes()._replace(settings=call_settings.read(_PRECISIONS))
         except KeyError:  # another thread has just removed a variable
             return
-        now, state, names = time.monotonic(), (len(sys.modules), changes), len(vars(sys.modules["__main__"]))
+        now, state, names = clock.now(), (len(sys.modules), changes), len(vars(sys.modules["__main__"]))
         # A new name may refer to a package that was loaded before. It postpones nothing: each cell adds names.
         if state != self._state or (names != self._names and self._due == inf):
             self._due = now + QUIET_S

@@ -10,13 +10,12 @@ import os
 import pickle
 import socket
 import threading
-import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import dropwhile
 from weakref import WeakValueDictionary
 
-from rustray.client import losses
+from rustray.client import clock, losses
 from rustray.client.class_cache import ClassCache, report_run_times
 from rustray.client.functions import Code
 from rustray.client.node_link import NodeLink
@@ -104,7 +103,7 @@ class ClientLease:
 
     def __post_init__(self) -> None:
         self.node = node_of(self.worker)
-        self.idle_since = self.granted = time.monotonic()
+        self.idle_since = self.granted = clock.now()
 
     def send(self, tasks: Iterable[Task]) -> None:
         """Send tasks to the worker. The code of the function is sent before the first tasks."""
@@ -132,7 +131,7 @@ class ClientLease:
     def run_s(self, task: Task) -> float | None:
         if self.page.started != task.number:
             return None
-        return time.monotonic() - self.oldest_since if self.oldest == task.number else 0.0
+        return clock.now() - self.oldest_since if self.oldest == task.number else 0.0
 
     def report_taken(self, task: Task, count: int) -> None:
         self.connection.send([ItemsTaken(task.number, count)])
@@ -170,7 +169,7 @@ class ClientLease:
             if self.state is STALLED:
                 self.state = OPEN
             self.target.idle += 1
-            self.idle_since = time.monotonic()
+            self.idle_since = clock.now()
         return tasks
 
     def check_progress(self, now: float) -> None:
@@ -194,7 +193,7 @@ class ClientLease:
     def running_s(self) -> float:
         """Return the minimum number of seconds for which the worker has been running its present task."""
         first = next(iter(self.in_flight), None)
-        return time.monotonic() - self.oldest_since if first is not None and first == self.oldest else 0.0
+        return clock.now() - self.oldest_since if first is not None and first == self.oldest else 0.0
 
 
 class LeaseManager:
@@ -394,7 +393,7 @@ class LeaseManager:
 
     def _on_done(self, lease: ClientLease, done: TasksDone) -> None:
         """Publish the results of some tasks. The caller has the lock."""
-        now = time.monotonic()
+        now = clock.now()
         # Mark the lease as idle first: the results wake threads, which may submit more tasks to it.
         answered = lease.answered(done.answers, now)
         if not answered:
@@ -438,7 +437,7 @@ class LeaseManager:
     def _return(self, lease: ClientLease) -> None:
         if lease.state is not CLOSED:
             self._remove(lease)
-            report_run_times([lease.target], self.send, time.monotonic())
+            report_run_times([lease.target], self.send, clock.now())
             self.send(ReturnLease(lease.id))
 
     def _on_closed(self, lease: ClientLease) -> None:
@@ -453,7 +452,7 @@ class LeaseManager:
         target.followers.candidates.pop(lease, None)
         if not lease.in_flight:
             target.idle -= 1
-        target.unused_since = time.monotonic()
+        target.unused_since = clock.now()
         self._reactor.remove(lease.connection)
         lease.page.close()
 

@@ -7,6 +7,7 @@ import threading
 import time
 from collections.abc import Callable
 
+from rustray.client import clock
 from rustray.client.actors import ActorChannel
 from rustray.client.blocks import Blocks
 from rustray.client.describe import MetricsReporter
@@ -136,13 +137,12 @@ class NodeBackend:
 
     def start(self, timeout: float) -> None:
         """Wait for the node's welcome."""
-        asked = time.monotonic()
-        while not self._session.reactor.wait(
-            self._welcome, min(CHECK_EVERY_S, asked + timeout - time.monotonic())
-        ):
-            now = time.monotonic()
+        asked = clock.now()
+        deadline = time.monotonic() + timeout
+        while not self._session.reactor.wait(self._welcome, min(CHECK_EVERY_S, deadline - time.monotonic())):
+            now = clock.now()
             self._session.head.notify_waits(now, asked)
-            if now - asked < timeout:
+            if time.monotonic() < deadline:
                 continue
             self._session.close()
             if reason := self._session.head.text(now):
@@ -261,7 +261,7 @@ class NodeBackend:
 
     def send_rest(self) -> None:
         self.leases.report_run_times()
-        self._session.tasks.count(time.monotonic(), at_once=True)
+        self._session.tasks.count(clock.now(), at_once=True)
         self.metrics.report()
         deadline = time.monotonic() + LAST_SEND_S
         while not self.connection.flush() and time.monotonic() < deadline:

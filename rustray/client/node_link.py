@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, TypeVar, cast
 
+from rustray.client import clock
 from rustray.client.reactor import Awaited, Reactor
 from rustray.client.records import Running
 from rustray.errors import OutcomeUnknownError, RustRayError, SessionError, error_packing
@@ -275,7 +276,7 @@ class Requests:
         """Do the same as `query`, but raise SessionError after `timeout` seconds."""
         reply = self._ask(client_node.Ask(0, query), lambda reply: self._wait(reply, timeout))
         if not reply.ready:
-            reason = self.head.text(time.monotonic()) or "no head has answered"
+            reason = self.head.text(clock.now()) or "no head has answered"
             raise SessionError(f"{query.title} was not answered within {timeout:g} s: {reason}.")
         return reply.result(query.result_type)
 
@@ -284,7 +285,7 @@ class Requests:
 
         If `gives_up` is true, raise the same errors as `query` if there is no head for a long time.
         """
-        asked = time.monotonic()
+        asked = clock.now()
         while True:
             try:
                 return self.query_within(REPEAT_QUERY_S, query)
@@ -384,7 +385,7 @@ class HeadContact:
     def on_lost(self, for_s: float, reason: str, heads: Sequence[str]) -> None:
         """The node has had no head for `for_s` seconds, or the reason has changed."""
         if self.lost_since is None:
-            self.lost_since = time.monotonic() - for_s
+            self.lost_since = clock.now() - for_s
         self._reason, self._heads = reason, tuple(heads)
 
     def on_found(self) -> None:
@@ -417,13 +418,13 @@ class HeadContact:
         Raises SessionError if there was no head for `GIVE_UP_AFTER_S`. Raises OutcomeUnknownError instead if the
         request changes the state of the cluster, because the change may still take effect.
         """
-        asked = time.monotonic()
+        asked = clock.now()
         while not self._wait(awaited, CHECK_EVERY_S):
             self.check(asked, call, changes)
 
     def check(self, asked: float, call: str, changes: bool) -> None:
         """Report that a request that was sent at `asked` still waits. Raises the errors of `wait_for_answer`."""
-        now, lost_since = time.monotonic(), self.lost_since
+        now, lost_since = clock.now(), self.lost_since
         if now - max(asked, self._checked) > STOPPED_S:
             self._woke = now
         self._checked = now

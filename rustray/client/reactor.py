@@ -23,6 +23,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
+from rustray.client import clock
 from rustray.client.threads import Shield
 from rustray.wire.frames import Connection, ConnectionClosed
 
@@ -53,7 +54,7 @@ class Reactor:
     Parameters
     ----------
     on_tick: called about ten times a second by the thread that has the turn.
-    on_alarm: called with the present time when the time `alarm` is reached.
+    on_alarm: called with the present time when `clock.now()` reaches `alarm`.
     on_defect: called with the exception if a handler raises.
     on_background: called each time the background thread starts to poll.
     """
@@ -287,16 +288,16 @@ class Reactor:
     def poll(self, timeout: float) -> None:
         """Handle events, and wait up to `timeout` seconds for the first one. The caller has the turn."""
         if timeout and self.alarm < NEVER:
-            timeout = min(timeout, max(0.0, self.alarm - time.monotonic()))
+            timeout = min(timeout, max(0.0, self.alarm - clock.now()))
         for key, events in self._selector.select(timeout):
             self.had_events = True
             if self._on_rest_end is not None:
                 self.end_rest()
             key.data(events)
-        now = time.monotonic()
-        if now >= self.alarm:
+        if self.alarm < NEVER and (now := clock.now()) >= self.alarm:
             self.alarm = NEVER
             self._call_handler(self._on_alarm, now)
+        now = time.monotonic()
         if now >= self._next_tick:
             self._next_tick = now + TICK_S
             for _ in range(len(self._short)):

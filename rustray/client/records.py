@@ -9,10 +9,10 @@ from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum
-from time import monotonic
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from rustray import serialization
+from rustray.client import clock
 from rustray.errors import TaskTimeoutError
 from rustray.metrics.functions import Owned
 from rustray.metrics.histogram import Histogram
@@ -205,7 +205,7 @@ class Task:
     weight: int = 256  # approximate size of its message in bytes
     sent_to: Runner | None = None  # only in the state SENT
     bound: NodeNumber = NO_NODE  # the number of the node to which its large arguments are being copied
-    submitted: float = field(default_factory=monotonic)
+    submitted: float = field(default_factory=lambda: clock.now())
     parent: tuple[int, int] | None = None
     """Lease and number of the task in this worker that submitted this one."""
     cancelled: bool = False  # whether the program has cancelled the task; a sent task may still finish

@@ -9,9 +9,9 @@ from __future__ import annotations
 import copy
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
-from time import monotonic
 from typing import Literal
 
+from rustray.client import clock
 from rustray.client.reactor import Reactor
 from rustray.client.records import BLOCK, NUMBERS, Running, Target, Task
 from rustray.metrics.functions import OTHER
@@ -51,7 +51,7 @@ class Runs:
 
     def spend(self, step: Step, began: float) -> None:
         """Count the monotonic time since `began`."""
-        if (now := monotonic()) - began < NOTABLE_S:
+        if (now := clock.now()) - began < NOTABLE_S:
             return
         if (task := self._running()) is not None:
             stopwatch_of(task).add(step, began, now)
@@ -70,14 +70,14 @@ class Runs:
     def begin(self, kind: Literal["cell", "map"], target: Target, packing: float) -> None:
         """The tasks of `target` are a run. The program has needed `packing` seconds to pickle their variables."""
         self.cut()
-        function, now = FunctionRun(target.name, False, {}, Costs(), packing=packing), monotonic()
+        function, now = FunctionRun(target.name, False, {}, Costs(), packing=packing), clock.now()
         run = Run(kind, now - packing, now, {target.name: function}, Costs())
         self._separate = dict([*self._separate.items(), (target.key, run)][-KEPT:])
 
     def cut(self) -> None:
         """End the burst, unless it has unfinished tasks."""
         if self._open_burst() is not None:
-            self._cut = monotonic()
+            self._cut = clock.now()
 
     def _open_burst(self) -> Run | None:
         return self._burst if self._burst is not None and self._cut <= self._burst.ended else None
@@ -109,7 +109,7 @@ class Runs:
         if task.target.is_internal:
             return
         run, function = self._of(task)
-        run.ended = monotonic()
+        run.ended = clock.now()
         function.packing += run.ended - task.submitted
         if run is self._burst and task.pins:
             places: list[tuple[int | str, object]] = [*enumerate(args), *kwargs.items()]
@@ -179,7 +179,7 @@ class Runs:
         """Return a copy of the run that has changed last, with times since the epoch. The caller has the lock."""
         run = copy.deepcopy(self._latest())
         if run is not None:
-            offset = time.time() - monotonic()
+            offset = time.time() - clock.now()
             run.began, run.ended = run.began + offset, run.ended + offset
         return run
 
@@ -192,7 +192,7 @@ class Runs:
         burst, run = self._open_burst(), self._latest()
         if (
             burst is not None
-            and monotonic() - burst.ended > PAUSE_S
+            and clock.now() - burst.ended > PAUSE_S
             and all(map(is_internal_code, unfinished))
         ):
             self.cut()

@@ -8,14 +8,13 @@ import contextlib
 import os
 import sys
 import threading
-import time
 import traceback
 from collections.abc import Callable
 from functools import partial
 from typing import Any
 
 from rustray import serialization
-from rustray.client import objects
+from rustray.client import clock, objects
 from rustray.client.actors import Actors
 from rustray.client.backend import Backend
 from rustray.client.borrowing import Sharing
@@ -173,7 +172,7 @@ class Session:
         self.objects.tick()
         self.objects.settle_drops()
         self.requests.tick()
-        now = time.monotonic()
+        now = clock.now()
         self.reader.tick(now)
         self.backend.tick(now)
         self.tasks.tick()

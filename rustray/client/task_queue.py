@@ -7,13 +7,13 @@ wait here until a worker is idle.
 
 from __future__ import annotations
 
-import time
 from collections import Counter, deque
 from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import islice
 from typing import TYPE_CHECKING, cast
 
+from rustray.client import clock
 from rustray.client.functions import Code
 from rustray.client.records import (
     BLOCK,
@@ -78,7 +78,7 @@ class SchedulingClass:
         self.has_remote_leases = False  # whether another node has granted a lease
         self.false_starts = 0  # workers in a row that have died before they started a task
         self.has_memory_notice = False  # whether the user has seen that memory limits its tasks
-        self.unused_since = time.monotonic()
+        self.unused_since = clock.now()
 
     # -- the queue -------------------------------------------------------------------------------------
 

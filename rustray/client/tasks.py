@@ -11,10 +11,10 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
-from time import monotonic
 from typing import Any
 from weakref import WeakValueDictionary
 
+from rustray.client import clock
 from rustray.client.arguments import Arguments
 from rustray.client.borrowing import Sharing
 from rustray.client.lineage import CannotRepeat, Lineage, Recipe
@@ -188,7 +188,7 @@ class Tasks:
             task.weight += size
             if task.deps:
                 task.signature = signature
-            if (task.pins or size >= NOTABLE_BYTES) and monotonic() - task.submitted >= NOTABLE_S:
+            if (task.pins or size >= NOTABLE_BYTES) and clock.now() - task.submitted >= NOTABLE_S:
                 self.runs.on_packed(task, args, kwargs, signature)
         if waits := task.deps or limit:
             task.state = WAITING
@@ -233,7 +233,7 @@ class Tasks:
             state=WAITING,
             observer=self.observer,
             thread=present.number,
-            submitted=monotonic(),
+            submitted=clock.now(),
         )
         assert isinstance(task.returns, int)
         with self._objects.lock:
@@ -403,7 +403,7 @@ class Tasks:
     def tick(self) -> None:
         """Free the values of deleted generators, and the results of dead workers. Keep the limit of the lineage."""
         with self._objects.lock:
-            self.lineage.tick(monotonic())
+            self.lineage.tick(clock.now())
         while self._abandoned_streams:
             with self._objects.lock:
                 self._abandoned_streams.popleft().drop()

@@ -12,6 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from rustray import serialization
+from rustray.client import clock
 from rustray.client.blocks import Store
 from rustray.client.losses import failures_text
 from rustray.client.node_link import LEND_AFTER_S, NodeLink, UserWaits
@@ -120,7 +121,7 @@ class Reader:
         deadline: float | None,
         keep_slot_s: float,
     ) -> None:
-        began, is_requested = time.monotonic(), entry.asked
+        began, is_requested = clock.now(), entry.asked
         left = None if deadline is None else max(0.0, deadline - began)
         if not self._waits.wait(awaited, left, keep_slot_s, is_requested):
             raise self._timeout_error(entries, timeout or 0.0)
@@ -152,7 +153,7 @@ class Reader:
                 raise _error_of(entry, payload)
             parts = self.block_parts(entry)
             if parts is not None:
-                began = time.monotonic()
+                began = clock.now()
                 value = self.read(*parts)
                 self._spend("unpickling", began)
                 return value
@@ -228,7 +229,7 @@ class Reader:
         rest = watched.refs.copy()
         with self._table.lock:
             if check and len(rest) >= MANY_WAITED and self._last_list is None:
-                self._last_list, self._last_wait = watched, time.monotonic()
+                self._last_list, self._last_wait = watched, clock.now()
             else:
                 watched.clear()
         return ready, rest

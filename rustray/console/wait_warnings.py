@@ -11,10 +11,10 @@ The warnings add no work to submitting tasks or waiting for them. The session's 
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Hashable
 from typing import TYPE_CHECKING
 
+from rustray.client import clock
 from rustray.console import cells
 from rustray.model.descriptions import Description
 from rustray.text import text_of
@@ -152,4 +152,4 @@ def attach(
         cells.writer()("stderr", line)
 
     warnings = WaitWarnings(session, write, waits, place)
-    session.on_tick.append(lambda: warnings.tick(time.monotonic()))
+    session.on_tick.append(lambda: warnings.tick(clock.now()))

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from rustray.client import clock
 from rustray.metrics.errors import ErrorLog
 from rustray.metrics.functions import FunctionMetrics
 from rustray.metrics.task_events import FAILED, OK, Event, RunningTask, TaskEvents
@@ -106,7 +107,7 @@ class Activity:
 
     def _task_events(self, cursor: int) -> dict[str, object]:
         running = [
-            RunningTask(self.clock() - (time.monotonic() - since), "", 0, function.name, "")
+            RunningTask(self.clock() - (clock.now() - since), "", 0, function.name, "")
             for function in self.functions()
             for since in list(function.begun.values())
         ]

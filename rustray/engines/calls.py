@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import math
 import signal
-import time
 from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
 
+from rustray.client import clock
 from rustray.client.actor_target import KeepAlive
 from rustray.client.functions import Code, Method, call_name
 from rustray.client.losses import KILLED, cancelled, overdue
@@ -163,7 +163,7 @@ class Calls:
                 failed,
             )
         target.on_run(outcome.seconds)
-        submission.status, submission.due = outcome, time.monotonic() + EVENTS_S
+        submission.status, submission.due = outcome, clock.now() + EVENTS_S
         if outcome.sent > submission.received:
             self._early.add(submission)
         else:
@@ -220,7 +220,7 @@ class Calls:
         if submission in self._checks and isinstance(outcome, Position):
             self._give_up(submission, outcome)
         elif submission in self._checks:
-            self._checks[submission] = time.monotonic() + (outcome if isinstance(outcome, float) else GRACE_S)
+            self._checks[submission] = clock.now() + (outcome if isinstance(outcome, float) else GRACE_S)
 
     def _give_up(self, submission: Submission, position: Position) -> None:
         task, target, kills = submission.task, submission.target, submission.timed is not None
@@ -244,12 +244,12 @@ class Calls:
             return
         submission.received += 1
         if submission.status is None:
-            submission.target.begun.setdefault(message.origin.number, time.monotonic())
+            submission.target.begun.setdefault(message.origin.number, clock.now())
             submission.target.on_run(None)
             for event in message.events:
                 if isinstance(event, Timed):
                     submission.timed = event
-                    self._checks[submission] = time.monotonic() + (submission.task.timeout or 0.0) + GRACE_S
+                    self._checks[submission] = clock.now() + (submission.task.timeout or 0.0) + GRACE_S
                 elif isinstance(event, Position):
                     self._give_up(submission, event)
         elif submission.received >= submission.status.sent:
@@ -257,7 +257,7 @@ class Calls:
 
     def finish_overdue(self) -> None:
         """Handle the statuses whose events were lost, for example because the worker has died."""
-        for submission in [one for one in self._early if time.monotonic() > one.due]:
+        for submission in [one for one in self._early if clock.now() > one.due]:
             self._finish(submission)
 
     def _take_events(self, task: Task | None, events: Sequence[Event]) -> None:
@@ -339,7 +339,7 @@ class EngineTarget:
         return self._metrics
 
     def run_s(self, task: Task) -> float | None:
-        return time.monotonic() - self.begun[task.number] if task.number in self.begun else None
+        return clock.now() - self.begun[task.number] if task.number in self.begun else None
 
     def interrupt(self, task: Task, force: bool, recursive: bool) -> None:
         self._calls.engine.cancel(self._calls.open[task.number].job, force, recursive)

@@ -24,6 +24,7 @@ from typing import NamedTuple
 from rustray.actor import exit_actor
 from rustray.api.progress import RunTimeQuery
 from rustray.cache import Uncacheable
+from rustray.client import clock
 from rustray.client.cancellation import Stopped
 from rustray.client.objects import ObjectRef
 from rustray.client.records import ERROR
@@ -93,7 +94,7 @@ class CellServer:
             output_of(session).sink = None  # output that belongs to no cell
             output_of(session).has_logs = True  # for the dashboard
         warnings = WaitWarnings(session, self._warn, lambda: any(self._running()), lambda: None)
-        session.on_tick.append(lambda: warnings.tick(time.monotonic()))
+        session.on_tick.append(lambda: warnings.tick(clock.now()))
 
     # -- running cells ---------------------------------------------------------------------------------
 

@@ -15,6 +15,7 @@ from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
+from rustray.client import clock as client_clock
 from rustray.wire.frames import ConnectionClosed, FrameReader, encode_parts
 from rustray.wire.messages import Message
 from rustray.wire.messages.client_node import Hold, HoldFor, Publish, Release, Retract
@@ -281,7 +282,7 @@ class Store:
 @contextlib.contextmanager
 def installed(kernel: Kernel, dial: Callable[..., Any]) -> Iterator[None]:
     """Let the modules of nodes and clients use `kernel`, and `dial` for channels."""
-    from rustray.client import actors, leases, task_queue
+    from rustray.client import actors, leases
     from rustray.node import agent, client_messages, clients, head_link, relays, worker_pool
     from rustray.node import leases as node_leases
     from rustray.wire import page
@@ -317,9 +318,8 @@ def installed(kernel: Kernel, dial: Callable[..., Any]) -> Iterator[None]:
             signal_group=kernel.signal_group,
         )
         put(clients, private_memory=lambda _pid: 1 << 20)
-        put(leases, socket=socket, time=time, Connection=Connection)
-        put(task_queue, time=time)
-        put(leases, time=time)
+        put(leases, socket=socket, Connection=Connection)
+        put(client_clock, now=time.monotonic)
         put(actors, socket=socket, Connection=Connection)
         put(head_link, time=time, dial=dial)
         yield

@@ -21,15 +21,17 @@ T = TypeVar("T")
 
 WAIT_S = 60.0
 """Timeout for conditions that usually become true at once. The machine may be busy."""
+NEVER_S = 1e6
+"""Timeout for unit tests that never expires, also with the jumping clock. pytest ends a test that hangs."""
 
 ROOT = Path(__file__).resolve().parents[2]
 
 
 def eventually(condition: Callable[[], T], timeout: float = WAIT_S, pause: float = 0.02) -> T:
     """Call `condition` until its result is true, and return this result. Fail after `timeout` seconds."""
-    deadline = time.monotonic() + timeout
+    deadline = time.perf_counter() + timeout  # this limit is real time, also with the jumping clock
     while not (result := condition()):
-        if time.monotonic() > deadline:
+        if time.perf_counter() > deadline:
             raise AssertionError(f"the condition is still {result!r} after {timeout} s")
         time.sleep(pause)
     return result

@@ -1,4 +1,4 @@
-"""A fixture for tests of several packages."""
+"""Fixtures for tests of several packages."""
 
 from __future__ import annotations
 
@@ -7,6 +7,16 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+
+from tests.support.clocks import ManualClock
+
+
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> ManualClock:
+    """Stops the time of the client's state machines."""
+    made = ManualClock()
+    monkeypatch.setattr("rustray.client.clock.now", made.monotonic)
+    return made
 
 
 @pytest.fixture

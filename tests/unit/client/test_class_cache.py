@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 import weakref
 from collections import Counter
 from collections.abc import Iterator
@@ -10,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from rustray.client import class_cache
+from rustray.client import class_cache, clock
 from rustray.client.class_cache import UNUSED_S
 from rustray.client.describe import MetricsReporter
 from rustray.client.functions import Code
@@ -65,7 +64,7 @@ def class_messages(bench: Bench) -> list[tuple[Any, ...]]:
 def look(bench: Bench, seconds: float = UNUSED_S + 1.0) -> None:
     """Check the cache some seconds later."""
     with bench.leases.lock:
-        bench.leases.cache.tick(time.monotonic() + seconds)
+        bench.leases.cache.tick(clock.now() + seconds)
 
 
 @pytest.fixture

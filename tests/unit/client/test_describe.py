@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -10,6 +9,7 @@ import pytest
 
 from rustray.api.explain import Explanation, explain
 from rustray.wire.messages.client_node import Ask, Welcome
+from tests.support.clocks import ManualClock
 from tests.support.head import DRIVER
 from tests.support.leases import Bench
 
@@ -52,14 +52,11 @@ def test_a_sent_task_has_the_number_of_tasks_before_it(bench: Bench) -> None:
     assert of(bench, entries[1])["suspended"] and of(bench, entries[2])["behind"] == 1
 
 
-def test_a_queued_task_has_the_run_time_of_the_tasks_before_it(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_queued_task_has_the_run_time_of_the_tasks_before_it(bench: Bench, clock: ManualClock) -> None:
     entries, workers = bench.submit(4), [bench.worker(), bench.worker()]
     assert of(bench, entries[3])["ran_s"] == 0.0
-    begun = time.monotonic()
-    bench.leases.tick(begun)
-    monkeypatch.setattr(time, "monotonic", lambda: begun + 5.0)
+    bench.leases.tick(clock.now)
+    clock.now += 5.0
     assert of(bench, entries[3])["ran_s"] == 5.0
     workers[0].answer(entries[0].task.number, seconds=5.0)  # the worker starts another task
     assert of(bench, entries[3])["ran_s"] == 0.0

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from rustray.client import node_link
+from rustray.client import clock
 from rustray.client.node_link import GIVE_UP_AFTER_S, HeadContact
 from rustray.errors import OutcomeUnknownError, SessionError
 from rustray.node.agent import NodeAgent
@@ -30,7 +30,7 @@ class Contact:
         self.contact = HeadContact(self.wait)
         self.contact.on_wait.append(lambda now, _since: self.waits.append(now))
         self.ready_at = 1e9
-        monkeypatch.setattr(node_link.time, "monotonic", lambda: self.now)
+        monkeypatch.setattr(clock, "now", lambda: self.now)
 
     def wait(self, _awaited: Any, timeout: float | None) -> bool:
         self.now += timeout or 0.0
@@ -86,8 +86,9 @@ def test_a_slow_head_has_no_deadline(contact: Contact) -> None:
 
 def test_init_names_the_missing_head(bench: Bench) -> None:
     bench.to_node.send([HeadLost(70.0, "nobody listens there", HEADS)])
-    with pytest.raises(SessionError, match=r"no leading head for 7\d s .*nobody listens"):
-        bench.session.start(0.2)
+    bench.turn()
+    with pytest.raises(SessionError, match="no leading head for 70 s .*nobody listens"):
+        bench.session.start(0.0)
 
 
 def test_a_node_notifies_present_and_new_clients(agent: NodeAgent) -> None:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
+from rustray.client import clock
 from rustray.client.functions import Code
 from rustray.client.leases import OFFER_AFTER_S, RETURN_AFTER_S
 from rustray.client.records import ERROR, PENDING, VALUE
@@ -125,7 +125,7 @@ def test_run_times_are_reported_twice_a_second_and_at_the_end(bench: Bench) -> N
     def reports() -> list[Any]:
         return [message.rows for message in bench.to_node.receive() if isinstance(message, MeasuredRunTimes)]
 
-    worker, now = bench.worker(), time.monotonic()
+    worker, now = bench.worker(), clock.now()
     for _ in range(3):
         worker.answer(*numbers(bench.submit()), seconds=2.0)
         bench.leases.tick(now)
@@ -202,7 +202,7 @@ class TestBusyWorkers:
 
     def test_full_workers_cause_one_request_for_each_answer(self, bench: Bench, worker: Worker) -> None:
         bench.target.run_times.depth = BUSY_TASKS
-        bench.leases.tick(time.monotonic())
+        bench.leases.tick(clock.now())
         bench.submit(50)
         assert bench.demands() == [2]
         worker.answer(worker.received()[0], seconds=0.001)
@@ -211,7 +211,7 @@ class TestBusyWorkers:
     def test_collected_tasks_are_sent_in_the_next_tick(self, bench: Bench, worker: Worker) -> None:
         worker.received()
         collected = bench.submit(50)
-        bench.leases.tick(time.monotonic())
+        bench.leases.tick(clock.now())
         assert worker.received() == numbers(collected)
 
     def test_collected_tasks_get_other_workers_after_a_suspension(self, bench: Bench, worker: Worker) -> None:
@@ -266,7 +266,7 @@ class TestIdleLeases:
         entries = bench.submit()
         worker = bench.worker()
         worker.answer(*numbers(entries))
-        now = time.monotonic()
+        now = clock.now()
         bench.leases.on_alarm(now + OFFER_AFTER_S + 0.01)
         assert bench.demands() == [1, 0]
         bench.leases.tick(now + RETURN_AFTER_S + 0.01)
@@ -326,7 +326,7 @@ def test_tasks_behind_a_long_one_are_returned(bench: Bench) -> None:
     slow = bench.worker()
     entries = prefetched(bench, slow)
     slow.start(numbers(entries)[0])
-    now = time.monotonic()
+    now = clock.now()
     bench.leases.tick(now)
     assert slow.connection.receive() == []  # the first task may have just started
     bench.leases.tick(now)
@@ -346,7 +346,7 @@ def test_tasks_behind_a_long_one_are_returned(bench: Bench) -> None:
 def test_a_worker_that_answers_keeps_its_tasks(bench: Bench) -> None:
     worker = bench.worker()
     entries = prefetched(bench, worker)
-    now = time.monotonic()
+    now = clock.now()
     for number in numbers(entries)[:5]:
         bench.leases.tick(now)
         worker.answer(number)

@@ -8,7 +8,6 @@ import os
 import signal
 import socket
 import threading
-import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -19,7 +18,7 @@ from rustray.client.records import VALUE, Entry
 from rustray.wire.frames import Connection
 from rustray.wire.messages.client_node import Abandon, StillBusy
 from rustray.wire.messages.directions import ClientToNode
-from tests.support import eventually
+from tests.support import WAIT_S, eventually
 from tests.unit.wire.test_frames import FailingSocket
 
 
@@ -73,9 +72,7 @@ def test_wait_returns_at_once_if_the_value_is_ready(echo: Echo) -> None:
 
 
 def test_wait_returns_false_after_the_timeout(echo: Echo) -> None:
-    start = time.monotonic()
     assert not echo.reactor.wait(echo.entry(1), 0.05)
-    assert 0.04 < time.monotonic() - start < 5
 
 
 def test_waiting_thread_polls(echo: Echo) -> None:
@@ -95,7 +92,7 @@ def test_background_thread_polls_while_no_thread_waits(echo: Echo) -> None:
     settled = threading.Event()
     echo.entry(1).add_waiter(settled.set)
     echo.send_settle(1)
-    assert settled.wait(20)
+    assert settled.wait(WAIT_S)
     assert echo.threads == {"rustray-io"}
 
 
@@ -111,7 +108,7 @@ def test_many_threads_wait_for_different_values(echo: Echo) -> None:
     for number in reversed(range(30)):
         echo.send_settle(number)
     for thread in threads:
-        thread.join(20)
+        thread.join(WAIT_S)
     assert results == [True] * 30
 
 
@@ -127,7 +124,7 @@ def test_many_threads_wait_for_the_same_value(echo: Echo) -> None:
             thread.start()
         echo.send_settle(number)
         for thread in threads:
-            thread.join(20)
+            thread.join(WAIT_S)
         assert results == [True] * 5
 
 
@@ -155,14 +152,14 @@ def test_background_thread_continues_after_a_failed_handler(echo: Echo) -> None:
     settled = threading.Event()
     echo.entry(1).add_waiter(settled.set)
     echo.send_settle(1)
-    assert settled.wait(20)
+    assert settled.wait(WAIT_S)
 
 
 def test_closed_connection_is_reported_once(echo: Echo) -> None:
     echo.send_settle(1)
     echo.peer.close()
     assert echo.reactor.wait(echo.entry(1), 20)
-    assert echo.closed.wait(20)
+    assert echo.closed.wait(WAIT_S)
 
 
 def test_message_that_the_system_refused_is_sent_at_a_later_tick(echo: Echo) -> None:

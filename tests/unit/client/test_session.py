@@ -21,7 +21,7 @@ from rustray.errors import SessionError
 from rustray.wire.frames import Connection
 from rustray.wire.messages.client_node import Abandon, Allocate, Allocated, ObjectInBlock, Want
 from rustray.wire.messages.directions import ClientToNode
-from tests.support import eventually
+from tests.support import WAIT_S, eventually
 
 
 class Bench:
@@ -99,7 +99,7 @@ def test_waits_end_with_the_session(bench: Bench) -> None:
     eventually(lambda: bench.session.reactor.is_waited_for)
     bench.node.close()
     for thread in threads:
-        thread.join(10)
+        thread.join(WAIT_S)
     assert outcomes == [False] * 3
 
 
@@ -169,5 +169,5 @@ def test_block_that_was_released_during_the_wait_is_requested_again(bench: Bench
         bench.node.send([ObjectInBlock(second.id, (1, 0, 10))])
 
     threading.Thread(target=answer).start()
-    bench.session.reader.wait_for([ref._entry for ref in refs], 20)
+    bench.session.reader.wait_for([ref._entry for ref in refs], None)
     assert second.reading

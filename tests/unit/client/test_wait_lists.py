@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import random
-import time
 from collections.abc import Iterator
 
 import pytest
 
+from rustray.client import clock
 from rustray.client.records import VALUE
 from rustray.client.values import KEEP_LIST_S, MANY_WAITED
 from tests.support.leases import Bench
@@ -47,7 +47,7 @@ def test_an_appended_ref_must_be_new(bench: Bench) -> None:
 
 def test_an_unused_list_is_forgotten(bench: Bench) -> None:
     bench.session.reader.wait(bench.refs, 1, 0, len)
-    bench.session.reader.tick(time.monotonic() + 2 * KEEP_LIST_S)
+    bench.session.reader.tick(clock.now() + 2 * KEEP_LIST_S)
     assert not any(ref._entry.waiters for ref in bench.refs)
 
 

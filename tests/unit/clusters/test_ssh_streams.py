@@ -12,7 +12,7 @@ import pytest
 
 from rustray.clusters.ssh import streams
 from rustray.clusters.ssh.streams import MAX_WINDOW, MIN_WINDOW, QUEUE_S, Connection, Streams, Window
-from tests.support import WAIT_S
+from tests.support import NEVER_S, WAIT_S
 
 
 async def pair() -> tuple[Connection, Connection]:
@@ -50,16 +50,15 @@ class Link:
 
 @contextlib.asynccontextmanager
 async def linked() -> AsyncIterator[Link]:
-    async with asyncio.timeout(WAIT_S):
-        link = Link(*await pair())
-        yield link
-        link.wire[1].close()
-        await asyncio.gather(*link.running)
+    link = Link(*await pair())
+    yield link
+    link.wire[1].close()
+    await asyncio.gather(*link.running)
 
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(streams, "SILENCE_S", WAIT_S)
+    monkeypatch.setattr(streams, "SILENCE_S", NEVER_S)
 
 
 @pytest.mark.parametrize("end", [0, 1])

@@ -25,6 +25,7 @@ from rustray.integrations.worker_setup import AfterImport
 from rustray.worker import displays
 from rustray.worker.channel import Channel
 from rustray.worker.output import BAR_S, OpenLine
+from tests.support.clocks import ManualClock
 
 FOREVER = float("inf")
 
@@ -304,7 +305,8 @@ class Sent:
         self.messages.append(messages)
 
 
-def test_the_first_lines_are_sent_at_once_and_a_flood_in_batches() -> None:
+def test_the_first_lines_are_sent_at_once_and_a_flood_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("rustray.worker.channel.time", ManualClock())
     sent: Any = Sent()
     page: Any = SimpleNamespace()
     channel = Channel(1, 2, sent, page, {}, None)

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
+from rustray.client import clock
 from rustray.console.wait_warnings import HEAD_LOST_S, HELD_S, INFEASIBLE_S, WaitWarnings, needs_warning
 from rustray.wire.messages.client_node import Answer, Ask
+from tests.support import WAIT_S
 from tests.support.explained_facts import COUNTER, JOB, LEASE, OTHERS, WAITING, WAITING_CALL
 from tests.support.head import DRIVER
 from tests.support.leases import Bench
+
+pytestmark = pytest.mark.usefixtures("clock")
 
 
 @pytest.fixture
@@ -79,7 +82,7 @@ def test_one_warning_reports_a_lost_head(waiting: Bench) -> None:
     lines: list[str] = []
     head = waiting.session.head
     head.on_lost(100.0, "it was cut", ["10.0.0.1:6380"])
-    start = time.monotonic()
+    start = clock.now()
     warnings = WaitWarnings(waiting.session, lines.append)
     for later in (0.0, HEAD_LOST_S - 0.1, HEAD_LOST_S, 20.0):
         assert bool(lines) is (later > HEAD_LOST_S)
@@ -88,7 +91,7 @@ def test_one_warning_reports_a_lost_head(waiting: Bench) -> None:
     assert lines[0].startswith("rustray: the cluster has had no leading head for 103 s (tried 10.0.0.1:6380;")
     head.on_found()
     head.on_lost(0.0, "it was cut again", ["10.0.0.1:6380"])
-    warnings.tick(time.monotonic() + HEAD_LOST_S)
+    warnings.tick(clock.now() + HEAD_LOST_S)
     assert len(lines) == 2
 
 
@@ -105,7 +108,7 @@ def test_a_timeout_error_has_the_reason(waiting: Bench) -> None:
         number = session.requests.begin()[0] + 1
         facts = {**WAITING, "lease": {**LEASE, **lease}}
         waiting.to_node.send([Answer(number, facts)])
-        assert text in why_not_started(entries, 1.0)
+        assert text in why_not_started(entries, WAIT_S)
     session.head.on_lost(9.0, "it was cut", ["10.0.0.1:6380"])
     assert "f() has no worker yet, and the cluster has had no leading head" in why_not_started(entries, 0.1)
 

@@ -21,6 +21,7 @@ from rustray.errors import OptionError, TaskCancelledError, UnsupportedError, Wo
 from rustray.notebook.cell_client import earlier_clients
 from rustray.util import state
 from rustray.wire.messages.tasks import Plain, Printed, TaskAnswer
+from tests.support import NEVER_S
 from tests.support.task_invariants import checked_locks
 
 
@@ -133,33 +134,36 @@ def engine() -> Iterator[InProcessEngine]:
         session.close()
 
 
+pytestmark = pytest.mark.usefixtures("clock")
+
+
 @rustray.remote
 def double(x: int) -> int:
     return 2 * x
 
 
 def test_many_short_tasks_are_sent_together(engine: InProcessEngine) -> None:
-    assert rustray.get([double.remote(n) for n in range(3000)], timeout=60) == [2 * n for n in range(3000)]
+    assert rustray.get([double.remote(n) for n in range(3000)]) == [2 * n for n in range(3000)]
     assert sum(engine.sent) == 3000
     assert len(engine.sent) < 1000 and max(engine.sent) > 1
 
 
 def test_short_tasks_are_sent_together_although_the_first_ones_were_slow(engine: InProcessEngine) -> None:
     engine.slow = 20
-    assert rustray.get([double.remote(n) for n in range(3000)], timeout=60) == [2 * n for n in range(3000)]
+    assert rustray.get([double.remote(n) for n in range(3000)]) == [2 * n for n in range(3000)]
     assert len(engine.sent) < 1000
 
 
 def test_long_tasks_are_sent_alone(engine: InProcessEngine) -> None:
     engine.slow = 1000
     refs = [double.remote(n) for n in range(1000)]
-    assert rustray.get(refs, timeout=60) == [2 * n for n in range(1000)]
+    assert rustray.get(refs) == [2 * n for n in range(1000)]
     assert engine.sent == [1] * 1000
 
 
 def test_tasks_whose_worker_was_lost_run_again_alone(engine: InProcessEngine) -> None:
     engine.crashes = 1
-    assert rustray.get([double.remote(n) for n in range(1000)], timeout=60) == [2 * n for n in range(1000)]
+    assert rustray.get([double.remote(n) for n in range(1000)]) == [2 * n for n in range(1000)]
     assert sum(engine.sent) > 1000
 
 
@@ -169,15 +173,16 @@ def test_a_task_that_was_held_back_can_be_cancelled(engine: InProcessEngine) -> 
     rustray.cancel(refs[-1])
     engine.gate.set()
     with pytest.raises(TaskCancelledError):
-        rustray.get(refs[-1], timeout=60)
-    assert rustray.get(refs[:-1], timeout=60) == [2 * n for n in range(2 * SENT_ALONE - 1)]
+        rustray.get(refs[-1])
+    assert rustray.get(refs[:-1]) == [2 * n for n in range(2 * SENT_ALONE - 1)]
 
 
-def test_stop_cancels_waiting_tasks(engine: InProcessEngine) -> None:
+def test_stop_cancels_waiting_tasks(engine: InProcessEngine, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("rustray.client.cancellation.INTERRUPT_S", NEVER_S)
     engine.gate.clear()
     refs = [double.remote(n) for n in range(300)]
     assert rustray.cancel_all().dropped == 300
-    assert len(rustray.wait(refs, num_returns=300, timeout=60)[0]) == 300
+    assert len(rustray.wait(refs, num_returns=300)[0]) == 300
 
 
 def test_the_list_of_tasks(engine: InProcessEngine) -> None:

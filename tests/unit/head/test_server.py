@@ -56,7 +56,7 @@ def test_an_elected_head_leads_when_its_disk_has_space_again(
         assert log.state.epoch == 2
 
     try:
-        head.loop.run_until_complete(asyncio.wait_for(scenario(), 10))
+        head.loop.run_until_complete(scenario())
         assert registry.read(str(tmp_path)).leads
     finally:
         head._stop_leading()
@@ -90,7 +90,7 @@ def test_a_head_can_lead_while_its_folder_is_full(
 
     caplog.set_level("INFO")
     try:
-        head.loop.run_until_complete(asyncio.wait_for(scenario(), 10))
+        head.loop.run_until_complete(scenario())
         errors = [record.getMessage() for record in caplog.records if record.levelname == "ERROR"]
         assert errors and all(str(tmp_path) in error and "No space left" in error for error in errors)
     finally:

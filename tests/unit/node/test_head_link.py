@@ -42,9 +42,8 @@ async def join(monkeypatch: pytest.MonkeyPatch, fail: Callable[[str], Any]) -> l
     node: Any = SimpleNamespace(join_message=lambda number: ("join", number))
     link = HeadLink(asyncio.get_running_loop(), node, ["a:1", "b:1"], Security("t" * 32))
     link.start()
-    async with asyncio.timeout(5):
-        while not channel.sent:
-            await asyncio.sleep(0.005)
+    while not channel.sent:
+        await asyncio.sleep(0.005)
     await link.close()
     return channel.sent
 

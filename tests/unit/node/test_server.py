@@ -116,7 +116,7 @@ def test_drivers_wait_while_the_node_has_too_many_open_files(
         async def closed() -> bytes:
             return await node.loop.sock_recv(driver, 1)
 
-        assert node.loop.run_until_complete(asyncio.wait_for(closed(), 5)) == b""
+        assert node.loop.run_until_complete(closed()) == b""
         assert node.loop.time() - start > 0.12 and tries <= 5
     assert [record.levelname for record in caplog.records if "accept drivers" in record.message] == [
         "ERROR"

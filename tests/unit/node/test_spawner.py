@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import errno
 import os
 import socket
@@ -14,6 +13,7 @@ import pytest
 from rustray.node.spawner import MAX_PAUSE_S, Spawner
 from rustray.wire.frames import Connection
 from rustray.wire.messages.node_zygote import NO_THREAD, Fork, Forked, NodeToZygote, NotForked, WorkerExited
+from tests.support.clocks import ManualLoop
 from tests.support.head import job_spec
 
 
@@ -44,7 +44,7 @@ class Node:
 
 class Bench:
     def __init__(self) -> None:
-        self.loop = asyncio.new_event_loop()
+        self.loop = ManualLoop()
         ours, theirs = socket.socketpair()
         self.zygote = Connection(theirs, NodeToZygote, takes_fds=True)
         self.node = Node()
@@ -70,17 +70,10 @@ class Bench:
 
     def answer(self, *messages: tuple[Any, ...]) -> None:
         self.zygote.send(messages)
-        self.until(lambda: True, 0.01)
+        self.loop.advance()
 
-    def until(self, look: Callable[[], Any], at_least: float = 0.0) -> Any:
-        async def wait() -> Any:
-            await asyncio.sleep(at_least)
-            async with asyncio.timeout(4 * MAX_PAUSE_S):
-                while not (found := look()):
-                    await asyncio.sleep(0.005)
-                return found
-
-        return self.loop.run_until_complete(wait())
+    def until(self, look: Callable[[], Any]) -> Any:
+        return self.loop.advance_until(look, within_s=4 * MAX_PAUSE_S)
 
 
 @pytest.fixture

@@ -127,7 +127,7 @@ class Way:
 
     def pull(self) -> str | None:
         self.puller.pull(X, (self.here, PAGE, len(self.value)))
-        return self.loop.run_until_complete(asyncio.wait_for(self.done, 10))
+        return self.loop.run_until_complete(self.done)
 
     def arrived(self) -> bool:
         return os.pread(self.here.fd, self.here.size, 0) == bytes(PAGE) + self.value + bytes(1)
@@ -305,7 +305,7 @@ class Services:
                         return message
                 await asyncio.sleep(0.005)
 
-        return self.loop.run_until_complete(asyncio.wait_for(wait(), 10))
+        return self.loop.run_until_complete(wait())
 
     def put(self, number: int, oid: bytes, value: bytes, holder: int) -> None:
         self.handle_message(number, client_node.Allocate(1, len(value)))

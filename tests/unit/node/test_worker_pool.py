@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import time
+import contextlib
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -14,12 +14,15 @@ from rustray.node import worker_pool
 from rustray.node.clients import Setting, WorkerProcess
 from rustray.node.worker_pool import EXIT_S, INTERRUPT_S, WorkerPool, worker_variables
 from rustray.wire.messages.client_node import Terminate
+from tests.support.clocks import ManualClock, ManualLoop
 
 
 class Workers:
     """Two workers without processes."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.clock = ManualClock()
+        monkeypatch.setattr(worker_pool, "time", self.clock)
         self.killed: list[int] = []
         monkeypatch.setattr(worker_pool, "signal_group", self.killed.append)
         self.sent: list[tuple[int, Any]] = []
@@ -50,18 +53,18 @@ def test_worker_that_cannot_be_interrupted_is_killed(workers: Workers) -> None:
     workers.end(1)
     workers.end(1)
     assert workers.sent == [(1, Terminate())]
-    workers.pool.tick(time.monotonic())
+    workers.pool.tick(workers.clock.now)
     assert workers.killed == []
-    workers.pool.tick(time.monotonic() + INTERRUPT_S)
+    workers.pool.tick(workers.clock.now + INTERRUPT_S)
     assert workers.killed == [101]
 
 
 def test_a_busy_node_reads_the_messages_of_a_worker_before_it_kills_it(workers: Workers) -> None:
     workers.end(1)
     workers.unread[1] = workers.pool.on_terminating
-    workers.pool.tick(time.monotonic() + INTERRUPT_S)
+    workers.pool.tick(workers.clock.now + INTERRUPT_S)
     assert workers.killed == []
-    workers.pool.tick(time.monotonic() + EXIT_S)
+    workers.pool.tick(workers.clock.now + EXIT_S)
     assert workers.killed == [101]
 
 
@@ -74,11 +77,11 @@ def test_worker_with_a_long_exit_is_killed_and_its_log_is_quoted(
     workers.end(1)
     for client in (1, 2):  # the second worker exits without a request
         workers.pool.on_terminating(client)
-    workers.pool.tick(time.monotonic() + INTERRUPT_S)
+    workers.pool.tick(workers.clock.now + INTERRUPT_S)
     assert workers.killed == []
     workers.pool.on_exited(2)
     workers.killed.clear()
-    workers.pool.tick(time.monotonic() + EXIT_S)
+    workers.pool.tick(workers.clock.now + EXIT_S)
     assert workers.killed == [101]
     assert "worker 101 was killed" in caplog.text and "in atexit function close()" in caplog.text
 
@@ -100,7 +103,8 @@ def test_node_waits_for_its_workers(workers: Workers) -> None:
             workers.pool.on_exited(client)
         await ending
 
-    asyncio.run(end_all())
+    with contextlib.closing(ManualLoop()) as loop:
+        loop.run_until_complete(end_all())
     assert {worker.termination for worker in processes} == {("node", "its node is shutting down")}
 
 

@@ -12,6 +12,7 @@ import pytest
 from rustray.clusters import certificates, registry
 from rustray.errors import ClusterStartError
 from rustray.system.files import check_private_folder, file_lock, write_private
+from tests.support import NEVER_S
 
 
 @pytest.fixture
@@ -79,7 +80,7 @@ def test_a_lock_waits_until_its_timeout(folder: Path) -> None:
     entered = threading.Event()
 
     def next_one() -> None:
-        with file_lock(path, 10.0):
+        with file_lock(path, NEVER_S):
             entered.set()
 
     waiting = threading.Thread(target=next_one)
@@ -89,7 +90,7 @@ def test_a_lock_waits_until_its_timeout(folder: Path) -> None:
                 raise AssertionError("the lock was taken twice")
         waiting.start()
         assert not entered.is_set()
-    assert entered.wait(10)
+    assert entered.wait()
     waiting.join()
     assert mode(Path(path)) == 0o600
 

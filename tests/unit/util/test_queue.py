@@ -10,7 +10,7 @@ from rustray.util.queue import QueueActor
 
 
 def run(scene: Coroutine[Any, Any, None]) -> None:
-    asyncio.run(asyncio.wait_for(scene, 30))
+    asyncio.run(scene)
 
 
 async def a_while() -> None:

@@ -32,6 +32,7 @@ from rustray.wire.frames import (
 )
 from rustray.wire.messages import Message
 from rustray.wire.messages.directions import NodeToClient
+from tests.support.clocks import ManualLoop
 
 Pair = tuple[Connection, Connection]
 
@@ -319,17 +320,16 @@ def test_frame_that_cannot_be_sent_ends_the_connection(pair: Pair) -> None:
 
 def test_node_pauses_while_the_system_has_no_memory(pair: Pair) -> None:
     ours, theirs = pair
-    loop = asyncio.new_event_loop()
+    loop = ManualLoop()
     peer = Peer(loop, ours, lambda _messages: None, lambda: None)
     sock, failing = ours.sock, FailingSocket(ours.sock, errno.ETOOMANYREFS)
     ours.sock = failing  # type: ignore[assignment]
     started = loop.time()
     peer.send(Note("lease", []))
-    while failing.tries < 6:
-        loop.run_until_complete(asyncio.sleep(0.001))
+    loop.advance_until(lambda: failing.tries >= 6, within_s=10 * SHORTAGE_PAUSE_S)
     assert loop.time() - started >= 3 * SHORTAGE_PAUSE_S
     ours.sock = sock
-    loop.run_until_complete(asyncio.sleep(2 * SHORTAGE_PAUSE_S))
+    loop.advance(2 * SHORTAGE_PAUSE_S)
     assert theirs.receive() == [Note("lease", [])]
     peer.close()
     loop.close()

@@ -23,6 +23,7 @@ from rustray.wire import builds
 from rustray.wire.builds import BUILD, PYTHON, VERSIONS, version_mismatch
 from rustray.wire.messages.client_node import Hello
 from rustray.wire.messages.node_head import Join, JoinRefused, NodeReport
+from tests.support import NEVER_S
 from tests.support.head import job_spec, node_spec
 from tests.unit.node.test_agent import agent, head  # noqa: F401  fixtures
 
@@ -68,7 +69,7 @@ def test_program_is_refused(
     monkeypatch.setattr(builds, "VERSIONS", here)
     session = connect(agent, "driver", INFO)
     with pytest.raises(VersionMismatchError, match=reason):
-        session.start(20)
+        session.start(NEVER_S)
     session.close()
     assert head == [] and not agent.clients.connected
 
@@ -79,7 +80,7 @@ def test_program_without_a_job_may_use_another_python(
 ) -> None:
     monkeypatch.setattr(builds, "VERSIONS", OTHER_PYTHON)
     session = connect(agent, "asker", {})
-    session.start(20)
+    session.start(NEVER_S)
     assert session.client
     session.close()
 

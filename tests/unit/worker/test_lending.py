@@ -11,6 +11,7 @@ import pytest
 
 from rustray.client.records import WorkerHooks
 from rustray.worker.channel import Inbox, SlotLending
+from tests.support import WAIT_S
 
 
 class Interrupts:
@@ -80,11 +81,11 @@ def test_waits_of_an_ended_task_end_once(lending: SlotLending, sent: list[str]) 
         running.set(SimpleNamespace())  # type: ignore[arg-type]
         with lending.lend():
             begun.set()
-            end.wait(10)
+            end.wait(WAIT_S)
 
     thread = threading.Thread(target=left_behind)
     thread.start()
-    assert begun.wait(10)
+    assert begun.wait(WAIT_S)
     lending.end_all()
     assert sent == WAITED
     with lending.lend():
