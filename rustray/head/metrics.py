@@ -13,14 +13,11 @@ from typing import NamedTuple, cast
 
 from rustray.head.commits import Part, Shared
 from rustray.metrics.functions import Functions, PackedMetrics
-from rustray.metrics.runs import Run
-from rustray.metrics.series import CustomMetrics, Series
 from rustray.metrics.task_events import Event, RunningTask, TaskEvents
 from rustray.model.rows import ClusterSample, GpuRow, NodeSample
 from rustray.scheduler.status import LeaseTotals
 from rustray.wire.codec import decoder_of, encode
 from rustray.wire.messages import Message
-from rustray.wire.messages.client_node import RunMeasured
 from rustray.wire.messages.node_head import LinkUsage, TaskReport, UsageSample
 
 _OF_MACHINES = (
@@ -50,8 +47,6 @@ NODE_COLUMNS = ("time", "cpu", *_OF_MACHINES, *_OF_NODES, "suspended", "objects"
 SchedulerValues = Callable[[], LeaseTotals]
 """Returns the scheduler's part of a sample of the cluster (`SchedulerStatus.totals`)."""
 
-MAX_RUNS = 100
-"""Number of jobs whose latest run is kept."""
 MAX_SAMPLES = 600
 """Number of stored samples: five minutes with two samples per second."""
 
@@ -175,13 +170,11 @@ class NodeMetrics(Part):
         super().__init__(shared)
         history.become_leader(epoch)
         self.samples, self.functions, self.events = history.samples, history.functions, history.events
-        self.custom = history.custom
         self._received: dict[str, float] = {}
         """When the latest sample of each node was received, by the clock of this machine."""
         self.running: dict[str, list[RunningTask]] = {}
         self.network: dict[str, list[LinkUsage]] = {}
         self.head_rtt: dict[str, float] = {}
-        self._runs: dict[int, Run] = {}  # the latest run of each job; the job that reported last is last
 
     def on_sample(self, message: UsageSample, node: str) -> None:
         gateway = self._nodes.is_gateway(node)
@@ -200,17 +193,6 @@ class NodeMetrics(Part):
         self.functions.owned(node, report.owned, now)
         self.events.add((event._replace(node=node) for event in report.ended), report.skipped)
         self.running[node] = [task._replace(node=node) for task in report.running]
-
-    def on_run(self, message: RunMeasured, _node: str) -> None:
-        run, known = message.run, self._runs.pop(message.job, message.run)
-        if (
-            known.kind != run.kind and known.ended > run.ended
-        ):  # a kernel and its cell server report independently
-            run = known
-        self._runs = dict([*self._runs.items(), (message.job, run)][-MAX_RUNS:])
-
-    def last_run(self, job: int | None) -> Run | None:
-        return next(reversed(self._runs.values()), None) if job is None else self._runs.get(job)
 
     def forget(self, node: str) -> None:
         self.samples.forget(node)
@@ -231,14 +213,13 @@ EPOCH_SHIFT = 32
 
 
 class HistoryChanges(Message):
-    """From the leader to the other heads: new metrics. `custom` is None if these series have not changed."""
+    """From the leader to the other heads: new metrics."""
 
     epoch: int
     cluster: list[ClusterSample]
     nodes: list[LatestSample]
     functions: dict[str, PackedMetrics]
     events: list[Event]
-    custom: list[Series] | None
 
 
 class History:
@@ -251,7 +232,6 @@ class History:
         self.samples = Samples()
         self.functions = Functions()
         self.events = TaskEvents()
-        self.custom = CustomMetrics()
         self._epoch = 0
         self._sent_until = 0.0
         self._messages = 0
@@ -271,10 +251,7 @@ class History:
         if cluster:
             self._sent_until = cluster[-1]["time"]
         functions = self.functions.changes(everything)
-        custom = self.custom.rows() if everything or self.custom.changed else None
-        packed = encode(
-            [HistoryChanges(self._epoch, cluster, nodes, functions, self.events.changes(), custom)]
-        )
+        packed = encode([HistoryChanges(self._epoch, cluster, nodes, functions, self.events.changes())])
         return packed if len(packed) <= MAX_MESSAGE_BYTES else b""
 
     def apply(self, packed: bytes) -> None:
@@ -285,5 +262,3 @@ class History:
             self.samples.apply(changes.cluster, changes.nodes)
             self.functions.apply(changes.functions)
             self.events.add(changes.events)
-            if changes.custom is not None:
-                self.custom.replace(changes.custom)

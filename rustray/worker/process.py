@@ -62,7 +62,7 @@ from rustray.worker.failures import kept_failures
 from rustray.worker.function_cache import FUNCTIONS_KEPT, LoadedFunctions
 from rustray.worker.inspection import read_stacks
 from rustray.worker.interruption import Interruption
-from rustray.worker.metrics import ImportSampler, RunMetrics
+from rustray.worker.metrics import RunMetrics
 from rustray.worker.output import TaskOutput
 from rustray.worker.process_exit import clean_up, exit_process
 from rustray.worker.process_state import ProcessState
@@ -83,8 +83,7 @@ class Worker:
     def __init__(self, sock: socket.socket) -> None:
         self._channels: dict[int, Channel] = {}
         self._actor: ActorHost | None = None
-        self._functions = LoadedFunctions(lambda step, began: self._session.runs.spend(step, began))
-        self._imports = ImportSampler()
+        self._functions = LoadedFunctions()
         self._durations: dict[str | bytes, float] = {}
         """How long each function ran the last time, in seconds."""
         self._lease_has_ended = False
@@ -296,13 +295,12 @@ class Worker:
         is_task, function = self._actor is None, call.method or channel.function
         if self._durations.get(function, 1.0) > FLUSH_S:
             self._flush()  # this task may take long, and must not delay the results of earlier tasks
-        is_complete = not call.earlier or channel.complete(call)
-        if not (is_complete and (channel.begin(call.number) if is_task else channel.page.begin(call.number))):
+        if not (channel.begin(call.number) if is_task else channel.page.begin(call.number)):
+            # The node has withdrawn the tasks.
             with self._inbox.lock:
                 self._interruption.current = self._interruption.cancelled = None
             channel.send(TasksReturned([call.number]))
-            if is_complete:  # the node has withdrawn the tasks
-                self._inbox.return_tasks(channel)
+            self._inbox.return_tasks(channel)
             return
         if is_task and channel.surroundings is not self._surroundings:
             self._switch_to(channel)
@@ -325,7 +323,6 @@ class Worker:
             # Send the result now. If this process died first, a task that may run only once would fail.
             channel.flush()
         if is_task:
-            channel.recent.append(answer)
             self._state.restore()
 
     def _exit_after(self, end: Exit, channel: Channel, task: Running) -> NoReturn:
@@ -429,7 +426,6 @@ class Worker:
             self._on_exit_when_idle()
         self._lending.tick(next(iter(self._running_tasks()), None), time.monotonic(), time.process_time())
         self._metrics.tick(now, self._running_tasks)
-        self._imports.tick(now, self._interruption.current)
         if self._interruption.current is not None or self._actor is not None:
             self._output.tick(now)
             self._flush()

@@ -106,6 +106,12 @@ def start_program(code: str, *arguments: str, folder: Path | None = None) -> sub
     )
 
 
+def close_pipes(process: subprocess.Popen[str]) -> None:
+    """Close the pipes of a process that is ending, and wait for it. `communicate` would also wait for its children."""
+    with process:
+        pass
+
+
 def run_program(code: str, *arguments: str, folder: Path | None = None, timeout: float = 2 * WAIT_S) -> str:
     """Run `code` as a script in a new Python process, and return its output. Fail if the script fails."""
     process = start_program(code, *arguments, folder=folder)

@@ -20,7 +20,15 @@ from rustray.clusters.processes import free_ports
 from rustray.errors import ClusterStartError
 from rustray.testing import Cluster
 from rustray.wire.security import TOKEN_VARIABLE
-from tests.support import ROOT, eventually, is_running, run_program, rustray_command, start_program
+from tests.support import (
+    ROOT,
+    close_pipes,
+    eventually,
+    is_running,
+    run_program,
+    rustray_command,
+    start_program,
+)
 
 
 class TestCommandLine:
@@ -222,8 +230,8 @@ class TestCommandLine:
     def test_block_ends_when_its_parent_ends(self) -> None:
         shell = self.start_blocking("sh", "-c", '"$@"; exit', "sh")
         shell.kill()
-        shell.wait()
         eventually(lambda: registry.processes() == [])
+        close_pipes(shell)
 
     @pytest.mark.slow
     def test_block_reports_a_killed_process(self) -> None:
