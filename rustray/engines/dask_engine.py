@@ -10,7 +10,6 @@ import itertools
 import os
 import pickle
 import queue
-import signal
 import subprocess
 import sys
 import tempfile
@@ -35,6 +34,7 @@ from rustray.engines.channel import EngineChannel
 from rustray.engines.records import EngineJob, EngineNode, Events, Native, Request
 from rustray.engines.worker import HostedActor, run_task, with_stored_values, worker_of_process
 from rustray.runtime_env.versions import PYTHON, differences, installed
+from rustray.system.programs import kill_family
 from rustray.wire.builds import BUILD, FOLDER
 from rustray.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
 
@@ -95,7 +95,7 @@ def _local_cluster(workers: int) -> Iterator[str]:
                 client.wait_for_workers(workers, timeout=START_S)
             yield cluster.scheduler_address.partition("://")[2]
         finally:
-            os.killpg(process.pid, signal.SIGKILL)
+            kill_family(process.pid)
 
 
 def _send_package(client: distributed.Client) -> None:

@@ -106,9 +106,26 @@ def _candidates(worker: int, are_all: bool) -> list[int]:
     )
 
 
+def kill_family(leader: int) -> None:
+    """Kill a child that leads a process group, and the members of this group.
+
+    The helper of `multiprocessing` stays. It removes the semaphores of the others from /dev/shm, and then ends.
+    """
+    family = family_of(leader)
+    os.kill(leader, signal.SIGKILL)  # first, so that it cannot replace the others
+    for process in family:
+        with contextlib.suppress(Exception):  # it has ended. psutil is not imported here
+            if not _is_resource_tracker(process):
+                process.kill()
+
+
+def _is_resource_tracker(process: Process) -> bool:
+    return any(".resource_tracker import main" in argument for argument in process.cmdline())
+
+
 def _outlives(process: Process) -> bool:
     """Return whether `nohup` has started a process, or whether it is the shared helper of `multiprocessing`."""
-    if any(".resource_tracker import main" in argument for argument in process.cmdline()):
+    if _is_resource_tracker(process):
         return True
     if not has_proc() or signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:
         return False

@@ -7,9 +7,11 @@ import subprocess
 import sys
 from pathlib import Path
 
+import psutil
 import pytest
 
 from tests.engines.conftest import RAY_SETTINGS, START_S
+from tests.support import eventually
 
 PROGRAM = """
 import sys
@@ -40,6 +42,20 @@ def run(folder: Path, engine: str, options: str, **environment: str) -> str:
 def test_a_program_starts_its_own_cluster(engine: str, package: str, tmp_path: Path) -> None:
     pytest.importorskip(package)
     assert run(tmp_path, engine, "{'num_cpus': 2}") == "[0, 1, 4, 9] 2.0"
+
+
+@pytest.mark.linux
+def test_a_local_cluster_of_dask_leaves_no_semaphores() -> None:
+    pytest.importorskip("distributed")
+    from rustray.engines.dask_engine import _local_cluster
+
+    with _local_cluster(1):
+        mapped = "".join(Path(f"/proc/{child.pid}/maps").read_text() for child in psutil.Process().children())
+        # A semaphore is mapped under a temporary name, so compare the inodes.
+        inodes = {int(line.split()[4]) for line in mapped.splitlines() if "/dev/shm/sem." in line}
+        semaphores = [entry.path for entry in os.scandir("/dev/shm") if entry.inode() in inodes]
+    assert semaphores
+    eventually(lambda: not any(map(os.path.exists, semaphores)))
 
 
 @pytest.mark.parametrize("address", ["ray"], indirect=True)

@@ -18,6 +18,14 @@ class ManualClock:
     def monotonic(self) -> float:
         return self.now
 
+    time = monotonic
+
+
+def run_callbacks(loop: asyncio.AbstractEventLoop) -> None:
+    """Handle the due timers, the data in local sockets, and the callbacks that they cause."""
+    for _ in range(30):
+        loop.run_until_complete(asyncio.sleep(0))
+
 
 class ManualLoop(asyncio.SelectorEventLoop):
     """An event loop with real sockets. Its timers are due only when the test moves `now`."""
@@ -28,10 +36,8 @@ class ManualLoop(asyncio.SelectorEventLoop):
         return self.now
 
     def advance(self, seconds: float = 0.0) -> None:
-        """Move the clock. Then handle the due timers, the data in local sockets, and the callbacks that they cause."""
         self.now += seconds
-        for _ in range(10):
-            self.run_until_complete(asyncio.sleep(0))
+        run_callbacks(self)
 
     def advance_until(self, look: Callable[[], T], within_s: float) -> T:
         """Move the clock in small steps until the result of `look` is true. Return this result."""

@@ -65,9 +65,7 @@ pickle.dump(run_task(Engine, code, request), sys.__stdout__.buffer)
 def test_a_worker_of_an_engine_needs_no_installed_packages() -> None:
     request = Request(1, "", Origin(None, 5), "add", Call(5, args=Plain((1, 2))), {})
     task = pickle.dumps((cloudpickle.dumps(lambda a, b: a + b), request))
-    ran = subprocess.run(
-        [sys.executable, "-c", WORKER], input=task, cwd=ROOT, capture_output=True, timeout=120
-    )
+    ran = subprocess.run([sys.executable, "-c", WORKER], input=task, cwd=ROOT, capture_output=True)
     assert ran.returncode == 0, ran.stderr.decode()
     answer = pickle.loads(ran.stdout).answer
     assert (answer.number, pickle.loads(answer.outcome)) == (5, 3)

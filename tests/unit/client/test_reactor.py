@@ -25,15 +25,20 @@ from tests.unit.wire.test_frames import FailingSocket
 class Echo:
     """A reactor with one connection. A message `Abandon(n, 0)` settles entry n."""
 
-    def __init__(self, on_tick: Callable[[], None] = lambda: None) -> None:
+    def __init__(self) -> None:
         ours, theirs = socket.socketpair()
         self.peer = Connection(theirs, ClientToNode)
         self.entries: dict[int, Entry] = {}
         self.threads: set[str] = set()
         self.closed = threading.Event()
         self.defects: list[Exception] = []
-        self.reactor = Reactor(on_tick, lambda now: None, self.defects.append, lambda: None)
+        self.ticks: list[str] = []
+        """The name of the thread of each tick."""
+        self.reactor = Reactor(self.on_tick, lambda now: None, self.defects.append, lambda: None)
         self.reactor.add(Connection(ours, ClientToNode), self.on_messages, self.closed.set)
+
+    def on_tick(self) -> None:
+        self.ticks.append(threading.current_thread().name)
 
     def entry(self, number: int) -> Entry:
         return self.entries.setdefault(number, Entry(number.to_bytes(16, "big"), owned=True))
@@ -82,7 +87,7 @@ def test_waiting_thread_polls(echo: Echo) -> None:
         """Return whether this thread has polled. The background thread may have been faster."""
         number = next(numbers)
         echo.during_a_wait(echo.send_settle, number)
-        assert echo.reactor.wait(echo.entry(number), 20)
+        assert echo.reactor.wait(echo.entry(number))
         return threading.current_thread().name in echo.threads
 
     eventually(has_polled)
@@ -100,7 +105,7 @@ def test_many_threads_wait_for_different_values(echo: Echo) -> None:
     results: list[bool] = []
 
     def wait(number: int) -> None:
-        results.append(echo.reactor.wait(echo.entry(number), 20))
+        results.append(echo.reactor.wait(echo.entry(number)))
 
     threads = [threading.Thread(target=wait, args=(number,)) for number in range(30)]
     for thread in threads:
@@ -117,7 +122,7 @@ def test_many_threads_wait_for_the_same_value(echo: Echo) -> None:
         results: list[bool] = []
 
         def wait(number: int = number, results: list[bool] = results) -> None:
-            results.append(echo.reactor.wait(echo.entry(number), 20))
+            results.append(echo.reactor.wait(echo.entry(number)))
 
         threads = [threading.Thread(target=wait) for _ in range(5)]
         for thread in threads:
@@ -131,9 +136,9 @@ def test_many_threads_wait_for_the_same_value(echo: Echo) -> None:
 def test_signal_is_handled_after_the_handlers_and_the_wait_continues(echo: Echo) -> None:
     with pytest.raises(KeyboardInterrupt):
         echo.during_a_wait(os.kill, os.getpid(), signal.SIGINT)
-        echo.reactor.wait(echo.entry(1), 20)
+        echo.reactor.wait(echo.entry(1))
     echo.send_settle(1)
-    assert echo.reactor.wait(echo.entry(1), 20)
+    assert echo.reactor.wait(echo.entry(1))
     with pytest.raises(KeyboardInterrupt):  # outside of handlers, signals are not postponed
         signal.raise_signal(signal.SIGINT)
     echo.reactor.close()
@@ -158,7 +163,7 @@ def test_background_thread_continues_after_a_failed_handler(echo: Echo) -> None:
 def test_closed_connection_is_reported_once(echo: Echo) -> None:
     echo.send_settle(1)
     echo.peer.close()
-    assert echo.reactor.wait(echo.entry(1), 20)
+    assert echo.reactor.wait(echo.entry(1))
     assert echo.closed.wait(WAIT_S)
 
 
@@ -170,7 +175,8 @@ def test_message_that_the_system_refused_is_sent_at_a_later_tick(echo: Echo) -> 
     echo.reactor.add(sender, lambda _messages: None, lambda: None)
     sender.send([StillBusy()])
     eventually(lambda: sick.tries > 2)
-    assert sick.tries < 50
+    # Apart from the first attempts, there is one in each tick.
+    assert sick.tries < len(echo.ticks) + 10
     sender.sock = sock
     got: list[Any] = []
     eventually(lambda: got.extend(receiver.receive()) or got)
@@ -181,21 +187,14 @@ def test_message_that_the_system_refused_is_sent_at_a_later_tick(echo: Echo) -> 
 
 def test_close_ends_waits(echo: Echo) -> None:
     echo.during_a_wait(echo.reactor.close)
-    assert not echo.reactor.wait(echo.entry(1), 20)
+    assert not echo.reactor.wait(echo.entry(1))
 
 
-def test_ticks_do_not_depend_on_waiting_threads() -> None:
-    ticks: list[str] = []
-    made = Echo(lambda: ticks.append(threading.current_thread().name))
-    made.reactor.start()
-    try:
-        name = threading.current_thread().name
-        eventually(lambda: made.reactor.wait(made.entry(1), 0.35) or name in ticks)
-        ticks.clear()
-        eventually(lambda: "rustray-io" in ticks)
-    finally:
-        made.reactor.close()
-        made.peer.close()
+def test_ticks_do_not_depend_on_waiting_threads(echo: Echo) -> None:
+    name = threading.current_thread().name
+    eventually(lambda: echo.reactor.wait(echo.entry(1), 0.35) or name in echo.ticks)
+    echo.ticks.clear()
+    eventually(lambda: "rustray-io" in echo.ticks)
 
 
 def test_polling_without_sleep_pauses_after_it_was_in_vain(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -85,13 +85,13 @@ def test_request_after_the_end_of_the_session_gets_an_empty_reply(bench: Bench) 
     eventually(lambda: session.ended is not None)
     _number, reply = session.requests.begin()
     assert reply.ready and reply.response is None
-    assert not session.reactor.wait(Reply(), 30), "waits end at once"
+    assert not session.reactor.wait(Reply()), "waits end at once"
 
 
 def test_waits_end_with_the_session(bench: Bench) -> None:
     outcomes: list[bool] = []
     threads = [
-        threading.Thread(target=lambda: outcomes.append(bench.session.reactor.wait(Reply(), 30)))
+        threading.Thread(target=lambda: outcomes.append(bench.session.reactor.wait(Reply())))
         for _ in range(3)
     ]
     for thread in threads:
@@ -151,7 +151,7 @@ def test_interrupted_wait_removes_its_waiter(bench: Bench) -> None:
 
     with pytest.raises(KeyboardInterrupt):
         threading.Thread(target=interrupt).start()
-        bench.session.reader.wait([ref], 1, 30)
+        bench.session.reader.wait([ref], 1, None)
     assert not entry.waiters
 
 

@@ -11,6 +11,7 @@ import pytest
 from rustray.clusters import launchers
 from rustray.clusters.launchers import ClusterAccess, LaunchTarget, Slurm, Ssh, reason_text, run
 from rustray.errors import ClusterStartError, OptionError
+from tests.support import NEVER_S
 
 MEMBERSHIP = ClusterAccess("work-1234", ["head:6380"], "/home/me/.rustray/work-1234", tls=True)
 
@@ -90,7 +91,7 @@ def test_programs_that_hang_or_fail_are_errors() -> None:
     with pytest.raises(ClusterStartError, match="installed"):
         run(["/missing/sbatch"])
     # A process that the command leaves behind, such as a shared connection of ssh, must not delay the result.
-    pid, text = run(["sh", "-c", "sleep 600 & echo $!; cat"], timeout=60, data=b"text").split()
+    pid, text = run(["sh", "-c", "sleep 600 & echo $!; cat"], timeout=NEVER_S, data=b"text").split()
     os.kill(int(pid), signal.SIGKILL)
     assert text == "text"
 

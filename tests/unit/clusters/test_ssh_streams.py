@@ -12,7 +12,7 @@ import pytest
 
 from rustray.clusters.ssh import streams
 from rustray.clusters.ssh.streams import MAX_WINDOW, MIN_WINDOW, QUEUE_S, Connection, Streams, Window
-from tests.support import NEVER_S, WAIT_S
+from tests.support import NEVER_S
 
 
 async def pair() -> tuple[Connection, Connection]:
@@ -114,7 +114,7 @@ def test_foreign_text_ends_the_link_and_all_streams() -> None:
 def test_a_silent_link_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         ours, _silent = await pair()
-        await asyncio.wait_for(Streams(ours, asyncio.open_connection, 1).run(), WAIT_S)
+        await Streams(ours, asyncio.open_connection, 1).run()
 
     monkeypatch.setattr(streams, "SILENCE_S", 0.01)
     asyncio.run(main())

@@ -10,7 +10,7 @@ import pytest
 from rustray.client import clock
 from rustray.console.wait_warnings import HEAD_LOST_S, HELD_S, INFEASIBLE_S, WaitWarnings, needs_warning
 from rustray.wire.messages.client_node import Answer, Ask
-from tests.support import WAIT_S
+from tests.support import NEVER_S
 from tests.support.explained_facts import COUNTER, JOB, LEASE, OTHERS, WAITING, WAITING_CALL
 from tests.support.head import DRIVER
 from tests.support.leases import Bench
@@ -95,7 +95,8 @@ def test_one_warning_reports_a_lost_head(waiting: Bench) -> None:
     assert len(lines) == 2
 
 
-def test_a_timeout_error_has_the_reason(waiting: Bench) -> None:
+def test_a_timeout_error_has_the_reason(waiting: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("rustray.client.describe.HEAD_ANSWERS_S", NEVER_S)
     session, entries = waiting.session, [ref._entry for ref in waiting.refs]
     why_not_started = session.describer.why_not_started
     assert why_not_started(entries, 0.1) == "" and waiting.to_node.receive() == []
@@ -108,7 +109,7 @@ def test_a_timeout_error_has_the_reason(waiting: Bench) -> None:
         number = session.requests.begin()[0] + 1
         facts = {**WAITING, "lease": {**LEASE, **lease}}
         waiting.to_node.send([Answer(number, facts)])
-        assert text in why_not_started(entries, WAIT_S)
+        assert text in why_not_started(entries, 1.0)
     session.head.on_lost(9.0, "it was cut", ["10.0.0.1:6380"])
     assert "f() has no worker yet, and the cluster has had no leading head" in why_not_started(entries, 0.1)
 

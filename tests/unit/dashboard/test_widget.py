@@ -13,6 +13,7 @@ import pytest
 
 from rustray.errors import NotCommittedError, UnsupportedError
 from tests.support import eventually
+from tests.support.clocks import ManualClock
 from tests.support.dashboard_rows import ANSWERS
 from tests.support.queries import name_of
 
@@ -49,6 +50,7 @@ class Session:
 @pytest.fixture
 def session(monkeypatch: pytest.MonkeyPatch) -> Iterator[Session]:
     monkeypatch.setattr(widget, "UPDATE_S", 0.01)
+    monkeypatch.setattr(widget, "time", ManualClock())
     session = Session()
     yield session
     for end in session.on_end:

@@ -30,7 +30,5 @@ rustray.init("ray")
 
 
 def test_the_session_ends_before_the_library_of_the_engine() -> None:
-    ended = subprocess.run(
-        [sys.executable, "-c", PROGRAM], cwd=ROOT, capture_output=True, text=True, timeout=60
-    )
+    ended = subprocess.run([sys.executable, "-c", PROGRAM], cwd=ROOT, capture_output=True, text=True)
     assert ended.stdout.splitlines() == ["the session ends", "the library ends"], ended.stderr

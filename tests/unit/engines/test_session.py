@@ -142,16 +142,10 @@ def double(x: int) -> int:
     return 2 * x
 
 
-def test_many_short_tasks_are_sent_together(engine: InProcessEngine) -> None:
-    assert rustray.get([double.remote(n) for n in range(3000)]) == [2 * n for n in range(3000)]
-    assert sum(engine.sent) == 3000
-    assert len(engine.sent) < 1000 and max(engine.sent) > 1
-
-
 def test_short_tasks_are_sent_together_although_the_first_ones_were_slow(engine: InProcessEngine) -> None:
     engine.slow = 20
     assert rustray.get([double.remote(n) for n in range(3000)]) == [2 * n for n in range(3000)]
-    assert len(engine.sent) < 1000
+    assert sum(engine.sent) == 3000 and len(engine.sent) < 1000
 
 
 def test_long_tasks_are_sent_alone(engine: InProcessEngine) -> None:

@@ -128,7 +128,7 @@ from rustray.serialization import deserialize
 length = deserialize({serialize(3 * units.smoot).pickle!r})
 assert abs((length + pint.Quantity(1, "m")).to("m").magnitude - 6.1) < 1e-9
 """
-    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
+    subprocess.run([sys.executable, "-c", program], check=True)
 
 
 @pytest.mark.slow

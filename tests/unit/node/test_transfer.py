@@ -27,6 +27,7 @@ from rustray.system import mappings
 from rustray.wire.messages import Dispatcher, Message, client_node
 from rustray.wire.messages.node_node import ObjectChunk
 from rustray.wire.messages.specs import Location
+from tests.support.clocks import run_callbacks
 
 X = b"x" * 16
 PAGE = mmap.PAGESIZE
@@ -222,9 +223,9 @@ def test_objects_take_turns(way: Way, monkeypatch: pytest.MonkeyPatch) -> None:
 def test_pulls_fail_when_their_node_is_gone(way: Way) -> None:
     way.puller.pull(X, (way.here, PAGE, len(way.value)))
     way.alter = lambda message: message if len(way.sent) == 1 else None
-    way.loop.run_until_complete(asyncio.sleep(0.01))  # there is no event to wait for
+    run_callbacks(way.loop)
     way.puller.close("its node is gone")
-    way.loop.run_until_complete(asyncio.sleep(0.01))
+    run_callbacks(way.loop)
     assert way.outcomes == {X: "its node is gone"} and not way.arrived()
 
 
@@ -322,7 +323,7 @@ class Services:
 
     def rest(self) -> None:
         """Wait until all messages have arrived."""
-        self.loop.run_until_complete(asyncio.sleep(0.05))
+        run_callbacks(self.loop)
 
     def objects(self) -> list[int]:
         return [service.ledger.stats()["objects"] for service in self.services.values()]
@@ -430,6 +431,6 @@ def test_cancelled_dial_closes_its_connection_after_its_puller_is_gone(
 def test_an_idle_channel_is_closed(way: Way, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transfer, "IDLE_S", 0.0)
     assert way.pull() is None
-    way.loop.run_until_complete(asyncio.sleep(0.001))
+    run_callbacks(way.loop)
     way.done = way.loop.create_future()
     assert way.pull() is None and way.dials == 2

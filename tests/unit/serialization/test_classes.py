@@ -50,7 +50,7 @@ def run_program(folder: Path, text: str) -> None:
     path.write_text(
         PROGRAM.format(worker=WORKER) + textwrap.dedent(text) + "\nworker.process.stdin.close()\n"
     )
-    done = subprocess.run([sys.executable, str(path)], capture_output=True, text=True, timeout=60)
+    done = subprocess.run([sys.executable, str(path)], capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
 
 

@@ -195,7 +195,7 @@ sys.stdout.buffer.write(data.pickle)
 def test_the_code_of_a_script_is_sent_by_value(tmp_path: Path) -> None:
     script = tmp_path / "script.py"
     script.write_text(SCRIPT.format(here=str(Path(__file__).parents[3])))
-    out = subprocess.run([sys.executable, str(script)], capture_output=True, check=True, timeout=60).stdout
+    out = subprocess.run([sys.executable, str(script)], capture_output=True, check=True).stdout
     thing, helper, error, table = deserialize(out)
     assert thing.name() == "RED"
     assert type(thing).__module__ == "__main__"

@@ -267,7 +267,7 @@ except Exception as error:
 
 def test_driver_with_too_many_open_files_ends_with_the_same_error() -> None:
     command = [sys.executable, "-c", WITHOUT_DESCRIPTORS]
-    result = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60)
+    result = subprocess.run(command, capture_output=True, text=True, check=True)
     assert result.stdout.split() == ["TooManyOpenFilesError"]
 
 
