@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import socket
 from collections.abc import Callable, Sequence
@@ -77,6 +78,7 @@ class Pair:
     def __init__(self, one: Node, two: Node) -> None:
         self.one, self.two = one, two
         self.relay = 0
+        self.sockets = contextlib.ExitStack()
 
     async def lend(self) -> tuple[socket.socket, socket.socket]:
         """Open a relay. Return the sockets of the client and of the worker."""
@@ -87,7 +89,7 @@ class Pair:
         client = socket.socket(fileno=fds[0])
         self.client_page = fds[1]
         for sock in (client, worker):
-            sock.setblocking(False)
+            self.sockets.enter_context(sock).setblocking(False)
         return client, worker
 
     def send(self, *numbers: int) -> None:
@@ -120,8 +122,10 @@ def run(test: Callable[[Pair], Any]) -> None:
         await two.start()
         one.neighbours.add(2, two.address)
         two.neighbours.add(1, one.address)
+        pair = Pair(one, two)
         try:
-            await test(Pair(one, two))
+            with pair.sockets:
+                await test(pair)
         finally:
             await one.stop()
             await two.stop()
