@@ -12,6 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from rustray import serialization
+from rustray.client import clock
 from rustray.client.blocks import Store
 from rustray.client.losses import failures_text
 from rustray.client.node_link import LEND_AFTER_S, NodeLink, UserWaits
@@ -22,6 +23,7 @@ from rustray.client.threads import Shield
 from rustray.client.wait_lists import Waitable, WaitList
 from rustray.errors import GetTimeoutError, error_packing
 from rustray.errors.task_error import TaskError, plain_error
+from rustray.integrations.modules import ipython_shell
 from rustray.model.waiters import Waiters
 
 if TYPE_CHECKING:
@@ -220,7 +222,7 @@ class Reader:
         rest = watched.refs.copy()
         with self._table.lock:
             if check and len(rest) >= MANY_WAITED and self._last_list is None:
-                self._last_list, self._last_wait = watched, time.monotonic()
+                self._last_list, self._last_wait = watched, clock.now()
             else:
                 watched.clear()
         return ready, rest
@@ -412,6 +414,6 @@ def _call_site() -> str:
     ):
         frame = frame.f_back
     file, line = frame.f_code.co_filename, frame.f_lineno
-    shell = getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)()
+    shell = ipython_shell()
     cell = getattr(getattr(shell, "compile", None), "_filename_map", {}).get(file)
     return f"{os.path.basename(file)}:{line}" if cell is None else f"cell {cell}, line {line}"

@@ -13,7 +13,7 @@ import rustray
 from rustray.client.session import current
 from rustray.wire.messages.queries import StoreStats
 from tests.integration.sessions.functions import double
-from tests.support import eventually, is_running, run_program, start_program
+from tests.support import close_pipes, eventually, is_running, run_program, start_program
 
 OTHER_DRIVER = """
     import os, sys, time, rustray
@@ -61,8 +61,7 @@ class TestOtherDrivers:
         driver, worker, actor = map(int, process.stdout.readline().split())
         assert process.stdout.readline() == "ready\n"
         process.kill()
-        process.wait()
-        process.stdout.close()
+        close_pipes(process)
         eventually(lambda: not is_running(worker) and not is_running(actor))
         eventually(lambda: current().requests.query(StoreStats())["used"] <= used)
         assert rustray.get([double.remote(n) for n in range(10)])[-1] == 18
@@ -131,8 +130,7 @@ class TestDeath:
         self.folder = Path(folder)
         yield process
         process.kill()
-        process.wait()
-        process.stdout.close()
+        close_pipes(process)
 
     def wait_for_all_ends(self):
         eventually(lambda: not [pid for pid in self.pids if is_running(pid)])

@@ -17,6 +17,7 @@ from rustray.wire.messages.client_node import HeadFound
 from rustray.wire.messages.node_head import Ack
 from rustray.wire.messages.node_node import ChunksFailed, EndRelay, ObjectChunk, RelayData
 from rustray.wire.security import split_address
+from tests.support import close_pipes
 from tests.support.channel_ends import HELLO, SECURITY, TIMEOUT_S, End, Server, pair, run, until
 from tests.support.channel_processes import other_process
 
@@ -172,7 +173,7 @@ def test_slow_reader_causes_a_backlog(caplog: pytest.LogCaptureFixture) -> None:
             assert end.closed == []
         finally:
             process.kill()
-            process.wait()
+            close_pipes(process)
 
     run(test, caplog)
 
