@@ -193,7 +193,7 @@ def test_client_that_disconnects_closes_the_socket_of_the_worker() -> None:
 def test_relay_to_a_disconnected_client_closes() -> None:
     async def test(pair: Pair) -> None:
         _relay, fd, page = pair.two.relays.lend(1, CLIENT + 1, NewLease(b"k", 5, 9))
-        worker = socket.socket(fileno=fd)
+        worker = pair.sockets.enter_context(socket.socket(fileno=fd))
         worker.setblocking(False)
         os.close(page)
         assert await receive(worker, 1) == b""

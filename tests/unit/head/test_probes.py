@@ -11,12 +11,13 @@ from rustray.head.control_plane import Head
 from rustray.head.nodes import HUNG_S, NODE_TIMEOUT_S
 from rustray.wire.messages.queries import ListNodes
 from rustray.wire.probes import Probes, accepts_connections
+from tests.support.clocks import ManualLoop
 from tests.support.head import ask_head, node_spec
 
 
 async def answer(probes: Probes, address: str) -> bool:
     while (found := probes.answer(address)) is None:
-        await asyncio.sleep(0.001)
+        await asyncio.sleep(0)
     return found
 
 
@@ -31,7 +32,8 @@ def test_a_hung_process_still_accepts_connections() -> None:
         assert probes.answer("") is False
         probes.close()
 
-    asyncio.run(probe())
+    with asyncio.Runner(loop_factory=ManualLoop) as runner:
+        runner.run(probe())
 
 
 def removed_after(accepts_connections: Callable[[str], bool | None]) -> float:
