@@ -52,7 +52,7 @@ METHOD = f"""\
 - "RustRay {EARLIER}" is an earlier commit, with the same packages. "joblib" is its default backend, loky. `Pool` is
   `multiprocessing.Pool` with forks.
 - Before the first fits and the grid search, the program has imported its libraries, and all workers have run an empty
-  task. RustRay then gets 6 s for its [warm workers](../docs/functions.md#warm-workers), as while a user writes the
+  task. RustRay then gets 6 s for its [warm workers](../docs/scheduling.md#warm-workers), as while a user writes the
   next cell. Without this pause, its workers import the libraries, too. With other systems, you can do these imports
   in advance by hand.
 - The data that does not fit into the store is read from the system's cache of files, not from the disk.

@@ -49,8 +49,6 @@ def pytest_configure(config: pytest.Config) -> None:
     if not hasattr(config, "workerinput"):
         # With PYTHONDONTWRITEBYTECODE, each of the many processes would compile RustRay again, for about 0.5 s.
         compileall.compile_dir(PACKAGE, quiet=2)
-    # Each cluster that runs for a second would import the packages of all test modules.
-    os.environ.setdefault("RUSTRAY_WARM_WORKERS", "0")
     # Tests must not find or stop other clusters of this user.
     os.environ["RUSTRAY_RUNTIME_DIR"] = folder_until_exit("rr-")
     os.environ["RUSTRAY_DATA_DIR"] = os.path.join(os.environ["RUSTRAY_RUNTIME_DIR"], "data")

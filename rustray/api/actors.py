@@ -266,7 +266,7 @@ def create_actor(
         "resources": options.resource_request(),
         "runtime_env": env,
         "env_key": env_key,
-        "import_key": import_key(place, code.pickle),
+        "import_key": import_key(place),
         "surroundings": place,
         "project": session.project.packed,
         "code": code.pickle,

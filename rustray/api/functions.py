@@ -232,7 +232,7 @@ def scheduling_class(
         "resources": resources,
         "runtime_env": env,
         "env_key": env_key,
-        "import_key": import_key(place, code.pickle),
+        "import_key": import_key(place),
         **places,
     }
     return session.backend.function(

@@ -1,7 +1,10 @@
-"""Reports which installed packages a program uses, so that nodes can import them before its workers start.
+"""Reports which of the tested packages a program uses, so that nodes can import them before its workers start.
 
-A kernel or a test runner has imported hundreds of modules for itself. So a package counts only if the program's own
-code refers to it. `node.warm_zygote` describes the other side.
+A package may seed a generator in compiled code when it is imported. All forks of that process would then draw the same
+numbers, and no check can see this. So only the packages of a list are imported in advance.
+
+A kernel or a test runner has imported hundreds of modules for itself. So a package counts only if `__main__` refers
+to it, directly or through other modules. `node.warm_zygote` describes the other side.
 """
 
 from __future__ import annotations
@@ -9,36 +12,32 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-import re
 import sys
 import time
 from collections.abc import Callable, Iterator
 from math import inf
 from types import FunctionType, ModuleType
+from typing import Any
 
 from rustray.client.functions import code_of, is_installed
-from rustray.client.late_imports import SourceWithLateImports, late_imports
 from rustray.client.surroundings import Changes, Surroundings
 from rustray.integrations import call_settings
 from rustray.wire.messages.client_node import ProgramImports
 
 SWITCH_VARIABLE = "RUSTRAY_WARM_WORKERS"
+"""The value "0" turns warm workers off. "+name,name" adds packages to `TESTED`."""
+TESTED = frozenset({"matplotlib", "numpy", "pandas", "scipy", "skimage", "sklearn", "torch", "xarray"})
+"""Forks of a process with these packages compute like new processes: see tests/integration/test_warm_workers.py."""
 QUIET_S = 1.0
 """Seconds without an import before the report. So a short script causes no work."""
 _NOT_FOR_TASKS = sys.stdlib_module_names | {"IPython", "ipykernel", "marimo", "pytest", "_pytest", "rustray"}
-_USES_VARIABLES = re.compile(rb"environ\b")
 _PRECISIONS = ("mpmath", "torch")
 """The settings of these libraries change the constants that an import computes. So a warm zygote uses them too."""
 
 
-def import_key(changes: Changes, code: bytes = b"") -> bytes:
-    """Return a hash of the folder, variables and precisions that the imports of a task see, or b"" if unknown.
-
-    `code` is its pickle. Code that uses `os.environ` may set a variable and then import a library that reads it.
-    """
+def import_key(changes: Changes) -> bytes:
+    """Return a hash of the folder, variables and precisions that the imports of a task see, or b"" if unknown."""
     settings = json.loads(changes.settings or "{}")
-    if _USES_VARIABLES.search(code) or SourceWithLateImports.__name__.encode() in code:
-        return b""
     if "decimal" in settings:  # each thread has its own settings of decimal
         return b""
     content = repr((changes.folder, list(changes.variables), [settings.get(name) for name in _PRECISIONS]))
@@ -46,45 +45,47 @@ def import_key(changes: Changes, code: bytes = b"") -> bytes:
 
 
 def used_modules() -> tuple[list[str], list[str]]:
-    """Return the imported modules of the installed packages that the program refers to. Parents come first.
+    """Return the imported modules of the listed packages that the program refers to. Parents come first.
 
-    Also return the modules that only the program may import. These are its `late_imports`, and its own packages,
-    because another machine may have installed packages with the same names.
+    Also return the program's own packages, because another machine may have installed packages with the same names.
     """
-    installed: dict[str, list[str]] = {}
-    used: list[str] = []
-    own, own_modules = set(), {}
-    for name, module in list(sys.modules.items()):
+    listed = TESTED.union(os.environ.get(SWITCH_VARIABLE, "").replace("+", " ").replace(",", " ").split())
+    packages: dict[str, dict[str, dict[str, Any]]] = {}
+    own = {"__main__"}
+    for name, module in sys.modules.copy().items():
         if not issubclass(type(module), ModuleType):
             continue
         variables = object.__getattribute__(module, "__dict__")  # without loading a lazy module
         spec = variables.get("__spec__")
-        file = spec.origin if getattr(spec, "has_location", False) else ""
-        if name == "__main__" or (file and not is_installed(name, file)):
-            used += _mentioned(name, variables)
-            own.add(name.partition(".")[0])
-            own_modules[name] = variables
-        elif file and spec.name == name:
-            installed.setdefault(name.partition(".")[0], []).append(name)
-    packages = dict.fromkeys(name.partition(".")[0] for name in used)
-    wanted = (sorted(installed.get(each, ())) for each in packages if each not in _NOT_FOR_TASKS)
-    late = late_imports(own_modules, installed.keys() - _NOT_FOR_TASKS)
-    prefixes = tuple(f"{name}." for name in late)
-    return [name for names in wanted for name in names if not f"{name}.".startswith(prefixes)], sorted(
-        own | late
-    )
+        package = name.partition(".")[0]
+        if name == "__main__" or (getattr(spec, "has_location", False) and spec.name == name):
+            packages.setdefault(package, {})[name] = variables
+            if name != "__main__" and not is_installed(name, spec.origin):
+                own.add(package)
+    modules: list[str] = []
+    # The list grows during the loop. Each package is visited once, because it leaves `packages`.
+    used = ["__main__"]
+    for package in used:
+        members = {} if package in _NOT_FOR_TASKS else packages.pop(package, {})
+        if package in listed and package not in own:
+            modules += sorted(members)
+            continue
+        for name, variables in members.items():
+            mentioned = set(_origins(variables))
+            if package in own:  # a function may import a package
+                mentioned.update(*(code.co_names for code in code_of(name, variables)))
+            used += sorted(packages.keys() & {each.partition(".")[0] for each in mentioned})
+    return modules, sorted(own)
 
 
-def _mentioned(module: str, variables: dict[str, object]) -> Iterator[str]:
-    """Yield the modules of a module's values, and the names in its functions, which may import a package."""
+def _origins(variables: dict[str, object]) -> Iterator[str]:
+    """Yield the name of the module that each value comes from."""
     for value in list(variables.values()):
         if issubclass(type(value), ModuleType):
             yield str(object.__getattribute__(value, "__dict__").get("__name__"))
         else:
             is_definition = issubclass(type(value), type | FunctionType)
             yield str(getattr(value if is_definition else type(value), "__module__", ""))
-    for code in code_of(module, variables):
-        yield from code.co_names
 
 
 class ImportReporter:

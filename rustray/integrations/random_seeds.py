@@ -65,3 +65,13 @@ def _numpy_state(bits: Any) -> Any:
     import ctypes
 
     return ctypes.cast(bits.ctypes.state_address, ctypes.POINTER(ctypes.c_uint64))
+
+
+def renew_after_fork() -> None:
+    """Give the fork of a warm zygote its own random numbers."""
+    RandomSeeds().renew()
+    # Parts of PyTorch import SymPy.
+    if sympy := sys.modules.get("sympy"):
+        sympy.core.random.seed()
+        # See findings/sympy-dummies-of-forked-processes-are-equal.sh. SymPy uses the same range.
+        sympy.Dummy._base_dummy_index = sympy.core.random.randint(10**6, 9 * 10**6)

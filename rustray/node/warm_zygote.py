@@ -10,7 +10,8 @@ The main zygote is the parent of all these processes, and of their workers: see 
 The imports must give way to tasks. `nice` cannot do that, because workers would inherit it, and an ordinary user cannot
 undo it. So a successor sleeps whenever it had to wait for a CPU.
 
-The checks do not see a pid, a time or a random number that compiled code keeps from its start.
+No check can see a pid, a time or a random number that an import keeps. So the program names only tested packages:
+see `client.imports`.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ from rustray import runtime_env
 from rustray.client.functions import has_packages, is_installed
 from rustray.client.surroundings import Changes, Surroundings, working_directory
 from rustray.errors import sources
-from rustray.integrations import process_identity
+from rustray.integrations.random_seeds import renew_after_fork
 from rustray.integrations.task_settings import task_settings
 from rustray.node import zygote
 from rustray.runtime_env.variables import OF_MACHINE
@@ -113,7 +114,7 @@ class WarmZygote:
 
     def _become_worker(self, fork: Fork, fd: int, adoption: int) -> NoReturn:
         zygote.ask_for_adoption(adoption)
-        process_identity.renew()
+        renew_after_fork()
         task_settings.forget_imports()
         zygote.become_worker(fd, fork, self._main_zygote, lambda: self._folders == self._list_folders())
 
@@ -173,14 +174,12 @@ class WarmZygote:
         self._module = name
         self._connection.send([Importing(name)])
         try:
-            with process_identity.watch(name.partition(".")[0], self._refuse):
-                importlib.import_module(name)
+            importlib.import_module(name)
         except BaseException as error:  # a worker will raise it in the task
             self._refuse(f"it raises {error!r}")
         if _state() != before:
-            if (
-                _fork() == 0
-            ):  # OpenBLAS ends its threads before a fork, and starts them again when it needs them
+            # OpenBLAS ends its threads before a fork, and starts them again when it needs them.
+            if _fork() == 0:
                 os._exit(0)
             os.wait()
             if changed := [what for what, now in _state().items() if now != before[what]]:

@@ -7,7 +7,6 @@ import hashlib
 from dataclasses import dataclass, field, replace
 
 from rustray.api.functions import KEY_BYTES, ClassEnvironment, scheduling_class
-from rustray.client.late_imports import mark_late_imports
 from rustray.client.objects import ObjectRef
 from rustray.client.records import Sink
 from rustray.client.session import Session
@@ -63,7 +62,7 @@ def submit_cell(session: Session, request: CellRequest, output: Sink) -> list[Ob
     """Submit the task of a cell. Return the refs of its value and of the variables of `-o`."""
     body = functools.partial(
         worker_cell.task,
-        mark_late_imports(request.source),
+        request.source,
         request.file,
         request.wanted,
         settings=request.settings,

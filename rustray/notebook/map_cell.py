@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
 from rustray.api.debug import cell_repeats
-from rustray.client.late_imports import mark_late_imports
 from rustray.client.session import Session
 from rustray.errors import OptionError
 from rustray.maps.inputs import Inputs
@@ -172,7 +171,7 @@ def run_map(shell: InteractiveShell, session: Session, cell: MappedSource, given
         {f"`{variable}`": value for variable, value in cell.variables.items()}
         | {"-o": " ".join(("-o", *wanted))},
         cell.pickle,
-        functools.partial(MappedCell, mark_late_imports(source), cell.file, wanted, target),
+        functools.partial(MappedCell, source, cell.file, wanted, target),
         content_hash(source, wanted, target),
         {} if cell.settings is None else cell.settings.open(),
     )

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from rustray.client.imports import TESTED
 from tests.support import WAIT_S, run_program
 from tests.support.notebook import Notebook
 
@@ -27,7 +28,7 @@ def run(tmp_path: Path) -> Run:
     return lambda code: run_program(START + textwrap.dedent(code), folder=tmp_path, timeout=9 * WAIT_S)
 
 
-def test_workers_are_warm_except_for_unsafe_imports(run: Run) -> None:
+def test_workers_are_warm_except_for_unlisted_and_unsafe_imports(run: Run) -> None:
     output = run("""
         unsafe = dict(
             fails="raise ValueError('not here')",
@@ -37,36 +38,31 @@ def test_workers_are_warm_except_for_unsafe_imports(run: Run) -> None:
             opens="file = open(__file__)",
             shares="import mmap; memory = mmap.mmap(-1, 8)",
             handles="import signal; signal.signal(signal.SIGUSR1, print)",
-            pid="import os; PID = os.getpid()",
-            secret="import uuid; TOKEN = uuid.uuid4()",
-            generator="import random; rng = random.Random()",
-            draws="import random; NUMBER = random.random()",
-            timed="import random, time; rng = random.Random(time.time_ns())",
             plugin="import own",
         )
         install(True, **unsafe)
-        install(first="", last='''
+        install(first="", unlisted="", last='''
             import logging, sys, warnings
             log = logging.getLogger("last")
             log.addHandler(logging.StreamHandler(sys.stdout))
             warnings.filterwarnings("error", "old")
         ''')
         open("own.py", "w").write("open('own was imported', 'w').close()")
-        import first
+        import first, unlisted
         for name in unsafe:
             globals()["module_" + name] = __import__(name)
         rustray.init(num_cpus=1)
         import last
         wait_until_preloaded("last")
-        assert (found := eventually(lambda: preloaded("first", "own", *unsafe))) == ["first"], found
+        assert (found := eventually(lambda: preloaded("first", "own", "unlisted", *unsafe))) == ["first"], found
         assert not os.path.exists("own was imported")
 
         def use():
-            import pid, prints, warnings
+            import prints, warnings
             last.log.warning("a line of the log")
-            return pid.PID == os.getpid(), warnings.filters[0][0], os.nice(0)
+            return warnings.filters[0][0], os.nice(0)
 
-        assert in_new_worker(use) == (True, "error", os.nice(0))
+        assert in_new_worker(use) == ("error", os.nice(0))
 
         @rustray.remote
         class Actor:
@@ -92,11 +88,6 @@ def test_imports_see_the_variables_of_the_task(run: Run) -> None:
             import reads
             return reads.SEEN
 
-        def sets_it():
-            os.environ["COLOUR"] = "green"
-            return seen()
-
-        assert in_new_worker(sets_it) == ("green", "1")
         assert in_new_worker(seen, num_cpus=2) == (None, "2")
         assert in_new_worker(seen, runtime_env={"env_vars": {"COLOUR": "blue"}}) == ("blue", "1")
         rustray.get(rustray.remote(lambda: 1).remote())  # leaves an idle warm worker
@@ -135,21 +126,6 @@ def test_imports_see_the_settings_of_the_program(run: Run) -> None:
         mpmath.mp.prec = 53
         wait_until_preloaded("strict")
         assert in_new_worker(lambda: mpmath.mp.prec) == 53
-    """)
-
-
-@pytest.mark.slow
-def test_packages_with_random_numbers_of_numpy_are_left_to_the_workers(run: Run) -> None:
-    run("""
-        install(
-            draws="import numpy; SEED = numpy.random.randint(2**30)",
-            timed="import numpy, time; generators = [numpy.random.default_rng(time.time_ns())]",
-            last="import numpy.random",
-        )
-        import draws, timed, last
-        rustray.init(num_cpus=1)
-        wait_until_preloaded("last")
-        assert eventually(lambda: preloaded("draws", "timed", "last")) == ["last"]
     """)
 
 
@@ -257,59 +233,103 @@ def test_a_cell_configures_a_package_before_its_import(magic: str, tmp_path: Pat
         notebook.run(f"""
 import pathlib, tests.support.warm as warm
 warm.SITE = pathlib.Path({str(tmp_path)!r})
-warm.install(base="BITS = 32", model="import base; BITS = base.BITS")
+warm.install(last="", base="BITS = 32", model="import base; BITS = base.BITS")
 """)
         cell = "import base\nbase.BITS = 64\nimport model\nprint('bits:', model.BITS)"
-        notebook.run(cell)
+        notebook.run(cell + "\nimport last")
         notebook.run("%load_ext rustray\n%rustray init")
         notebook.cell_s = 9 * WAIT_S
-        notebook.run("warm.wait_until_preloaded('model')")
+        notebook.run("warm.wait_until_preloaded('last')")
         assert "bits: 64" in repr(notebook.run(f"{magic}\n{cell}"))
     finally:
         notebook.close()
 
 
+PICTURE = """
+def picture(format):
+    figure, file = matplotlib.pyplot.figure(), io.BytesIO()
+    figure.subplots().plot([1, 3, 2])
+    figure.savefig(file, format=format)
+    matplotlib.pyplot.close(figure)
+    return file.getvalue()
+"""
 LIBRARIES = {
-    # The statement of the program, the last of its modules that is warm, and an expression that differs in each worker.
+    # The imports of the program, an expression with random numbers, and an expression that is always the same.
     "numpy": (
-        "import numpy.random",
         "numpy.random",
-        "numpy.random.rand() + (numpy.eye(300) @ numpy.eye(300)).sum()",
+        "numpy.random.rand(), numpy.random.default_rng().random()",
+        "numpy.linalg.inv(numpy.eye(300) + 0.1).sum()",
     ),
-    "sympy": ("import sympy", "sympy", "sympy.Dummy('x').dummy_index"),
-    "torch": ("import torch", "torch", "(torch.rand(300, 300) @ torch.rand(300, 300)).double().sum().item()"),
-    "jax": (
-        "import jax.numpy, numpy; jax.numpy.ones(2)",
-        "numpy",  # the import of JAX uses NumPy's global generator, so each worker imports JAX itself
-        "float(jax.jit(jax.numpy.sum)(jax.numpy.ones(2))) + os.getpid()",
+    "scipy": (
+        "scipy.stats, scipy.sparse, scipy.linalg",
+        "scipy.stats.norm.rvs(), scipy.stats.qmc.Sobol(1).random(1), scipy.sparse.random(1, 1, 1.0).data",
+        "scipy.stats.norm.ppf(0.3), scipy.linalg.expm([[1, 2], [3, 4]])",
     ),
-    "numba": (
-        "import numba, random",
-        "numba",
-        "numba.njit(parallel=True)(lambda: random.random() + numba.get_num_threads())()",
+    "pandas": (
+        "pandas",
+        "list(pandas.Series(range(10**5)).sample(4)),",
+        "pandas.DataFrame({'a': list('xyx'), 'b': [1, 2, 3]}).groupby('a').b.mean().to_dict()",
     ),
-    "polars": (
-        "import polars, numpy",
-        "numpy",
-        "tuple(polars.int_range(10**6, eager=True).sort().sample(5))",
+    "sklearn": (
+        "sklearn.ensemble, sklearn.datasets, sklearn.cluster",
+        "sklearn.datasets.make_blobs(2)[0], "
+        "sklearn.ensemble.BaggingRegressor().fit([[0], [1]], [0, 1])[0].random_state",
+        "sklearn.cluster.KMeans(3, random_state=0).fit(sklearn.datasets.load_iris().data).inertia_",
+    ),
+    "matplotlib": (
+        "matplotlib.pyplot, io, re, hashlib",
+        # The names of the elements in an SVG file are random.
+        "re.findall(rb'clipPath id=.(\\w+)', picture('svg')),",
+        "hashlib.sha1(picture('raw')).hexdigest()",
+    ),
+    "xarray": (
+        "xarray, numpy.random",
+        "xarray.DataArray(numpy.random.rand(3)).sum().item(),",
+        "xarray.DataArray([1.0, 2, 4], dims='x').rolling(x=2).mean().values",
+    ),
+    "skimage": (
+        "skimage.util, skimage.filters, numpy",
+        "skimage.util.random_noise(numpy.full(9, 0.5)),",
+        "skimage.filters.gaussian(numpy.eye(4))",
+    ),
+    "torch": (
+        "torch, torch.fx.experimental.symbolic_shapes, sympy",
+        "torch.rand(4).tolist(), torch.nn.Linear(4, 1).weight.tolist(), "
+        "sympy.Dummy().dummy_index, sympy.randprime(2, 10**15)",
+        "(torch.ones(300, 300) @ torch.ones(300, 300)).sum().item()",
     ),
 }
 
 
+def test_each_listed_package_has_a_test() -> None:
+    assert LIBRARIES.keys() == TESTED
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("package", LIBRARIES)
-def test_libraries_compute_and_draw_their_own_numbers(run: Run, package: str) -> None:
+def test_listed_packages_draw_their_own_numbers_and_compute_like_cold_workers(run: Run, package: str) -> None:
     if importlib.util.find_spec(package) is None:
         pytest.skip(f"{package} is not installed")
-    statement, last, expression = LIBRARIES[package]
+    modules, random, constant = LIBRARIES[package]
     run(f"""
         os.environ["OPENBLAS_NUM_THREADS"] = "2"  # its import starts a thread
-        {statement}
+        import {modules}
         rustray.init(num_cpus=1)
-        wait_until_preloaded({last!r})
+        wait_until_preloaded({[name for name in modules.split(", ") if name.startswith(package)][-1]!r})
 
-        def compute():
-            return {expression}
+        # Only the arguments name the modules. So a worker imports nothing when it loads this function.
+        def compute(package, setup, random, constant):
+            is_warm = package in sys.modules
+            exec(setup, space := {{}})
+            return is_warm, [repr(each) for each in eval(random, space)], repr(eval(constant, space))
 
-        assert in_new_worker(compute) != in_new_worker(compute)
+        arguments = {(package, f"import {modules}{PICTURE}", random, constant)!r}
+
+        def in_warm_worker():
+            return eventually(lambda: (result := in_new_worker(compute, *arguments))[0] and result, timeout=400)
+
+        first, second = in_warm_worker(), in_warm_worker()
+        cold = in_new_worker(compute, *arguments, runtime_env={{"env_vars": {{"COLD": "1"}}}})
+        assert not cold[0] and first[2] == second[2] == cold[2], (first, second, cold)
+        assert all(one != other for one, other in zip(first[1], second[1])), (first, second)
     """)

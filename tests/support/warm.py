@@ -1,4 +1,4 @@
-"""Tools for programs that test warm workers. Importing this module turns them on."""
+"""Tools for programs that test warm workers."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ import rustray
 from rustray.client import imports
 from tests.support import WAIT_S, eventually
 
-os.environ[imports.SWITCH_VARIABLE] = "1"
+os.environ[imports.SWITCH_VARIABLE] = "+" + ",".join(
+    """binary crashes decimals fails first handles hangs last library opens optional plugin prints reads shares strict
+    threads mpmath""".split()
+)
 imports.QUIET_S = 0.1
 
 SITE = Path("site-packages").absolute()

@@ -140,7 +140,7 @@ class ProgramImports(ClientToNode, Reported, HeadToNode):
 
     modules: list[str]
     own: list[str]
-    """Modules that only the program may import: see `client.imports.used_modules`."""
+    """The program's own packages: see `client.imports.used_modules`."""
     changes: Changes
     key: bytes
     job: JobNumber = NO_JOB
