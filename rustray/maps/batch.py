@@ -227,6 +227,7 @@ class _Run:
     def _pack(self, error: Exception) -> bytes:
         clock = self._task.clock
         if clock is not None and clock.error is error:
+            self._deadline = 0.0  # an interrupted worker runs no further element
             return pack_system_error(clock.error)
         current().project.explain(error)
         return pack_error(error, self._name, pid=os.getpid(), keep=partial(kept_failures.add, self._task))

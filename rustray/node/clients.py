@@ -75,6 +75,7 @@ class WorkerProcess:
     exited: bool = False  # its process has ended
     idle_since: float = 0.0
     retired_at: float = -inf  # when it was last asked to end because it is idle
+    is_spent: bool = False  # it gets no further lease, but may stay for its objects
     is_retiring: bool = False  # it has not refused that
     import_key: bytes = b""  # of its warm zygote, if it has one
     preloaded_s: float = 0.0  # the CPU time of the imports of that zygote

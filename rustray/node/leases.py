@@ -104,7 +104,7 @@ class WorkerLeases:
         setting = Setting(job, spec["env_key"], max(1, int(spec["resources"].get("CPU", 1))), gpus, share)
         zygote = self._pool.warm.find(setting, spec)
         worker = self._pool.take_idle(
-            setting, lambda worker: suits(worker, spec, zygote) and (bool(client) or self._may_host(worker))
+            setting, lambda worker: (bool(client) or self._may_host(worker)) and suits(worker, spec, zygote)
         )
         if worker is None:
             info = self._jobs.by_number[job]
@@ -172,6 +172,13 @@ class WorkerLeases:
         if number in self.pages and self.here[number].client == client:
             self.pages[number].withdraw()
             asyncio.get_running_loop().call_later(RETRY_S, report)
+
+    def on_spent(self, client: ClientNumber) -> None:
+        """Take back the leases of a worker that runs no further task. It stays idle until it ends or is retired."""
+        if (worker := self._clients.connected[client].worker) is not None:
+            worker.is_spent = True
+            for number, holder in worker.leases.items():
+                self._clients.send(holder, client_node.Revoke(number, holder))
 
     def on_return(self, client: ClientNumber, number: LeaseNumber) -> None:
         lease = self.here.get(number)

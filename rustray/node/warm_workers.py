@@ -172,7 +172,7 @@ def suits(worker: WorkerProcess, spec: ClassSpec, zygote: JobZygote | None) -> b
     A new worker is better if the zygote has imported more, unless this worker has done more work than these imports.
     It may then have imported the modules itself, or have filled caches.
     """
-    if worker.import_key not in (b"", spec.get("import_key")):
+    if worker.is_spent or worker.import_key not in (b"", spec.get("import_key")):
         return False
     if worker.package_folders != _versions(worker.package_folders):
         return False  # it may have an old version of a package that none of its tasks has imported

@@ -130,7 +130,7 @@ class Executor:
     inline_limit: results of this many bytes or more are stored.
     forked: True in a child process that a task has forked. It must not send results.
     keeps_resources: True after an actor's constructor. Calls keep their resources while they wait for lost arguments.
-    retiring: True after the last call that `max_calls` allows. The process ends when its objects are no longer needed.
+    retiring: True after the last call that `max_calls` allows. The process takes no further task.
     clocks: None if this process runs no tasks with time limits.
     files: None on the program's machine.
     """

@@ -58,6 +58,9 @@ class KeptFailures:
         self._failures: dict[bytes, _Failure] = {}
         self._busy_until = self._check_at = 0.0
 
+    def __len__(self) -> int:
+        return len(self._failures)
+
     @property
     def is_in_use(self) -> bool:
         """Whether a debugger is open, or is about to be opened."""

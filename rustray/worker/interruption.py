@@ -3,6 +3,9 @@
 The main thread is interrupted with an exception, but only while the user's code runs. A task that is cancelled or has
 reached its time limit gets a KeyboardInterrupt, and its programs get SIGINT. If the process must end, its task gets a
 `WorkerStopped`.
+
+An interrupt can arrive between any two instructions. It may leave a library half imported, a lock taken, or a training
+marked as running. Nothing can repair that, so a worker runs no further task after an interrupt. An actor continues.
 """
 
 from __future__ import annotations
@@ -33,6 +36,7 @@ class Interruption:
     interrupted: Running | None = None  # the task that was interrupted last
     stopping: bool = False  # whether to interrupt any task, because the process must end
     overdue: bool = False  # whether to interrupt the task, because it has reached its time limit
+    has_raised: bool = False  # whether any task has got a KeyboardInterrupt
     programs: Programs = field(default_factory=Programs)
     _has_signalled: bool = False
     _on_ray: bool = False
@@ -107,6 +111,7 @@ class Interruption:
             self.stopping = False  # interrupt only once, so that the task can clean up
             raise WorkerStopped(0)
         self.overdue = False
+        self.has_raised = True
         if cancelled != current.number:
             raise KeyboardInterrupt("the task has reached its time limit")
         self.cancelled, self.interrupted = None, current

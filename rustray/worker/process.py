@@ -87,6 +87,8 @@ class Worker:
         self._durations: dict[str | bytes, float] = {}
         """How long each function ran the last time, in seconds."""
         self._lease_has_ended = False
+        self._is_spent = False
+        """Whether this process takes no further task. It ends when no other process needs it."""
         self._collected_at = peak_memory()
         self._find: Find = self._find_function
         self._function = b""
@@ -310,12 +312,22 @@ class Worker:
             self._state.restore()
             opened_files.release()
         self._durations[function] = spent
+        if is_task and (self._interruption.has_raised or self._executor.retiring):
+            self._refuse_tasks(channel)
         channel.answer(answer, spent)
         if call.once if is_task else len(self._inbox.queue) < SHORT_QUEUE:
             # Send the result now. If this process died first, a task that may run only once would fail.
             channel.flush()
         if is_task:
             self._state.restore()
+
+    def _refuse_tasks(self, channel: Channel) -> None:
+        """Give up the lease. This precedes the last answer, which may make the submitter send another task."""
+        self._session.send(client_node.WorkerSpent())
+        with self._inbox.lock:
+            self._is_spent = True
+            channel.send(TaskWaits(True))
+            self._inbox.return_tasks(None)
 
     def _exit_after(self, end: Exit, channel: Channel, task: Running) -> NoReturn:
         self._output.end_of(task)
@@ -383,7 +395,8 @@ class Worker:
         if self._actor is not None and self._actor.take(channel, tasks):
             return
         with self._inbox.lock:
-            if self._actor is None and self._lending.waits:  # the lease was granted after the wait had begun
+            # The lease may have been granted after the wait had begun, or before the node knew of the interrupt.
+            if self._actor is None and (self._lending.waits or self._is_spent):
                 channel.send(TaskWaits(True), TasksReturned([task.number for task in tasks]))
                 return
             self._inbox.queue.extend(zip(repeat(channel), tasks))
@@ -395,6 +408,10 @@ class Worker:
         self._hooks.cancelled_calls = {call for call in calls if call[0] != channel.client}
         self._inbox.drop(channel)
         self._functions.end_lease(channel.lease)
+        if self._is_spent and self._interruption.current is None:
+            # The variables of functions may hold objects, which would keep this process.
+            self._functions = LoadedFunctions()
+            gc.collect()
         self._lease_has_ended = self._actor is None
 
     def _cancel(self, channel: Channel, number: int, recursive: bool) -> None:
@@ -419,7 +436,7 @@ class Worker:
         kept_failures.tick(now)
         sources.remember_new()
         self._collect_garbage()
-        if self._executor.retiring and not self._is_needed():
+        if self._is_spent and not self._is_needed() and not kept_failures:
             self._on_exit_when_idle()
         self._lending.tick(next(iter(self._running_tasks()), None), time.monotonic(), time.process_time())
         self._metrics.tick(now, self._running_tasks)

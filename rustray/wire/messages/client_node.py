@@ -335,6 +335,10 @@ class StillBusy(ClientToNode):
     """The answer to `RetireWorker`: the worker owns objects or has tasks, so it continues."""
 
 
+class WorkerSpent(ClientToNode):
+    """The worker runs no further task, because it was interrupted or has reached `max_calls`."""
+
+
 class ExitWhenIdle(NodeToClient):
     """The worker exits after all calls that have arrived."""
 
