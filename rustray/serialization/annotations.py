@@ -3,7 +3,8 @@
 These are type parameters and `type` statements (PEP 695, Python 3.12), annotations (PEP 649, Python 3.14), and lazy
 imports (PEP 810, Python 3.15). cloudpickle drops them, or fails.
 
-The sender evaluates them. An annotation or type may use a name that exists only for type checkers. Then its error is
+A lazy import stays lazy. The sender evaluates the other parts.
+An annotation or type may use a name that exists only for type checkers. Then its error is
 sent, and the receiver raises the error when code asks for the value, as plain Python does.
 """
 
@@ -11,12 +12,13 @@ from __future__ import annotations
 
 import copy
 import functools
+import gc
 import inspect
 import sys
 import types
 import typing
 import uuid
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from rustray.integrations import Reduced, Reducer
@@ -143,43 +145,39 @@ def add_lazy_parts(function: types.FunctionType, slots: dict[str, Any]) -> None:
         del slots["__annotations__"]
         slots["__annotate__"] = _annotate_of(function)
     if sys.version_info >= (3, 15):
-        slots[SUBMODULES] += _resolve_imports(function.__code__, slots["__globals__"])
+        # After `lazy import a.b`, the variable `a` may already be a module, while `a.b` is not imported yet.
+        for value in slots["__globals__"].values():
+            if isinstance(value, types.ModuleType):
+                slots[SUBMODULES] += map(__lazy_import__, _below(value.__name__, sys.lazy_modules))  # noqa: F821
 
 
 # -- lazy imports --------------------------------------------------------------------------------------------
 
 if sys.version_info >= (3, 15):
 
-    def _resolve_imports(code: types.CodeType, variables: dict[str, object]) -> Iterator[types.ModuleType]:
-        """Resolve the lazy imports in `variables`. Yield the submodules that the code uses after `lazy import a.b`."""
-        for name, value in variables.items():
-            if type(value) is types.LazyImportType:
-                variables[name] = value = value.resolve()
-            if isinstance(value, types.ModuleType):
-                yield from _submodules(value, dict.fromkeys(_names(code)))
-
-    def _submodules(module: types.ModuleType, names: dict[str, None]) -> Iterator[types.ModuleType]:
-        prefix = f"{module.__name__}."
-        lazy = {
-            path[len(prefix) :].partition(".")[0]
-            for path in tuple(sys.lazy_modules)
-            if path.startswith(prefix)
-        }
-        for name in names:
-            if (path := prefix + name) in sys.modules or name in lazy:
-                inner = getattr(module, name, None)
-                if isinstance(inner, types.ModuleType) and inner.__name__ == path:
-                    yield inner
-                    yield from _submodules(inner, names)
-
-    def _names(code: types.CodeType) -> Iterator[str]:
-        yield from code.co_names
-        for constant in code.co_consts:
-            if isinstance(constant, types.CodeType):
-                yield from _names(constant)
+    def _below(package: str, modules: Iterable[str]) -> list[str]:
+        return sorted(name for name in tuple(modules) if name.startswith(f"{package}."))
 
     def _reduce_lazy_import(value: types.LazyImportType) -> Reduced:
-        return _Outcome.get, (_Outcome(value.resolve()),)
+        """Reduce a lazy import to its statement. Neither side imports anything until code uses the name."""
+        # The object has no attributes. It refers to the name of a module, or to another lazy import and a name in it.
+        kinds = str, tuple, types.LazyImportType
+        source, *names = [part for part in gc.get_referents(value) if type(part) in kinds]
+        if type(source) is str:
+            package = source.partition(".")[0]
+            # The variable also leads to the submodules that other statements have named.
+            others = _below(package, {*sys.lazy_modules, *sys.modules.copy()})
+            return _lazy_import, (f"import {source}", package, others)
+        from_list: list[object] = []
+        while type(source) is not str:
+            source, *from_list = [part for part in gc.get_referents(source) if type(part) in kinds]
+        statement = f"from {source} import {names[0]}" if from_list else f"import {source}"
+        return _lazy_import, (f"{statement} as value", "value", [])
+
+    def _lazy_import(statement: str, name: str, others: list[str]) -> object:
+        for other in others:
+            __lazy_import__(other)  # noqa: F821
+        return _execute(name, f"lazy {statement}")
 
 
 # -- type parameters, `type` statements and sentinels --------------------------------------------------------

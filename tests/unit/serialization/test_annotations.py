@@ -203,7 +203,24 @@ def test_lazy_imports_sentinels_and_frozen_dicts(tmp_path: Path) -> None:
         assert worker.run(lambda: (NOTHING, OTHER, dataclasses.MISSING)) == (NOTHING, OTHER, dataclasses.MISSING)
 
         lazy import colorsys
-        assert worker.run(lambda names: names[0].__name__, [globals()["colorsys"]]) == "colorsys"
+        resolve = lambda names: eval("module.__name__", {"module": names[0]})
+        assert worker.run(resolve, [globals()["colorsys"]]) == "colorsys"
+
+        import email, sys
+        lazy import only_for_gpus
+        lazy import only_for_gpus.kernels.fast as fast
+        lazy from only_for_gpus.arrays import multiply
+        lazy import wsgiref.headers as headers
+        lazy from html import entities
+        __lazy_import__("email.quoprimime")
+
+        def optional(gpu):
+            if gpu:
+                return only_for_gpus, fast, multiply
+            before = [name in sys.modules for name in ("wsgiref", "html.entities", "email.quoprimime")]
+            return before, headers.__name__, entities.__name__, email.quoprimime.__name__
+        assert worker.run(optional, False) == ([False] * 3, "wsgiref.headers", "html.entities", "email.quoprimime")
+        assert "wsgiref" not in sys.modules and "email.quoprimime" not in sys.modules
         """,
     )
 
