@@ -19,7 +19,7 @@ from rustray.integrations import Reducer
 WITH_REDUCERS = frozenset(
     {
         *("anndata", "astropy", "bokeh", "cvxpy", "h5py", "ipywidgets", "jaxlib", "numpy"),
-        *("pint", "polars", "pyarrow", "rdkit", "scipy", "sqlalchemy", "torch", "traitlets"),
+        *("pint", "polars", "pyarrow", "rdkit", "scipy", "sqlalchemy", "sympy", "torch", "traitlets"),
     }
 )
 """The packages of the classes. A file is also asked about subclasses from other packages."""

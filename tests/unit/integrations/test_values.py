@@ -329,3 +329,14 @@ def test_each_kind_of_widget_keeps_its_state_but_not_its_callbacks() -> None:
         {"content": {"data": {"method": "custom", "content": {"event": "click"}}}, "buffers": []}
     )
     assert clicks == ["new"]
+
+
+@pytest.mark.slow
+def test_dimensions_of_unyt_keep_their_identity() -> None:
+    unyt, sympy = pytest.importorskip("unyt"), pytest.importorskip("sympy")
+    speed = 45 * unyt.degree / unyt.s
+    symbol = sympy.Symbol("angle", positive=True)
+    packed = serialize((90 * unyt.degree, unyt.degree, speed, symbol), "values")
+    angle, unit, speed, other = deserialize(packed.pickle, packed.buffers)
+    assert np.sin(angle) == np.sin(90 * unit) == np.sin(speed * (2 * unyt.s)) == 1
+    assert other == symbol
