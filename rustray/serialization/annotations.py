@@ -19,6 +19,7 @@ import types
 import typing
 import uuid
 from collections.abc import Callable, Iterable, Mapping
+from keyword import iskeyword
 from typing import Any, NamedTuple
 
 from rustray.integrations import Reduced, Reducer
@@ -148,7 +149,8 @@ def add_lazy_parts(function: types.FunctionType, slots: dict[str, Any]) -> None:
         # After `lazy import a.b`, the variable `a` may already be a module, while `a.b` is not imported yet.
         for value in slots["__globals__"].values():
             if isinstance(value, types.ModuleType):
-                slots[SUBMODULES] += map(__lazy_import__, _below(value.__name__, sys.lazy_modules))  # noqa: F821
+                for name in _below(value.__name__, sys.lazy_modules):
+                    slots[SUBMODULES].append(_lazy_import(f"import {name} as value", "value", []))
 
 
 # -- lazy imports --------------------------------------------------------------------------------------------
@@ -156,7 +158,13 @@ def add_lazy_parts(function: types.FunctionType, slots: dict[str, Any]) -> None:
 if sys.version_info >= (3, 15):
 
     def _below(package: str, modules: Iterable[str]) -> list[str]:
-        return sorted(name for name in tuple(modules) if name.startswith(f"{package}."))
+        """Return the submodules of a package that a statement can name."""
+        names = [name for name in tuple(modules) if name.startswith(f"{package}.")]
+        return sorted(
+            name
+            for name in names
+            if all(part.isidentifier() and not iskeyword(part) for part in name.split("."))
+        )
 
     def _reduce_lazy_import(value: types.LazyImportType) -> Reduced:
         """Reduce a lazy import to its statement. Neither side imports anything until code uses the name."""
@@ -175,9 +183,7 @@ if sys.version_info >= (3, 15):
         return _lazy_import, (f"{statement} as value", "value", [])
 
     def _lazy_import(statement: str, name: str, others: list[str]) -> object:
-        for other in others:
-            __lazy_import__(other)  # noqa: F821
-        return _execute(name, f"lazy {statement}")
+        return _execute(name, "".join(f"lazy import {other}\n" for other in others) + f"lazy {statement}")
 
 
 # -- type parameters, `type` statements and sentinels --------------------------------------------------------

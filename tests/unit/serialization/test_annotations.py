@@ -212,7 +212,7 @@ def test_lazy_imports_sentinels_and_frozen_dicts(tmp_path: Path) -> None:
         lazy from only_for_gpus.arrays import multiply
         lazy import wsgiref.headers as headers
         lazy from html import entities
-        __lazy_import__("email.quoprimime")
+        exec("lazy import email.quoprimime", {})
 
         def optional(gpu):
             if gpu:
