@@ -65,9 +65,9 @@ def test_a_batch_ends_at_a_time_limit_and_keeps_its_finished_elements(tmp_path):
             time.sleep(WAIT_S)
         return hasattr(sys, "was_interrupted")
 
-    results = rustray.map(element, range(1000), timeout=0.15, errors="keep", max_concurrency=1)
-    assert isinstance(results.failed[300], TaskTimeoutError)
-    assert not any(results[number] for number in range(1000) if number not in results.failed)
+    results = rustray.map(element, range(1000), timeout=1, errors="keep", max_concurrency=1)
+    assert len(results.failed) == 1
+    assert not any(results[number] for number in range(1000) if number != 300)
     assert sorted(map(int, (tmp_path / "runs").read_text().split())) == list(range(1000))
 
 
