@@ -25,7 +25,6 @@ from rustray import serialization
 from rustray.client.objects import ObjectRef
 from rustray.client.records import RetryOn, num_returns_of
 from rustray.client.surroundings import UNCHANGED, Changes, note_change, working_directory
-from rustray.errors import SerializationError
 from rustray.integrations.logging import LoggerSettings, read_loggers, use_loggers
 from rustray.model.options import MethodOptions
 from rustray.serialization.annotations import lazy_signature
@@ -329,10 +328,7 @@ class CodePacker:
         settings = read_loggers()
         if not settings:
             return code
-        try:
-            packed = serialization.serialize_code(_WithLoggers(settings, code.pickle), "settings of logging")
-        except SerializationError:  # the formatter refers to something that cannot be pickled
-            return code
+        packed = serialization.serialize_code(_WithLoggers(settings, code.pickle), "settings of logging")
         return packed._replace(refs=code.refs)
 
 

@@ -20,6 +20,7 @@ from rustray.client.project import WRITTEN
 from rustray.client.records import Sink, Task
 from rustray.console import bars
 from rustray.console.transcript import STREAMS, UNENDED, OutputSource, Shown, Transcript, counted
+from rustray.integrations.logging import LOG_RECORD, handle_record
 from rustray.model.ids import is_internal_code
 
 if TYPE_CHECKING:
@@ -47,6 +48,8 @@ class Output:
         """Receive output. `name` is the function's name if the task is not known, and "" for lines of RustRay."""
         if kind == WRITTEN and self.on_written(text):
             return
+        if kind == LOG_RECORD and self._is_driver:  # workers pass records on
+            return handle_record(text)
         if kind.startswith(PROFILE):
             if (add := self.profiles.get(kind)) is not None:
                 return add(text, pid)
@@ -217,7 +220,7 @@ class TaskLog:
     """
 
     def __init__(self, entries: list[LogEntry], dropped: tuple[int, int] = (0, 0)) -> None:
-        self.entries = [entry for entry in entries if entry.kind != WRITTEN]
+        self.entries = [entry for entry in entries if entry.kind not in (WRITTEN, LOG_RECORD)]
         self.dropped = dropped
 
     def __str__(self) -> str:

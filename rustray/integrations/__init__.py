@@ -29,10 +29,11 @@ class SettingsAccess(NamedTuple):
     """How to read and set the settings of a library."""
 
     read: Callable[[], Settings]
-    """Returns the settings that differ from the defaults, where the library knows its defaults."""
+    """Returns all settings."""
     apply: Callable[[Settings], object]
-    read_one: Callable[[str], object] | None = None
-    """Returns one setting. It is needed if `apply` does not reset the settings that `read` has left out."""
+    """Sets some of them."""
+    defaults: Callable[[], Settings] = dict
+    """Returns the values that need not be sent."""
 
 
 def class_not_sendable(cls: type, description: str) -> NotSendable:

@@ -39,10 +39,10 @@ def _state() -> State:
 
 
 def _apply_settings(settings: Settings) -> None:
-    if settings:
+    if settings["notebook"]:
         _state().output_notebook()
     else:
         _state().reset()
 
 
-SETTINGS = SettingsAccess(lambda: {"notebook": True} if _state().notebook else {}, _apply_settings)
+SETTINGS = SettingsAccess(lambda: {"notebook": _state().notebook}, _apply_settings)

@@ -1,20 +1,28 @@
-"""Settings of libraries that a notebook has changed. Its `%%remote` cells run with the same settings.
+"""The program's settings of libraries, filters of warnings and loggers. Its maps and cells run with the same settings.
 
-A notebook reads only the settings of libraries that it has imported. A worker applies them at the start of the cell, or
-when the cell imports the library, and restores the earlier settings at the end.
+The program calls `read_settings` at the start of a map or a cell. It reads only libraries that it has imported. A worker
+runs each batch in `use_settings`. It applies the settings at once, or when the code imports the library, and restores
+its own settings at the end. A setting that cannot travel causes a note.
 """
 
 from __future__ import annotations
 
 import contextlib
 import sys
-from collections.abc import Iterator, Mapping
+import threading
+from collections.abc import Iterator
+
+import cloudpickle
 
 from rustray.integrations import Settings, SettingsAccess, call_settings
+from rustray.integrations.modules import imported
 from rustray.integrations.registry import WITH_SETTINGS, integration
+from rustray.runtime_env import forget_shown_warnings
 
 MODULES = tuple(dict.fromkeys((*WITH_SETTINGS, *call_settings.LIBRARIES)))
-"""The modules that have settings. A cell also gets the settings that each task gets."""
+"""The modules that have settings. A map also gets the settings that each task gets."""
+
+_noted: set[str] = set()
 
 
 def _access(name: str) -> SettingsAccess:
@@ -22,47 +30,94 @@ def _access(name: str) -> SettingsAccess:
         access: SettingsAccess = integration(name).SETTINGS
         return access
     library = call_settings.LIBRARIES[name](sys.modules[name])
-    return SettingsAccess(library.read, lambda settings: library.apply(**settings))
+    return SettingsAccess(
+        library.read, lambda settings: library.apply(**library.read() | settings), library.defaults.copy
+    )
 
 
-def read_settings() -> dict[str, Settings]:
-    by_name = {}
-    for name in MODULES:
-        if name in sys.modules:
-            # The library may be half imported, or have other names for these settings in this version.
-            with contextlib.suppress(Exception):
-                by_name[name] = _access(name).read()
-    return {name: settings for name, settings in by_name.items() if settings}
-
-
-_wanted: Mapping[str, Settings] = {}
-_earlier: dict[str, Settings] = {}
+def _changed(settings: Settings, other: Settings) -> Settings:
+    """Return the settings for which `other` has another value."""
+    return {key: value for key, value in settings.items() if (key, value) not in other.items()}
 
 
 @contextlib.contextmanager
-def use_settings(settings: Mapping[str, Settings]) -> Iterator[None]:
-    """Use these settings, as `read_settings` returns them, during a task."""
-    global _wanted
-    _wanted = settings
-    for name in settings:
-        on_import(name)
+def _note_on_error(setting: str, step: str) -> Iterator[None]:
     try:
         yield
+    except Exception as error:
+        note = f"rustray: {setting} cannot be {step}: {error!r}. Set it in the function or cell itself."
+        if note not in _noted:
+            _noted.add(note)
+            print(note, file=sys.stderr)
+
+
+def read_settings() -> dict[str, Settings]:
+    """Return the settings that differ from the defaults, by module. The result can be pickled."""
+    by_name: dict[str, Settings] = {}
+    for name in filter(imported, MODULES):
+        with _note_on_error(f"A setting of {name}", "read"):
+            access = _access(name)
+            by_name[name] = {}
+            for key, value in _changed(access.read(), access.defaults()).items():
+                with _note_on_error(f"The setting {key!r} of {name}", "sent to workers"):
+                    cloudpickle.dumps(value)
+                    by_name[name][key] = value
+    return by_name
+
+
+_lock = threading.RLock()
+_users = 0
+"""The number of threads in `use_settings`. Dask has several in a process, and the last one restores the settings."""
+_wanted: dict[str, Settings] = {}
+_earlier: dict[str, Settings] = {}
+"""The worker's own settings."""
+
+
+@contextlib.contextmanager
+def use_settings(settings: dict[str, Settings]) -> Iterator[None]:
+    """Use the result of `read_settings` in a block. Load the variables first, because an import may change settings.
+
+    If the block changes a setting, the change is written into `settings`. So it holds for the next batch of this map.
+    """
+    global _users, _wanted
+    with _lock:
+        if settings is not _wanted:
+            forget_shown_warnings()
+        _users += 1
+        _wanted = settings
+    try:
+        for name in filter(imported, MODULES):
+            on_import(name)
+        yield
     finally:
-        _wanted = {}
-        while _earlier:
-            name, earlier = _earlier.popitem()
-            _access(name).apply(earlier)
+        with _lock:
+            _users -= 1
+            while _earlier and not _users:
+                name, earlier = _earlier.popitem()
+                with _note_on_error(f"A setting of {name}", "restored"):
+                    settings[name] = _access(name).read()
+                    _apply(name, _changed(earlier, settings[name]))
 
 
 def on_import(name: str) -> None:
-    """Apply the wanted settings of a library if it is loaded and still has other settings."""
-    if name not in sys.modules or name not in _wanted:
+    """Apply the wanted settings of a library whose code has run."""
+    # A pickle may import our file for a library first. Then this function is called again when that file is complete.
+    if (
+        not _users
+        or name not in sys.modules
+        or (name in WITH_SETTINGS and not hasattr(integration(name), "SETTINGS"))
+    ):
         return
-    # The worker may have another version of the library, without some of these settings.
-    with contextlib.suppress(Exception):
-        access = _access(name)  # the first import of its file calls this function, too
-        if name not in _earlier:
-            wanted, read_one = _wanted[name], access.read_one
-            _earlier[name] = access.read() if read_one is None else {key: read_one(key) for key in wanted}
-            access.apply(wanted)
+    with _note_on_error(f"A setting of {name}", "read"):
+        access = _access(name)
+        present = access.read()
+        _earlier.setdefault(name, present)
+        if name in _wanted:
+            _apply(name, _changed(access.defaults() | _wanted[name], present))
+
+
+def _apply(name: str, settings: Settings) -> None:
+    for key, value in settings.items():
+        # The worker may have another version of the library, without this setting.
+        with _note_on_error(f"The setting {key!r} of {name}", "applied in a worker"):
+            _access(name).apply({key: value})

@@ -1,4 +1,4 @@
-"""matplotlib: workers send their figures to the notebook, and cells use the notebook's style."""
+"""matplotlib: workers send their figures to the notebook, and maps and cells use the program's style."""
 
 from __future__ import annotations
 
@@ -25,14 +25,12 @@ def set_up_worker() -> None:
         _parameters["backend"] = BACKEND
 
 
-def _read_settings() -> Settings:
+def _look(parameters: Any) -> Settings:
     # dict.items avoids the access to "backend", which would select a backend.
-    original = dict(dict.items(matplotlib.rcParamsOrig))
-    return {
-        name: value
-        for name, value in dict.items(_parameters)
-        if not name.startswith(_NOT_THE_LOOK) and value != original.get(name)
-    }
+    return {name: value for name, value in dict.items(parameters) if not name.startswith(_NOT_THE_LOOK)}
 
 
-SETTINGS = SettingsAccess(_read_settings, _parameters.update, _parameters.__getitem__)
+# The defaults are those without a file `matplotlibrc`, because another machine may have another file.
+SETTINGS = SettingsAccess(
+    lambda: _look(_parameters), _parameters.update, _look(matplotlib.rcParamsDefault).copy
+)

@@ -127,9 +127,15 @@ def _masked(data: np.ndarray, mask: np.ndarray | None, fill_value: object, is_ha
     return array
 
 
+def _read_settings() -> Settings:
+    return {"errors": np.geterr(), "handler": np.geterrcall(), "printing": np.get_printoptions()}
+
+
 def _apply_settings(settings: Settings) -> None:
+    settings = _read_settings() | settings
     np.seterr(**settings["errors"])
+    np.seterrcall(settings["handler"])
     np.set_printoptions(**settings["printing"])
 
 
-SETTINGS = SettingsAccess(lambda: {"errors": np.geterr(), "printing": np.get_printoptions()}, _apply_settings)
+SETTINGS = SettingsAccess(_read_settings, _apply_settings)

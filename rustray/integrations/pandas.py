@@ -1,4 +1,4 @@
-"""pandas: cells use the options of the notebook."""
+"""pandas: maps and cells use the options of the program."""
 
 from __future__ import annotations
 
@@ -7,11 +7,14 @@ import pandas
 from rustray.integrations import Settings, SettingsAccess
 
 
-def _read_settings() -> Settings:
+def _defaults() -> Settings:
     config = pandas._config.config
-    options = config._registered_options
-    values = {name: pandas.get_option(name) for name in options if name not in config._deprecated_options}
-    return {name: value for name, value in values.items() if value != options[name].defval}
+    options = config._registered_options.items()
+    return {name: option.defval for name, option in options if name not in config._deprecated_options}
+
+
+def _read_settings() -> Settings:
+    return {name: pandas.get_option(name) for name in _defaults()}
 
 
 def _apply_settings(settings: Settings) -> None:
@@ -19,4 +22,4 @@ def _apply_settings(settings: Settings) -> None:
         pandas.set_option(name, value)
 
 
-SETTINGS = SettingsAccess(_read_settings, _apply_settings, pandas.get_option)
+SETTINGS = SettingsAccess(_read_settings, _apply_settings, _defaults)

@@ -8,11 +8,12 @@ from rustray.integrations import Settings, SettingsAccess
 
 
 def _read_settings() -> Settings:
-    return {"renderer": io.renderers.default, "template": io.templates.default}
+    return {name: getattr(io, name).default for name in ("renderers", "templates")}
 
 
 def _apply_settings(settings: Settings) -> None:
-    io.renderers.default, io.templates.default = settings["renderer"], settings["template"]
+    for name, default in settings.items():
+        getattr(io, name).default = default
 
 
 SETTINGS = SettingsAccess(_read_settings, _apply_settings)

@@ -32,16 +32,19 @@ _OPTIONS = ("molSize", "ipython_useSVG", "ipython_3d", "ipython_maxProperties")
 def _read_settings() -> Settings:
     """Return how RDKit draws molecules in this notebook, or {} if the notebook has not enabled drawings."""
     drawing = sys.modules.get("rdkit.Chem.Draw.IPythonConsole")
-    return {} if drawing is None else {name: getattr(drawing, name) for name in _OPTIONS}
+    # A worker keeps the module after a cell, but removes its renderer.
+    if drawing is None or not hasattr(sys.modules["rdkit.Chem"].Mol, "_repr_png_"):
+        return {"drawing": {}}
+    return {"drawing": {name: getattr(drawing, name) for name in _OPTIONS}}
 
 
 def _apply_settings(settings: Settings) -> None:
     from rdkit.Chem.Draw import IPythonConsole
 
-    if not settings:
+    if not settings["drawing"]:
         IPythonConsole.UninstallIPythonRenderer()
         return
-    for name, value in settings.items():
+    for name, value in settings["drawing"].items():
         setattr(IPythonConsole, name, value)
     IPythonConsole.InstallIPythonRenderer()
 

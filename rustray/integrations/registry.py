@@ -4,7 +4,7 @@
 |---|---|---|
 | `WITH_REDUCERS` | `find_reducer(kind) -> Reducer or None` | pickles values better than their library does |
 | `WITH_CLASS_CHECKS` | `check_class(cls)` | raises `NotSendable` for a class that cannot be sent with its code |
-| `WITH_SETTINGS` | `SETTINGS`, a `SettingsAccess` | lets `%%remote` cells use the settings of the notebook |
+| `WITH_SETTINGS` | `SETTINGS`, a `SettingsAccess` | lets maps and cells use the settings of the program |
 | `WITH_WORKER_SETUP` | `set_up_worker()` | adapts the library after a worker has imported it |
 """
 
@@ -18,7 +18,7 @@ from rustray.integrations import Reducer
 
 WITH_REDUCERS = frozenset(
     {
-        *("anndata", "astropy", "bokeh", "cvxpy", "h5py", "ipywidgets", "jaxlib", "numpy"),
+        *("anndata", "astropy", "bokeh", "cvxpy", "h5py", "ipywidgets", "jaxlib", "loguru", "numpy"),
         *("pint", "polars", "pyarrow", "rdkit", "scipy", "sqlalchemy", "sympy", "torch", "traitlets"),
     }
 )
@@ -27,10 +27,10 @@ WITH_CLASS_CHECKS = frozenset({"_ctypes", "msgspec", "numba", "sqlalchemy"})
 """The packages of the base classes or metaclasses."""
 WITH_SETTINGS = (
     *("altair", "bokeh.io.state", "logging", "matplotlib", "numpy", "pandas", "plotly.io"),
-    *("rdkit.Chem",),
+    *("rdkit.Chem", "warnings", "xarray"),
 )
 """The modules that have the settings."""
-WITH_WORKER_SETUP = ("IPython", "cvxpy", "duckdb", "joblib.parallel", "matplotlib", "tqdm.notebook")
+WITH_WORKER_SETUP = ("IPython", "cvxpy", "duckdb", "joblib.parallel", "loguru", "matplotlib", "tqdm.notebook")
 """The modules after whose import the setup runs."""
 
 _FILES = {"IPython": "ipython", "_ctypes": "ctypes", "jaxlib": "jax"}

@@ -19,11 +19,13 @@ from rustray.integrations.task_settings import task_settings
 
 def install(
     publish: Callable[..., None],
+    send_output: Callable[[str, str], bool],
     current_task: Callable[[], object],
     import_joblib_backend: Callable[[], object],
 ) -> None:
     """Call this in each worker and warm zygote. `host` describes the parameters."""
     host.is_worker, host.publish, host.current_task = True, publish, current_task
+    host.send_output = send_output
     host.import_joblib_backend = import_joblib_backend
     # Other renderers of Plotly send 5 MB of JavaScript with the first figure.
     os.environ.setdefault("PLOTLY_RENDERER", "plotly_mimetype")

@@ -10,7 +10,7 @@ import sys
 import threading
 import traceback
 from array import array
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from time import perf_counter
@@ -79,7 +79,7 @@ class BatchRunner:
     name: str
     shared: Sent
     build: Build
-    settings: Mapping[str, Settings]
+    settings: dict[str, Settings]
     seed: int | None
     with_torch: bool
     _copies: dict[int, SharedCopy] = field(default_factory=dict)  # by thread, because Dask has several
@@ -92,14 +92,14 @@ class BatchRunner:
         assert task is not None
         if task.clock is not None:
             task.clock.stop()  # the limit is for each element
+        copy = None if is_fresh else self._copies.pop(thread, None)
+        is_new = copy is None
+        if copy is None:
+            copy = SharedCopy(self.shared, self.build)
+            is_fresh = is_fresh or not copy.watch()
+        else:
+            copy.restore_classes()
         with use_settings(self.settings):
-            copy = None if is_fresh else self._copies.pop(thread, None)
-            is_new = copy is None
-            if copy is None:
-                copy = SharedCopy(self.shared, self.build)
-                is_fresh = is_fresh or not copy.watch()
-            else:
-                copy.restore_classes()
             # Copies of arrays in shared memory cost much less than their digests.
             is_cheap = not is_new and 4 * len(items) * copy.load_s < copy.check_s
             call = self._caller(task, copy, indices, is_plain, is_fresh or is_cheap, is_new)

@@ -11,6 +11,7 @@ from rustray.api.functions import RemoteFunction, code_hash
 from rustray.client.functions import signature_of
 from rustray.client.session import auto_init
 from rustray.errors import OptionError
+from rustray.integrations.cell_settings import read_settings
 from rustray.integrations.ipykernel import kernel_shell
 from rustray.maps.batch import FunctionCaller
 from rustray.maps.identities import variant_of
@@ -98,6 +99,7 @@ def map(
         lambda: pickled(session, {FUNCTION: function}, f"function {name}", shared=True),
         functools.partial(FunctionCaller, spreads),
         code_hash(function),
+        settings=read_settings(),
         variant="" if task_options.name else variant_of(function),
         arguments=len(iterables),
     )

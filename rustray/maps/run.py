@@ -83,7 +83,7 @@ class Work:
     identity: the name under which the cache and `resume` find earlier runs.
     code, values: the arguments of `Fingerprint`.
     pickle: pickles the shared variables, for `build`.
-    content: the key of its run times. settings: the settings of libraries for a cell.
+    content: the key of its run times. settings: the settings of libraries.
     variant: separates functions with the same identity for `resume`.
     arguments: the number of iterables. For `resume`, the pair (1, 2) is another input than the arguments 1 and 2.
     """
@@ -94,7 +94,7 @@ class Work:
     pickle: Callable[[], Sent]
     build: Build
     content: bytes | None
-    settings: Mapping[str, Settings] = field(default_factory=dict)
+    settings: dict[str, Settings] = field(default_factory=dict)
     variant: str = ""
     arguments: int = 1
 

@@ -457,13 +457,7 @@ def _nothing() -> None:
 
 
 def _library_settings(session: Session) -> PickledValue | None:
-    settings = read_settings()
-    if not settings:
-        return None
-    try:
-        sent = pickled(session, settings, "settings")
-    except SerializationError:  # for example a colour map of the user
-        return None
+    sent = pickled(session, read_settings(), "settings")
     return sent if isinstance(sent, PickledValue) else None
 
 

@@ -10,6 +10,7 @@ content, so tasks with the same content can share workers. `rustray.project` tak
 from __future__ import annotations
 
 import builtins
+import functools
 import os
 import re
 import sys
@@ -334,7 +335,7 @@ Filter = tuple[str, str, str, str, int]
 def warning_filters() -> list[Filter]:
     """Return the filters of this process, in the order in which they are tried."""
     return [
-        (action, _text(message), f"{category.__module__}.{category.__qualname__}", _text(module), line)
+        (action, _text(message), _path(category), _text(module), line)
         for action, message, categories, module, line in warnings.filters
         for category in (categories if isinstance(categories, tuple) else (categories,))
     ]
@@ -344,13 +345,34 @@ def _text(pattern: object) -> str:
     return str(getattr(pattern, "pattern", pattern or ""))
 
 
+def _path(category: type) -> str:
+    if isinstance(category, _CategoryByName):
+        return category.path
+    return f"{category.__module__}.{category.__qualname__}"
+
+
 def set_warning_filters(filters: Sequence[Filter]) -> None:
-    """Replace the filters of this process."""
-    warnings.resetwarnings()
-    for action, message, category, module, line in filters:
-        warnings.filterwarnings(action, message, _category(category), module, line, append=True)  # type: ignore[arg-type]
+    """Replace the filters of this process. Warnings that were shown stay hidden until `forget_shown_warnings`.
+
+    `filterwarnings` would forget them at once. Then each batch of a map would show the same warning again.
+    """
+    cast(list[object], warnings.filters)[:] = [
+        (action, _pattern(message, re.IGNORECASE), _category(category), _pattern(module), line)
+        for action, message, category, module, line in filters
+    ]
 
 
+def forget_shown_warnings() -> None:
+    """Let Python apply the filters again to warnings that it has shown once."""
+    with warnings.catch_warnings():
+        pass
+
+
+def _pattern(text: str, flags: int = 0) -> re.Pattern[str] | None:
+    return re.compile(text, flags) if text else None
+
+
+@functools.cache
 def _category(path: str) -> type[Warning]:
     module, _dot, name = path.rpartition(".")
     category = getattr(builtins, name, None) if module == "builtins" else None

@@ -207,7 +207,7 @@ class TaskOutput:
                 stream.log, stream.main_task = self._log, self._main_task
         sys.stdout, sys.stderr = self._streams
         unbuffer_c_output()
-        worker_setup.install(self.publish, running.get, lambda: __import__("rustray.util.joblib"))
+        worker_setup.install(self.publish, self.send, running.get, lambda: __import__("rustray.util.joblib"))
 
     def restore(self) -> None:
         """Put back the streams that a task has replaced."""
@@ -251,6 +251,14 @@ class TaskOutput:
         for stream in self._streams:
             stream.flush_of(task)
         self._send(kind, content, task)
+
+    def send(self, kind: str, text: str) -> bool:
+        """Send output of the running task without any limit. Return False if there is no task."""
+        task = running.get() or self._main_task()
+        if task is None or self._forked:
+            return False
+        task.channel.log(kind, text, task.number)
+        return True
 
     def _send_updates(self) -> None:
         """Send the latest updates in their order. The lock keeps an older update from arriving last."""

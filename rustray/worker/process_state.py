@@ -22,7 +22,7 @@ from rustray.errors import RuntimeEnvSetupError
 from rustray.integrations.asyncio import forget_closed_loop
 from rustray.integrations.random_seeds import RandomSeeds
 from rustray.integrations.task_settings import task_settings
-from rustray.runtime_env import PreparedEnv
+from rustray.runtime_env import PreparedEnv, forget_shown_warnings
 
 after_task: list[Callable[[], object]] = []
 """Functions that are called once, after the result of the current task is packed."""
@@ -52,6 +52,7 @@ class ProcessState:
 
         Raises RuntimeEnvSetupError if this process cannot use the directory or the settings of libraries.
         """
+        forget_shown_warnings()  # the last lease may have had other filters
         wanted = self._start.variables | {
             name: text for name, text in changes.variables if name not in self._fixed
         }
