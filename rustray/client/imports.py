@@ -13,12 +13,12 @@ import hashlib
 import json
 import os
 import sys
-import time
 from collections.abc import Callable, Iterator
 from math import inf
 from types import FunctionType, ModuleType
 from typing import Any
 
+from rustray.client import clock
 from rustray.client.functions import code_of, is_installed
 from rustray.client.surroundings import Changes, Surroundings
 from rustray.integrations import call_settings
@@ -106,7 +106,7 @@ class ImportReporter:
             changes = self._surroundings.changes()._replace(settings=call_settings.read(_PRECISIONS))
         except KeyError:  # another thread has just removed a variable
             return
-        now, state, names = time.monotonic(), (len(sys.modules), changes), len(vars(sys.modules["__main__"]))
+        now, state, names = clock.now(), (len(sys.modules), changes), len(vars(sys.modules["__main__"]))
         # A new name may refer to a package that was loaded before. It postpones nothing: each cell adds names.
         if state != self._state or (names != self._names and self._due == inf):
             self._due = now + QUIET_S

@@ -6,6 +6,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from rustray.integrations import Reduced, Reducer, Settings, SettingsAccess, class_name
+from rustray.integrations.modules import imported
 
 if TYPE_CHECKING:
     from rdkit.Chem import Mol
@@ -31,7 +32,7 @@ _OPTIONS = ("molSize", "ipython_useSVG", "ipython_3d", "ipython_maxProperties")
 
 def _read_settings() -> Settings:
     """Return how RDKit draws molecules in this notebook, or {} if the notebook has not enabled drawings."""
-    drawing = sys.modules.get("rdkit.Chem.Draw.IPythonConsole")
+    drawing = imported("rdkit.Chem.Draw.IPythonConsole")
     # A worker keeps the module after a cell, but removes its renderer.
     if drawing is None or not hasattr(sys.modules["rdkit.Chem"].Mol, "_repr_png_"):
         return {"drawing": {}}

@@ -32,7 +32,7 @@ from rustray.errors import (
 )
 from rustray.testing import Cluster, Node
 from rustray.util import state
-from tests.support import eventually, run_program, rustray_command, start_program
+from tests.support import close_pipes, eventually, run_program, rustray_command, start_program
 from tests.support.patient_head import PatientCluster
 
 
@@ -424,7 +424,7 @@ def test_a_killed_transaction_is_complete_or_has_no_effect(
                 with suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)
             last = int((first + program.stdout.read()).split()[-1])
-            program.wait()
+            close_pipes(program)
             if has_same_heads:
                 cluster.kill_node(cluster.nodes[0])
                 (head,) = cluster.heads

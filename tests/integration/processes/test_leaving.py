@@ -9,7 +9,7 @@ import pytest
 import rustray
 from rustray.testing import Cluster, family
 from tests.integration.processes.functions import where
-from tests.support import eventually, is_running, start_program
+from tests.support import close_pipes, eventually, is_running, start_program
 
 pytestmark = pytest.mark.slow
 
@@ -57,5 +57,5 @@ class TestLeaving:
         pids = [int(pid) for pid in program.stdout.readline().split()]
         assert len(pids) >= 3  # head, node, zygote
         program.kill()
-        program.wait()
+        close_pipes(program)
         eventually(lambda: not [pid for pid in pids if is_running(pid)])

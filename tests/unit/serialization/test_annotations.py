@@ -219,7 +219,8 @@ def test_lazy_imports_sentinels_and_frozen_dicts(tmp_path: Path) -> None:
                 return only_for_gpus, fast, multiply
             before = [name in sys.modules for name in ("wsgiref", "html.entities", "email.quoprimime")]
             return before, headers.__name__, entities.__name__, email.quoprimime.__name__
-        assert worker.run(optional, False) == ([False] * 3, "wsgiref.headers", "html.entities", "email.quoprimime")
+        result = worker.run(optional, False)
+        assert result == ([False] * 3, "wsgiref.headers", "html.entities", "email.quoprimime"), result
         assert "wsgiref" not in sys.modules and "email.quoprimime" not in sys.modules
         """,
     )
