@@ -1,8 +1,8 @@
 """The program's settings of libraries, filters of warnings and loggers. Its maps and cells run with the same settings.
 
-The program calls `read_settings` at the start of a map or a cell. It reads only libraries that it has imported. A worker
-runs each batch in `use_settings`. It applies the settings at once, or when the code imports the library, and restores
-its own settings at the end. A setting that cannot travel causes a note.
+The program calls `read_settings` at the start of a map or a cell. It reads only libraries that it has imported.
+A worker runs each batch in `use_settings`. It applies the settings at once, or when the code imports the library,
+and restores its own settings at the end. A setting that cannot travel causes a note.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ MODULES = tuple(dict.fromkeys((*WITH_SETTINGS, *call_settings.LIBRARIES)))
 """The modules that have settings. A map also gets the settings that each task gets."""
 
 _noted: set[str] = set()
+"""The notes of the present map. Its later batches do not repeat them."""
 
 
 def _access(name: str) -> SettingsAccess:
@@ -53,6 +54,7 @@ def _note_on_error(setting: str, step: str) -> Iterator[None]:
 
 def read_settings() -> dict[str, Settings]:
     """Return the settings that differ from the defaults, by module. The result can be pickled."""
+    _noted.clear()
     by_name: dict[str, Settings] = {}
     for name in filter(imported, MODULES):
         with _note_on_error(f"A setting of {name}", "read"):
@@ -83,6 +85,7 @@ def use_settings(settings: dict[str, Settings]) -> Iterator[None]:
     with _lock:
         if settings is not _wanted:
             forget_shown_warnings()
+            _noted.clear()
         _users += 1
         _wanted = settings
     try:

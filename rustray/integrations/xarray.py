@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import xarray
 
 from rustray.integrations import SettingsAccess
 
-SETTINGS = SettingsAccess(lambda: dict(xarray.get_options()), lambda settings: xarray.set_options(**settings))
+_xarray: Any = xarray  # these two functions have no types
+
+SETTINGS = SettingsAccess(
+    lambda: dict(_xarray.get_options()), lambda settings: _xarray.set_options(**settings)
+)

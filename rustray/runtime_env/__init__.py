@@ -335,7 +335,7 @@ Filter = tuple[str, str, str, str, int]
 def warning_filters() -> list[Filter]:
     """Return the filters of this process, in the order in which they are tried."""
     return [
-        (action, _text(message), _path(category), _text(module), line)
+        (action, _text(message), _name_of(category), _text(module), line)
         for action, message, categories, module, line in warnings.filters
         for category in (categories if isinstance(categories, tuple) else (categories,))
     ]
@@ -345,7 +345,7 @@ def _text(pattern: object) -> str:
     return str(getattr(pattern, "pattern", pattern or ""))
 
 
-def _path(category: type) -> str:
+def _name_of(category: type) -> str:
     if isinstance(category, _CategoryByName):
         return category.path
     return f"{category.__module__}.{category.__qualname__}"
