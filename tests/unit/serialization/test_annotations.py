@@ -206,22 +206,22 @@ def test_lazy_imports_sentinels_and_frozen_dicts(tmp_path: Path) -> None:
         resolve = lambda names: eval("module.__name__", {"module": names[0]})
         assert worker.run(resolve, [globals()["colorsys"]]) == "colorsys"
 
-        import email, sys
+        import xmlrpc, sys
         lazy import only_for_gpus
         lazy import only_for_gpus.kernels.fast as fast
         lazy from only_for_gpus.arrays import multiply
         lazy import wsgiref.headers as headers
-        lazy from html import entities
-        exec("lazy import email.quoprimime", {})
+        lazy from dbm import dumb
+        exec("lazy import xmlrpc.client", {})
 
         def optional(gpu):
             if gpu:
                 return only_for_gpus, fast, multiply
-            before = [name in sys.modules for name in ("wsgiref", "html.entities", "email.quoprimime")]
-            return before, headers.__name__, entities.__name__, email.quoprimime.__name__
+            before = [name in sys.modules for name in ("wsgiref", "dbm.dumb", "xmlrpc.client")]
+            return before, headers.__name__, dumb.__name__, xmlrpc.client.__name__
         result = worker.run(optional, False)
-        assert result == ([False] * 3, "wsgiref.headers", "html.entities", "email.quoprimime"), result
-        assert "wsgiref" not in sys.modules and "email.quoprimime" not in sys.modules
+        assert result == ([False] * 3, "wsgiref.headers", "dbm.dumb", "xmlrpc.client"), result
+        assert "wsgiref" not in sys.modules and "xmlrpc.client" not in sys.modules
         """,
     )
 
