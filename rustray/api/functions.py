@@ -21,7 +21,7 @@ from rustray.client.records import ConcurrencyLimit, Target, num_returns_of, ret
 from rustray.client.session import Session
 from rustray.client.surroundings import UNCHANGED, Changes
 from rustray.errors import OptionError
-from rustray.integrations import call_settings
+from rustray.integrations.settings import call_settings
 from rustray.model.options import ActorOptions, TaskOptions
 from rustray.model.strategies import PlacementGroupSchedulingStrategy, constraint_of
 from rustray.runtime_env.variables import for_other_machines

@@ -18,7 +18,7 @@ from rustray.cache.results import FunctionCache, Key
 from rustray.cache.values import ValueHasher
 from rustray.client.session import current_or_none
 from rustray.durable import store_folder
-from rustray.integrations import call_settings
+from rustray.integrations.settings import call_settings
 from rustray.model.options import TaskOptions
 
 KEY_BYTES = 20

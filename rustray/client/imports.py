@@ -21,7 +21,7 @@ from typing import Any
 from rustray.client import clock
 from rustray.client.functions import code_of, is_installed
 from rustray.client.surroundings import Changes, Surroundings
-from rustray.integrations import call_settings
+from rustray.integrations.settings import call_settings
 from rustray.wire.messages.client_node import ProgramImports
 
 SWITCH_VARIABLE = "RUSTRAY_WARM_WORKERS"

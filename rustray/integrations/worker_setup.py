@@ -11,10 +11,11 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any
 
-from rustray.integrations import cell_settings, host
-from rustray.integrations.call_settings import LIBRARIES
+from rustray.integrations import host
 from rustray.integrations.registry import WITH_SETTINGS, WITH_WORKER_SETUP, integration, integration_name
-from rustray.integrations.task_settings import task_settings
+from rustray.integrations.settings import cell_settings
+from rustray.integrations.settings.call_settings import LIBRARIES
+from rustray.integrations.settings.task_settings import task_settings
 
 
 def install(

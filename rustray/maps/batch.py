@@ -22,8 +22,8 @@ from rustray.client.session import current
 from rustray.errors.error_packing import pack_error, pack_system_error
 from rustray.errors.task_error import Frame, user_stack
 from rustray.integrations import Settings
-from rustray.integrations.cell_settings import use_settings
 from rustray.integrations.modules import imported
+from rustray.integrations.settings.cell_settings import use_settings
 from rustray.maps.plan import batch_seconds
 from rustray.maps.records import STALL, Item, Outcome, Point, Stall, decode, encode, items_text
 from rustray.maps.sent_variables import Sent

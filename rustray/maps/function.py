@@ -11,8 +11,8 @@ from rustray.api.functions import RemoteFunction, code_hash
 from rustray.client.functions import signature_of
 from rustray.client.session import auto_init
 from rustray.errors import OptionError
-from rustray.integrations.cell_settings import read_settings
 from rustray.integrations.ipykernel import kernel_shell
+from rustray.integrations.settings.cell_settings import read_settings
 from rustray.maps.batch import FunctionCaller
 from rustray.maps.identities import variant_of
 from rustray.maps.inputs import arguments_of

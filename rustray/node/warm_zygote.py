@@ -37,7 +37,7 @@ from rustray.client.functions import has_packages, is_installed
 from rustray.client.surroundings import Changes, Surroundings, working_directory
 from rustray.errors import sources
 from rustray.integrations.random_seeds import renew_after_fork
-from rustray.integrations.task_settings import task_settings
+from rustray.integrations.settings.task_settings import task_settings
 from rustray.node import zygote
 from rustray.runtime_env.variables import OF_MACHINE
 from rustray.system.children import die_with_parent, die_with_peer

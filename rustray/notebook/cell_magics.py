@@ -25,7 +25,7 @@ from rustray.api.functions import changed_surroundings, class_environment
 from rustray.api.profile import profile
 from rustray.client.session import Session
 from rustray.errors import ActorAlreadyExistsError, ActorDiedError, OptionError, SerializationError, TaskError
-from rustray.integrations.cell_settings import read_settings
+from rustray.integrations.settings.cell_settings import read_settings
 from rustray.maps.sent_variables import PickledValue, Sent, begin_cell, pickled
 from rustray.model.option_checks import suggestion, unknown_name
 from rustray.model.options import TaskOptions

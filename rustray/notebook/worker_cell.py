@@ -15,8 +15,8 @@ from typing import Any
 from rustray.client.inputs import input_text
 from rustray.errors import OptionError
 from rustray.errors.frames import ENDED_GLOBALS
-from rustray.integrations.cell_settings import use_settings
 from rustray.integrations.modules import imported
+from rustray.integrations.settings.cell_settings import use_settings
 from rustray.maps.records import encode
 from rustray.maps.sent_variables import PickledValue
 from rustray.worker.channel import running

@@ -7,7 +7,7 @@ import itertools
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, TypeVar
 
-from rustray.integrations import call_settings
+from rustray.integrations.settings import call_settings
 from rustray.model.options import ActorOptions, TaskOptions
 from rustray.util.pool_workers import ActorWorkers, TaskWorkers, capacity
 

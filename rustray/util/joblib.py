@@ -27,8 +27,8 @@ from joblib.parallel import (
 )
 
 from rustray.api.core import cluster_resources, get, put
-from rustray.integrations import call_settings
 from rustray.integrations.modules import imported
+from rustray.integrations.settings import call_settings
 from rustray.serialization.namespaces import OnArrival
 from rustray.util.executor import Executor
 

@@ -24,9 +24,9 @@ from rustray.api.core import cancel, cluster_resources, get, kill, remote
 from rustray.api.functions import RemoteFunction
 from rustray.client.objects import ObjectRef
 from rustray.client.session import auto_init, is_connected
-from rustray.integrations import call_settings
 from rustray.integrations.modules import imported
 from rustray.integrations.registry import integration
+from rustray.integrations.settings import call_settings
 from rustray.model.options import ActorOptions, TaskOptions
 from rustray.serialization.bindings import Bindings
 from rustray.serialization.namespaces import OnArrival, Receiver, SharingPickler

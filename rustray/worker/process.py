@@ -28,7 +28,7 @@ from rustray.client.surroundings import Changes, Surroundings
 from rustray.console import wait_warnings
 from rustray.console.output import Output
 from rustray.errors import RuntimeEnvSetupError, sources
-from rustray.integrations.task_settings import task_settings
+from rustray.integrations.settings.task_settings import task_settings
 from rustray.model.ids import LeaseNumber, is_internal_code
 from rustray.model.inspection import ThreadStack
 from rustray.runtime_env import Filter, set_warning_filters

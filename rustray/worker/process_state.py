@@ -21,7 +21,7 @@ from rustray.client.surroundings import Changes, Surroundings, counted, working_
 from rustray.errors import RuntimeEnvSetupError
 from rustray.integrations.asyncio import forget_closed_loop
 from rustray.integrations.random_seeds import RandomSeeds
-from rustray.integrations.task_settings import task_settings
+from rustray.integrations.settings.task_settings import task_settings
 from rustray.runtime_env import PreparedEnv, forget_shown_warnings
 
 after_task: list[Callable[[], object]] = []

@@ -10,7 +10,7 @@ import warnings
 import numpy as np
 import pytest
 
-from rustray.integrations.cell_settings import read_settings, use_settings
+from rustray.integrations.settings.cell_settings import read_settings, use_settings
 
 
 @pytest.mark.slow

@@ -16,9 +16,9 @@ import pytest
 from rustray.client.imports import SWITCH_VARIABLE, ImportReporter
 from rustray.client.surroundings import Surroundings
 from rustray.errors import sources
-from rustray.integrations import call_settings, cell_settings
 from rustray.integrations.modules import imported
 from rustray.integrations.random_seeds import RandomSeeds
+from rustray.integrations.settings import call_settings, cell_settings
 from tests.support import ROOT
 
 TORCH = """

@@ -1,4 +1,4 @@
-"""Applies the settings of `integrations.call_settings` in a worker, and restores them before each task.
+"""Applies the settings of `integrations.settings.call_settings` in a worker, and restores them before each task.
 
 A module is imported only once, so the settings that its import makes must stay. They cannot be told from those that the
 task makes. So the changes of a task stay if it has also imported a module that may have made them.
@@ -12,8 +12,8 @@ import threading
 
 from rustray.errors.sources import modules_after
 from rustray.integrations import Settings
-from rustray.integrations.call_settings import EXPIRED, LIBRARIES, access, access_of, current, watch
 from rustray.integrations.modules import is_importing
+from rustray.integrations.settings.call_settings import EXPIRED, LIBRARIES, access, access_of, current, watch
 
 _HARMLESS = frozenset({*sys.stdlib_module_names, *LIBRARIES, "rustray"})
 

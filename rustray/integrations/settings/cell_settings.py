@@ -14,9 +14,10 @@ from collections.abc import Iterator
 
 import cloudpickle
 
-from rustray.integrations import Settings, SettingsAccess, call_settings
+from rustray.integrations import Settings, SettingsAccess
 from rustray.integrations.modules import imported
 from rustray.integrations.registry import WITH_SETTINGS, integration
+from rustray.integrations.settings import call_settings
 from rustray.runtime_env import forget_shown_warnings
 
 MODULES = tuple(dict.fromkeys((*WITH_SETTINGS, *call_settings.LIBRARIES)))
