@@ -191,11 +191,14 @@ def get(
         return _values(session, (refs,), timeout)[0]
     if isinstance(refs, ObjectRefGenerator):
         return refs  # as in Ray; its items are refs
+    # `MapResults`, which this package cannot import. If they are a list of refs, they count as any other list.
+    if hasattr(type(refs), "as_completed") and not (
+        isinstance(refs, list) and refs and type(refs[0]) is ObjectRef
+    ):
+        return refs._get(timeout)  # type: ignore[attr-defined]
     if not isinstance(refs, list | tuple):
         if isinstance(refs, str):
             return named_values.get(refs, version, timeout, namespace)
-        if hasattr(type(refs), "as_completed"):  # `MapResults`, which this package cannot import
-            return refs._get(timeout)  # type: ignore[attr-defined]
         raise OptionError(
             f"get() takes an ObjectRef or a list of them, not {type_text(refs)}: {_short(refs)}."
         )

@@ -41,7 +41,7 @@ def map(
     seed: int | None = None,
     **options: Unpack[MapKeywords],
 ) -> MapResults[T]:
-    """Call a function for each input, in parallel, and return the values in order. A card or a bar shows the progress.
+    """Call a function for each input, in parallel, and return a list of the values. A card or a bar shows the progress.
 
     Each element gets its own stream from each random generator that the function uses. docs/map.md has all rules.
 
@@ -52,7 +52,7 @@ def map(
         `rustray.grid` are passed as keyword arguments. A generator is read only as fast as its elements finish.
     resume: keep the values of this function's last run that failed or was stopped, even if the code has changed.
     errors: "keep" returns the results even if elements have failed, and never stops early.
-    block: if False, return at once. See `MapResults.as_completed`, `wait` and `cancel`.
+    block: if False, return `MapResults` at once, which are then not a `list`. See their `as_completed` and `wait`.
     seed: seed the global generators of `random`, NumPy and PyTorch for each element, from this number and its index.
     options: the options of tasks, such as `timeout`, `max_concurrency` and `num_gpus`. They apply to each element.
         With `cache=True`, each value is saved on disk, and later runs compute only new or changed elements.
@@ -101,7 +101,7 @@ def map(
         variant="" if task_options.name else variant_of(function),
         arguments=len(iterables),
     )
-    layout = Layout(name, inputs.total, names, keeps_errors=errors == "keep")
+    layout = Layout(name, inputs.total, names, keeps_errors=errors == "keep", expected=inputs.expected)
     run = MapRun(
         session, start_owner, work, inputs, layout, task_options, resume=resume, seed=seed, block=block
     )
@@ -110,7 +110,7 @@ def map(
     del inputs, work  # a traceback keeps this frame
     run.run()
     results = MapResults[T](run.state)
-    return results.wait() if block else results
+    return results._as_list().wait() if block else results
 
 
 def _repeat(function: Callable[..., object], options: TaskOptions, spreads: bool, given: Any) -> object:

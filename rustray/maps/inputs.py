@@ -1,16 +1,22 @@
-"""The inputs of a map: what iterables mean, and how they are read and pickled in chunks."""
+"""The inputs of a map: what iterables mean, and how they are read and pickled in chunks.
+
+An iterable may change an object and yield it again. So each input is pickled before the next one is read. Only the
+items of a built-in container or of an array exist all at once, and can be read ahead.
+"""
 
 from __future__ import annotations
 
 import itertools
+import sys
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from rustray.client.objects import ObjectRef
 from rustray.client.records import INLINE_LIMIT
 from rustray.client.session import Session
-from rustray.errors import OptionError
+from rustray.errors import OptionError, RustRayError
 from rustray.maps.failures import label
 from rustray.maps.identities import identity_of
 from rustray.maps.records import Item, Point, are_plain, decode, encode
@@ -45,7 +51,48 @@ def grid(**values: Iterable[object]) -> list[Point]:
             raise OptionError(
                 f"grid() needs a list for {name}, not {type_text(options)}. Write {name}=[{options!r}]."
             )
-    return [Point(zip(values, point, strict=True)) for point in itertools.product(*values.values())]
+    return [Point(zip(values, point, strict=True)) for point in combinations(values.values())]
+
+
+def combinations(iterables: Iterable[Iterable[object]]) -> list[tuple[object, ...]]:
+    """Return what `itertools.product` gives, with each item as it was when it was read."""
+    return list(itertools.product(*(one if _is_stored(one) else map(_copy, one) for one in iterables)))
+
+
+def _copy(value: object) -> object:
+    item = value if type(value) is ObjectRef else encode(value, "a value of the grid")
+    if type(item) is not Item:
+        return value
+    item.buffers = [bytearray(buffer) for buffer in item.buffers]
+    return decode(item)
+
+
+_CONTAINERS: tuple[Any, ...] = (
+    list,
+    tuple,
+    range,
+    dict,
+    set,
+    frozenset,
+    deque,
+    type({}.keys()),
+    type({}.values()),
+    type({}.items()),
+)
+
+
+def _is_stored(iterable: object) -> bool:
+    """Return whether a loop over this iterable runs only the code of a built-in container or of an array."""
+    arrays = [sys.modules["numpy"].ndarray] if "numpy" in sys.modules else []
+    iterate = getattr(type(iterable), "__iter__", None)
+    return any(iterate is kind.__iter__ for kind in (*_CONTAINERS, *arrays))
+
+
+def _length(iterable: Any) -> int | None:
+    try:
+        return len(iterable)
+    except (TypeError, NotImplementedError):  # also a wrapper such as tqdm, if its iterable has no length
+        return None
 
 
 class Read(NamedTuple):
@@ -72,17 +119,19 @@ class Inputs:
 
     Attributes
     ----------
-    total: their number, or None for an iterator. shown: what the results have for all of them, if `total` is known.
+    total: their number, or None if they are read one by one. shown: what the results have for all, if `total` is known.
+    expected: the length that the iterable claims to have. A loop does not rely on it, so it never limits the inputs.
     count: how many were read. is_exhausted: whether these are all.
     repeats: finds a random generator that is in several inputs.
     """
 
-    def __init__(self, iterable: Iterable[Any], has_keys: bool = False) -> None:
+    def __init__(self, iterable: Iterable[Any], has_keys: bool = False, expected: int | None = None) -> None:
+        self.expected = expected or _length(iterable)
         self.has_keys = has_keys
         self._values: Sequence[Any] = ()
         self._iterator: Iterator[Any] | None = None
         self.shown: Sequence[object] = ()
-        if isinstance(iterable, Sized):
+        if _is_stored(iterable):
             rows: Sequence[Any] = iterable if isinstance(iterable, range) else list(iterable)
             self.shown = [key for key, _value in rows] if has_keys else rows
             self._values = [value for _key, value in rows] if has_keys else rows
@@ -143,12 +192,11 @@ class Inputs:
 
 
 def _kept(value: object, item: Item) -> object:
-    """Return an input for the results. An iterator may change a dict or an array, and yield it again."""
+    """Return a copy of an input for the results. Its iterator may change the original."""
     try:
-        hash(value)
-    except TypeError:
         return decode(item)
-    return value
+    except RustRayError:  # its element fails with this error
+        return label(value)
 
 
 class Arguments(NamedTuple):
@@ -171,7 +219,8 @@ def arguments_of(iterables: Sequence[Any], parameters: Sequence[str]) -> Argumen
     if len(iterables) == 1:
         pairs, key_names = keyed[0] or (iterables[0], names)
         return Arguments(Inputs(pairs, keyed[0] is not None), key_names, False)
-    lengths = {len(one) for one in iterables if isinstance(one, Sized)}
+    finite = [one for one in iterables if not isinstance(one, itertools.repeat | itertools.count)]
+    lengths = {length for one in finite if (length := _length(one)) is not None}
     if len(lengths) > 1:
         raise OptionError(
             f"map() got iterables with different lengths: {', '.join(map(str, sorted(lengths)))}. For an argument that "
@@ -182,10 +231,11 @@ def arguments_of(iterables: Sequence[Any], parameters: Sequence[str]) -> Argumen
     )
     if places := [at for at, pair in enumerate(keyed) if pair]:
         rows, names = (_split_keys(row, places) for row in rows), next(pair[1] for pair in keyed if pair)
-    is_finite = (
-        all(isinstance(one, Sized | itertools.repeat | itertools.count) for one in iterables) and lengths
-    )
-    return Arguments(Inputs(list(rows) if is_finite else rows, bool(places)), names, True)
+    if finite and all(map(_is_stored, finite)):
+        rows = list(rows)
+    has_length = all(_length(one) is not None for one in finite)
+    expected = min(lengths, default=None) if has_length else None
+    return Arguments(Inputs(rows, bool(places), expected), names, True)
 
 
 def _split_keys(row: tuple[Any, ...], places: list[int]) -> tuple[object, tuple[object, ...]]:

@@ -103,6 +103,7 @@ class Layout(NamedTuple):
     outputs: only for a cell, "value" and the variables of `-o`. An element gives a tuple of these, or () to be skipped.
     may_skip: whether the cell contains `continue`.
     keeps_errors: the option errors="keep".
+    expected: see `Inputs.expected`.
     """
 
     name: str
@@ -111,6 +112,7 @@ class Layout(NamedTuple):
     outputs: tuple[str, ...] = ()
     may_skip: bool = False
     keeps_errors: bool = False
+    expected: int | None = None
 
 
 @dataclass(frozen=True)

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property, partial
 from html import escape
-from operator import itemgetter
+from operator import is_, itemgetter
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, overload
 
 from rustray.api.explain import Explainer
@@ -37,8 +37,8 @@ class Failed(NamedTuple):
 class MapResults(Sequence[T]):
     """The values of `rustray.map` or `%%remote --map`, in the order of the inputs. A notebook shows them as a table.
 
-    An element that has failed or was stopped has its exception in place of a value. If the map is still running, all
-    that needs its values waits for its end.
+    The results of a blocking map are also a `list`. With `block=False` they are not, and all that needs their values
+    waits for the end of the map. An element that has failed or was stopped has its exception in place of a value.
 
     Example
     -------
@@ -64,7 +64,11 @@ class MapResults(Sequence[T]):
         return [Failed(state.inputs[index], self._value(index)) for index in sorted(state.errors.copy())]
 
     def items(self) -> list[tuple[Any, T]]:
-        """Return the pairs of input and value. For a dict or a groupby, a pair has the key instead of the input."""
+        """Return the pairs of input and value. For a dict or a groupby, a pair has the key instead of the input.
+
+        Raises RustRayError if you have changed the list, for example with `sort`. So does `to_pandas`.
+        """
+        self._check_unchanged()
         return list(zip([self._state.inputs[index] for index in self._indices], self._values, strict=True))
 
     def as_completed(self) -> Iterator[tuple[Any, T]]:
@@ -132,9 +136,27 @@ class MapResults(Sequence[T]):
         """
         import pandas
 
+        self._check_unchanged()
         return pandas.DataFrame(self._table(self._indices, time, error))
 
     # -- values ----------------------------------------------------------------------------------------
+
+    def _as_list(self) -> MapResults[T]:
+        """Wait for the end of the map, and return its results as a list."""
+        results: ResultList[T] = list.__new__(ResultList)
+        MapResults.__init__(results, self._state, self._column)
+        results.extend(results._values)
+        return results
+
+    def _is_changed(self) -> bool:
+        return False
+
+    def _check_unchanged(self) -> None:
+        if self._is_changed():
+            raise RustRayError(
+                f"The list of the results of {self._state.layout.name} was changed, so its values no longer match the "
+                "inputs. Call items() or to_pandas() before the change, or change a copy, such as sorted(results)."
+            )
 
     def _wait(self, timeout: float | None = None) -> MapState:
         state = self._state
@@ -222,7 +244,14 @@ class MapResults(Sequence[T]):
         state = self._wait()
         values = {index: value for index, value in enumerate(state.values) if value is not MISSING}
         # The run times are left out, so that equal results have equal keys in the cache.
-        return _restored, (state.layout, state.inputs, values, state.errors, self._column)
+        return _restored, (
+            state.layout,
+            state.inputs,
+            values,
+            state.errors,
+            self._column,
+            isinstance(self, list),
+        )
 
     # -- tables ----------------------------------------------------------------------------------------
 
@@ -260,7 +289,9 @@ class MapResults(Sequence[T]):
             return describe(self._state.errors[index])
         return "stopped" if self._state.values[index] is MISSING else None
 
-    def _repr_html_(self) -> str:
+    def _repr_html_(self) -> str | None:
+        if self._is_changed():
+            return None
         if not self.done:
             return escape(repr(self))
         indices, half = self._indices, SHOWN_ROWS // 2
@@ -286,6 +317,20 @@ class MapResults(Sequence[T]):
         return repr(self._values) if self.done else f"<{self._state.layout.name}: {self._state.summary()}>"
 
 
+class ResultList(list[T], MapResults[T]):  # type: ignore[misc]
+    """The results of a map that has ended. Code in C reads a list directly, so a running map cannot be one."""
+
+    def __new__(cls, values: Iterable[T] = ()) -> Any:
+        # Libraries rebuild a list with `type(old)(values)`. Such values have no inputs.
+        return list(values)
+
+    def _is_changed(self) -> bool:
+        return len(self) != len(self._values) or not all(map(is_, self, self._values))
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return (list, (), None, iter(self)) if self._is_changed() else MapResults.__reduce__(self)
+
+
 def _cell(value: object) -> str:
     if isinstance(value, float):
         return f"{value:.6g}"
@@ -304,7 +349,12 @@ def _fields(value: Any, name: str) -> Mapping[object, object]:
 
 
 def _restored(
-    layout: Layout, inputs: list[object], values: dict[int, object], errors: dict[int, bytes], column: int
+    layout: Layout,
+    inputs: list[object],
+    values: dict[int, object],
+    errors: dict[int, bytes],
+    column: int,
+    is_list: bool = False,
 ) -> MapResults[Any]:
     state = MapState(layout, 0.0)
     state.add_inputs(inputs)
@@ -312,4 +362,5 @@ def _restored(
     state.errors, state.order, state.counts[Origin.COMPUTED] = errors, [[*values, *errors]], len(values)
     state.report = Report(Status.DONE if len(values) + len(errors) == len(inputs) else Status.STOPPED)
     state.end()
-    return MapResults(state, column)
+    results = MapResults[Any](state, column)
+    return results._as_list() if is_list else results

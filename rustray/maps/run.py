@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import os
 import sys
@@ -246,9 +247,8 @@ class MapRun(Follower):
         try:
             self._card.display()
             if not self._block:
-                while (
-                    state.layout.total is not None and self._feed()
-                ):  # the program may change its inputs later
+                # The program may change its inputs later.
+                while state.layout.expected is not None and self._feed():
                     pass
                 return self.follow_in_thread()
             self._follow()
@@ -265,7 +265,7 @@ class MapRun(Follower):
                 self._end()
                 if lines := [*state.details(), *filter(None, [state.resume_hint])]:
                     error.add_note("\n".join(lines))
-                error.results = MapResults(state)  # type: ignore[attr-defined]
+                error.results = MapResults(state)._as_list()  # type: ignore[attr-defined]
             raise
         self._end()
 
@@ -278,9 +278,11 @@ class MapRun(Follower):
             self._drop_inputs()
             return False
         count = CACHED_CHUNK if self._fingerprint else MAX_CHUNK
-        if inputs.total is None:
+        if inputs.expected is None or inputs.total is None and self._block:
             report, unfinished = state.report, inputs.count - state.done - len(state.errors)
-            most = max(report.window + 1, min(report.room, int(AHEAD_BYTES / (self._input_bytes + 1))))
+            # Inputs with a length are sent early, so that the map survives a restart of the kernel.
+            room = report.room if inputs.expected is None else max(report.room, inputs.expected + 1)
+            most = max(report.window + 1, min(room, int(AHEAD_BYTES / (self._input_bytes + 1))))
             count = min(count, most - unfinished)
             if count <= 0:
                 return False
@@ -291,10 +293,10 @@ class MapRun(Follower):
             state.add_inputs(read.shown)
             self._input_bytes = read.size / max(1, len(read.values))
             if not inputs.has_keys:
-                pairs = enumerate(zip(read.values, read.shown, strict=True), first)
+                rows = enumerate(zip(read.values, read.shown, read.items, strict=True), first)
                 self._large |= {
-                    index: value
-                    for index, (value, shown) in pairs
+                    index: item
+                    for index, (value, shown, item) in rows
                     if type(shown) is str and shown is not value
                 }
         self._identities.append(read.identities)
@@ -309,6 +311,9 @@ class MapRun(Follower):
     def _chunk(self, indices: range, read: Read) -> Chunk:
         if self._fingerprint is None and not self._earlier:
             return Chunk(read.labels, [], indices, read.items, (), read.is_plain)
+        if self.state.layout.total is None:  # the iterator may have changed an object since it has yielded it
+            pairs = zip(read.values, read.items, strict=True)
+            read = read._replace(values=[one if one is item else decode(item) for one, item in pairs])
         keys, cached = self._from_cache(indices, read)
         earlier, files = {}, FileTimes(Paths())
         elements = zip(indices, read.identities, read.values, strict=True)
@@ -329,12 +334,7 @@ class MapRun(Follower):
         if self._fingerprint is None:
             return [None] * len(indices), {}
         keys: dict[int, Key] = {}
-        values = read.values
-        if self.state.layout.total is None:  # the iterator may have changed an object since it has yielded it
-            values = [
-                one if one is item else decode(item) for one, item in zip(values, read.items, strict=True)
-            ]
-        for index, key in zip(indices, self._fingerprint.keys(values), strict=True):
+        for index, key in zip(indices, self._fingerprint.keys(read.values), strict=True):
             if isinstance(key, Uncacheable):
                 self.state.notes[f"Not saved in the cache: {key}."] = None
             else:
@@ -351,9 +351,10 @@ class MapRun(Follower):
         for piece in report.pieces:
             outcome = state.add_piece(piece)
             for index in piece.indices if self._large else ():
-                value = self._large.pop(index, state.inputs[index])
-                if index in state.errors and isinstance(state.inputs, list):
-                    state.inputs[index] = value
+                item = self._large.pop(index, None)
+                if item is not None and index in state.errors and isinstance(state.inputs, list):
+                    with contextlib.suppress(RustRayError):  # the element has failed with this error
+                        state.inputs[index] = decode(item)
             if self._keys and piece.origin is Origin.COMPUTED:
                 keys = [self._keys.pop(index, None) for index in piece.indices]
                 unsaved += [] if report.saves else reuse.finished(piece, outcome, keys)

@@ -112,7 +112,12 @@ class MapState:
 
     @property
     def total(self) -> int | None:
-        return len(self.inputs) if self.has_ended and self.layout.total is None else self.layout.total
+        layout = self.layout
+        if layout.total is not None:
+            return layout.total
+        if layout.expected is not None and self.report.status is not Status.DONE:
+            return max(layout.expected, len(self.inputs))
+        return len(self.inputs) if self.has_ended else None
 
     @property
     def stopped(self) -> int:

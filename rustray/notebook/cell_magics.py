@@ -29,6 +29,7 @@ from rustray.integrations.cell_settings import read_settings
 from rustray.maps.sent_variables import PickledValue, Sent, begin_cell, pickled
 from rustray.model.option_checks import suggestion, unknown_name
 from rustray.model.options import TaskOptions
+from rustray.notebook.carried_variables import element_variables
 from rustray.notebook.cell_card import FAILED, SENDING, CellCard, CellState
 from rustray.notebook.cell_client import cell_client
 from rustray.notebook.cell_run import CellRun, named_cells
@@ -281,11 +282,13 @@ def remote_cell_magic(shell: InteractiveShell, options: CellOptions, body: str) 
     name = options.get("name", wanted[0] if loops and wanted else f"cell_{number}")
     cell_repeats[name] = functools.partial(_repeat, shell, options.copy(), body)
     if loops:
+        own = element_variables(code.source, {name for loop in loops for name in loop.names})
+        code = replace(code, reads=tuple(name for name in code.reads if name not in own))
         session = notebook_session()
         variables, mentioned = _variables_of(shell, code)
         pickle = functools.partial(_pickled_variables, session, shell, variables, mentioned, True)
         cell = MappedSource(
-            code, file, wanted, name, {**mentioned, **variables}, pickle, _library_settings(session)
+            code, file, wanted, name, {**mentioned, **variables}, pickle, _library_settings(session), own
         )
         del variables, mentioned, pickle  # the traceback of a failed cell keeps this frame
         value = run_map(shell, session, cell, options)

@@ -64,7 +64,7 @@ def read_cell(source: str, file: str, given: Collection[str] = ()) -> CellCode:
     reads = dict.fromkeys(_reads(tree.body, set(given)))
     if _LOOKUP.search(source):  # as in `if "model" not in globals():`
         reads |= dict.fromkeys(sorted(set().union(*map(names_in_expression, _texts(tree))).difference(given)))
-    binds = set().union(*(_names(statement)[1] for statement in _with_magic_code(tree.body)))
+    binds = set().union(*(names_of(statement)[1] for statement in with_magic_code(tree.body)))
     made = [s for s in tree.body if isinstance(s, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef)]
     return CellCode(
         source,
@@ -121,14 +121,14 @@ _EXPANDED = re.compile(r"\{([^{}]+)\}|\$(\w+)")
 """An expression in a shell command, such as {x + 1} or $x."""
 
 
-def _with_magic_code(statements: Iterable[ast.stmt]) -> Iterator[ast.stmt]:
+def with_magic_code(statements: Iterable[ast.stmt]) -> Iterator[ast.stmt]:
     """Yield the code in each statement's magics, such as `x = f(y)` in `%time x = f(y)`, then the statement."""
     for statement in statements:
         for call in ast.walk(statement):
             if isinstance(call, ast.Call) and ast.unparse(call.func).startswith("get_ipython()."):
                 is_magic = ast.unparse(call.func).endswith("_magic")  # its first argument is the magic's name
                 for text in call.args[is_magic:]:
-                    yield from _with_magic_code(_magic_code(str(ast.literal_eval(text))))
+                    yield from with_magic_code(_magic_code(str(ast.literal_eval(text))))
         yield statement
 
 
@@ -142,7 +142,7 @@ def _magic_code(text: str) -> list[ast.stmt]:
     return []
 
 
-def _names(statement: ast.stmt) -> tuple[list[str], set[str]]:
+def names_of(statement: ast.stmt) -> tuple[list[str], set[str]]:
     """Return the global names that a statement may read, and the names that it may assign."""
     module = _ExplicitReads().visit(ast.Module([copy.deepcopy(statement)], []))
     top = symtable.symtable(ast.unparse(ast.fix_missing_locations(module)), "<cell>", "exec")
@@ -211,8 +211,8 @@ def _reads(statements: Iterable[ast.stmt], bound: set[str]) -> Iterator[str]:
             case _:
                 if isinstance(statement, ast.ClassDef):  # `rate = rate` in its body reads the global variable
                     yield from _reads(statement.body, bound.copy())
-                for simple in _with_magic_code([statement]):
-                    yield from (name for name in _names(simple)[0] if name not in bound)
+                for simple in with_magic_code([statement]):
+                    yield from (name for name in names_of(simple)[0] if name not in bound)
                     bound |= _always_bound(simple)
 
 
@@ -326,9 +326,9 @@ def definitions(source: str, file: str) -> CodeType:
 class _MagicNames(ast.NodeTransformer):
     def visit_FunctionDef(self, node: ast.FunctionDef | ast.AsyncFunctionDef) -> ast.AST:
         own = set(map(id, node.body))
-        code = [statement for statement in _with_magic_code(node.body) if id(statement) not in own]
+        code = [statement for statement in with_magic_code(node.body) if id(statement) not in own]
         if code:
-            names = sorted({name for statement in code for name in _names(statement)[0]})
+            names = sorted({name for statement in code for name in names_of(statement)[0]})
             unused = ast.parse(f"lambda: [{', '.join(names)}]").body[0]
             node.body.insert(ast.get_docstring(node) is not None, ast.copy_location(unused, node.body[0]))
         return node

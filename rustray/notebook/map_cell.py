@@ -14,7 +14,7 @@ from rustray.api.debug import cell_repeats
 from rustray.client.late_imports import mark_late_imports
 from rustray.client.session import Session
 from rustray.errors import OptionError
-from rustray.maps.inputs import Inputs
+from rustray.maps.inputs import Inputs, combinations
 from rustray.maps.records import Layout
 from rustray.maps.results import MapResults
 from rustray.maps.run import MapRun, Work
@@ -128,13 +128,8 @@ class MappedSource(NamedTuple):
     variables: Mapping[str, object]
     pickle: Callable[[], Sent]
     settings: PickledValue | None
-
-
-class _Unshown(MapResults[Any]):
-    """Results that a notebook does not show, because the card is enough."""
-
-    def _ipython_display_(self) -> None:
-        pass
+    own: frozenset[str]
+    """The variables that each element assigns for itself."""
 
 
 def _check_independent(loops: list[MapClause]) -> None:
@@ -159,11 +154,13 @@ def run_map(shell: InteractiveShell, session: Session, cell: MappedSource, given
     task_options = TaskOptions.build(options)
     _check_independent(loops)
     iterables: list[Iterable[object]] = [only] if only else [shell.ev(loop.iterable) for loop in loops]
-    inputs = Inputs(iterables[0] if len(iterables) == 1 else list(itertools.product(*iterables)))
+    inputs = Inputs(iterables[0] if len(iterables) == 1 else combinations(iterables))
     target = ", ".join(loop.target for loop in loops)
     columns = [loop.target for loop in loops] if len(loops) > 1 else loops[0].names
     outputs = wanted[0] if wanted and wanted[0] not in cell.code.binds else "value", *wanted
-    layout = Layout(name, inputs.total, tuple(columns), outputs, cell.code.may_skip, keeps_errors)
+    layout = Layout(
+        name, inputs.total, tuple(columns), outputs, cell.code.may_skip, keeps_errors, inputs.expected
+    )
     # The number of a cell changes with each run.
     is_named = "name" in given or wanted
     work = Work(
@@ -172,7 +169,7 @@ def run_map(shell: InteractiveShell, session: Session, cell: MappedSource, given
         {f"`{variable}`": value for variable, value in cell.variables.items()}
         | {"-o": " ".join(("-o", *wanted))},
         cell.pickle,
-        functools.partial(MappedCell, mark_late_imports(source), cell.file, wanted, target),
+        functools.partial(MappedCell, mark_late_imports(source), cell.file, wanted, target, cell.own),
         content_hash(source, wanted, target),
         {} if cell.settings is None else cell.settings.open(),
     )
@@ -183,19 +180,28 @@ def run_map(shell: InteractiveShell, session: Session, cell: MappedSource, given
     )
     has_value = cell.code.has_value
     del cell, work, inputs, iterables  # the traceback of a failed cell keeps this frame
-    state, results = run.state, MapResults[Any](run.state)
+    state = run.state
+
+    def results_of(column: int) -> MapResults[Any]:
+        results = MapResults[Any](state, column)
+        return results._as_list() if block else results
+
     state.repeat = cell_repeats.pop(name)
     try:
         run.run()
     finally:
+        results = results_of(0)
         if "name" in given or not (block and state.is_success):
             named_cells(shell.user_ns)[name] = results
         # A run without any value does not replace the results of an earlier run.
         for column, variable in enumerate(
             wanted if state.done or state.is_success or keeps_errors or not block else (), 1
         ):
-            shell.user_ns[variable] = MapResults(state, column)
+            shell.user_ns[variable] = results_of(column)
     if block:
         results.wait()
     is_shown = block and has_value and (not results or any(value is not None for value in results))
-    return results if is_shown else _Unshown(state)
+    if not is_shown:  # the card is enough
+        results = results_of(0)
+        vars(results)["_ipython_display_"] = lambda: None
+    return results

@@ -28,6 +28,11 @@ ELEMENTS_NAME = "__cell_elements__"
 FINISHED_NAME = "__cell_finished__"
 GLOBALS_NAME = "__cell_globals__"
 """The variable with a function. The cell uses the global variables of this function."""
+CARRIED = (
+    "The cell reads `{0}` before it assigns it, but elements run in parallel and cannot pass a variable on. Make each "
+    "element's part the value of the cell, and combine the parts afterwards, for example with sum(). For a value of "
+    "one element, assign `{0}` first or use another name. To load it once in each worker, write `if {0} is None:`."
+)
 SAME = "same-results"
 """The kind of a task's output that lists, for each result, the first result that is the same object."""
 
@@ -91,10 +96,19 @@ def _is_data(name: str, value: object) -> bool:
 
 
 class MappedCell:
-    """The `maps.shared.Build` of a cell with `--map`. Each element begins with the same variables."""
+    """The `maps.shared.Build` of a cell with `--map`. The elements of a worker share the notebook's variables.
+
+    Each element begins without the variables in `own`, so none can read the value of another (`carried_variables`).
+    """
 
     def __init__(
-        self, source: str, file: str, wanted: Sequence[str], target: str, variables: dict[str, Any]
+        self,
+        source: str,
+        file: str,
+        wanted: Sequence[str],
+        target: str,
+        own: frozenset[str],
+        variables: dict[str, Any],
     ) -> None:
         self._file, self._wanted = file, wanted
         self._code = _compiled(source, file, target)
@@ -102,7 +116,12 @@ class MappedCell:
         self._space |= variables
         del self._space[GLOBALS_NAME]
         _prepare(source, file, self._space)
-        self._before = self._space.copy()
+        self._own = own | {VALUE_NAME, ELEMENTS_NAME, FINISHED_NAME}
+        self._drop_own()  # functions of the notebook bring the global variables that they read
+
+    def _drop_own(self) -> None:
+        for name in self._own:
+            self._space.pop(name, None)
 
     def __call__(self, element: object) -> object:
         """Return the encoded tuple of the value and the wanted variables, or () after `continue`."""
@@ -120,11 +139,12 @@ class MappedCell:
                 row.append(space[name] if name in space else _wanted(self._wanted, space)[name])
             return encode(tuple(row), "the result of the cell")
         except Exception as error:
+            if type(error) is NameError and error.name in self._own:
+                error.args = (f"{error}. {CARRIED.format(error.name)}",)
             vars(error)[ENDED_GLOBALS] = space, space.copy()
             raise
         finally:
-            space.clear()
-            space.update(self._before)
+            self._drop_own()
 
 
 def _names_in_functions(code: CodeType) -> set[str]:

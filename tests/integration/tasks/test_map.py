@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import collections
+import copy
 import functools
 import itertools
+import json
 import os
 import pickle
 import random
@@ -39,6 +41,63 @@ def test_values_are_in_order() -> None:
     assert rustray.map(rustray.remote(pow), [2, rustray.put(3)], itertools.repeat(2)) == [4, 9]
     assert rustray.map(functools.partial(rustray.remote(pow), 2, mod=5), [2, 3]) == [4, 3]
     assert pickle.loads(pickle.dumps(squares)).items()[3] == (3, 9)
+
+
+class Reader:
+    """Refills one object for each of its three items, and claims to have another number of them."""
+
+    def __init__(self, claimed: int | None, size: int = 1) -> None:
+        self.claimed = claimed
+        self.data = np.zeros(size)
+
+    def __len__(self) -> int:
+        return len(range(self.claimed))  # None raises TypeError, as tqdm does for a generator
+
+    def __iter__(self) -> Iterator[Reader]:
+        for number in (1, 2, 3):
+            self.data[:] = number
+            yield self
+
+
+@pytest.mark.parametrize("claimed", [None, 0, 2, 3, 5])
+@pytest.mark.parametrize("block", [True, False])
+def test_each_input_is_pickled_before_the_next_is_read(claimed: int | None, block: bool) -> None:
+    results = rustray.map(lambda row: row.data[0], Reader(claimed), block=block)
+    assert [(row.data[0], value) for row, value in results.items()] == [(1, 1), (2, 2), (3, 3)]
+    assert results._state.summary().startswith("3 of 3 done")
+
+
+def test_refilled_inputs_in_pairs_grids_and_failures() -> None:
+    assert rustray.map(lambda row, k: row.data[0] * k, Reader(3), [1, 10, 100]) == [1, 20, 300]
+    points = rustray.grid(row=Reader(3, 100_000), k=[1, 10])
+    assert rustray.map(lambda row, k: row.data[0] * k, points) == [1, 10, 2, 20, 3, 30]
+    large = rustray.map(lambda row: 1 / int(row.data[0] - 1), Reader(3, 100_000), errors="keep")
+    assert [failed.input.data[0] for failed in large.failed] == [1]
+
+
+def test_the_length_of_an_iterable_is_the_total_while_the_map_runs(tmp_path: Path) -> None:
+    gate = Gate(tmp_path / "gate")
+    results = rustray.map(lambda _row: gate.wait(), Reader(3), block=False)
+    assert "0 of 3 done" in repr(results) and not isinstance(results, list)
+    gate.open()
+    results.wait()
+
+
+def test_the_results_are_a_list() -> None:
+    results = rustray.map(lambda x: -x, range(3))
+    assert isinstance(results, list) and isinstance(results, rustray.MapResults)
+    assert json.dumps(results) == repr(results) == "[0, -1, -2]"
+    assert rustray.get(results) == results == rustray.map(lambda x: -x, range(3), block=False)
+    assert type(results[:2]) is type(results + [1]) is type(type(results)(iter(results))) is list
+    copies = [copy.copy(results), copy.deepcopy(results), pickle.loads(pickle.dumps(results))]
+    results.sort()
+    for one in copies:
+        assert isinstance(one, list) and one.items() == [(0, 0), (1, -1), (2, -2)]
+    assert copy.copy(results) == pickle.loads(pickle.dumps(results)) == [-2, -1, 0]
+    for pair in (results.items, results.to_pandas):
+        with pytest.raises(rustray.errors.RustRayError, match="was changed"):
+            pair()
+    assert rustray.get(rustray.map(lambda x: rustray.put(x), range(2))) == [0, 1]
 
 
 def test_special_elements_among_tiny_ones(tmp_path: Path) -> None:

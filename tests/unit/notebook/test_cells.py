@@ -13,6 +13,7 @@ from rustray.client.losses import grouped_failures
 from rustray.errors import OptionError
 from rustray.notebook import worker_cell
 from rustray.notebook.attach import labels
+from rustray.notebook.carried_variables import element_variables
 from rustray.notebook.cell_card import (
     DONE,
     FAILED,
@@ -103,12 +104,72 @@ def test_invalid_values_are_refused(line: str) -> None:
         parse_line(REMOTE, line)
 
 
-def test_each_element_begins_with_the_same_variables() -> None:
-    variables = {"k": 2, worker_cell.GLOBALS_NAME: eval("lambda: 0", {})}
-    cell = worker_cell.MappedCell(
-        "if not a: continue\nk *= a + b + c\n-k", "c", ("k",), "a, (b, c)", variables
-    )
+def mapped(
+    source: str, target: str = "x", wanted: tuple[str, ...] = (), **variables: object
+) -> worker_cell.MappedCell:
+    own = element_variables(source, set(map_clause(f"{target} in xs").names))
+    variables[worker_cell.GLOBALS_NAME] = eval("lambda: 0", {})
+    return worker_cell.MappedCell(source, "c", wanted, target, own, variables)
+
+
+def test_an_element_gives_its_value_and_its_variables() -> None:
+    cell = mapped("if not a: continue\nm = k * (a + b + c)\n-m", "a, (b, c)", ("m",), k=2)
     assert [cell(element) for element in [(1, [2, 3]), (0, [1, 1]), (1, [0, 0])]] == [(-12, 12), (), (-2, 2)]
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "v += x",
+        "step = x - v\nv = x",
+        "if x > v:\n    v = x",
+        "v = v[x]",
+        "for i in x:\n    v += i",
+        "with open(x) as file:\n    v = v + [file.read()]",
+        "if v is None:\n    v = x",
+        "y = 2 * x\nif v is None:\n    v = load(y)",
+        "if v is None:\n    v = 0\nv += x",
+        "if 'v' not in globals():\n    v = 0\nv += x",
+        "get_ipython().run_line_magic('time', 'v += x')",
+    ],
+)
+def test_a_cell_that_carries_a_variable_is_refused(source: str) -> None:
+    with pytest.raises(OptionError, match="reads `v` before it assigns it"):
+        element_variables(source, {"x"})
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "x += 1\nv = 0\nv += x",
+        "for i in range(x):\n    v = i\nv",
+        "for i in range(x):\n    if i: print(v)\n    v = i",
+        "try:\n    v = f(x)\nexcept ValueError as error:\n    v = str(error)\nv",
+        "if x: v = 1\nelif y: v = 2\nv",
+        "if (v := f(x)) and v.ok: print(v)",
+        "def g(): return v\nh = lambda: v\nv = x\ng()",
+        "w = [v for v in x]\nv = 1",
+        "match x:\n    case [v, *rest] if v: print(v, rest)",
+        "with open(x) as v:\n    v.read()",
+        "np.sum(x)\nimport numpy as np\nv = 1",
+    ],
+)
+def test_a_cell_may_use_the_variables_of_its_element(source: str) -> None:
+    assert "v" in element_variables(source, {"x"})
+
+
+def test_an_element_never_reads_the_variable_of_another() -> None:
+    cell = mapped("if x: last = x\nlast", last=7)
+    assert cell(1) == (1,)
+    with pytest.raises(NameError, match="reads `last` before it assigns it"):
+        cell(0)
+
+
+@pytest.mark.parametrize("test", ["model is None", "'scale' not in globals()"])
+def test_what_a_cell_loads_stays_for_later_elements(test: str) -> None:
+    source = f"if {test}:\n    model = next(loads)\n    scale = 10\nmodel * scale + x"
+    cell = mapped(source, model=None, loads=iter([1, 2]))
+    assert [cell(1), cell(2)] == [(11,), (12,)]
 
 
 def test_a_semicolon_suppresses_the_value() -> None:
