@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import contextlib
-import sys
 import time
 from typing import TYPE_CHECKING
+
+from rustray.integrations.modules import imported
 
 if TYPE_CHECKING:
     from ipykernel.zmqshell import ZMQInteractiveShell
@@ -16,7 +17,7 @@ RESTART_S = 0.25
 
 def kernel_shell() -> ZMQInteractiveShell | None:
     """Return the shell of this process's Jupyter kernel, or None outside a notebook."""
-    ipykernel = sys.modules.get("ipykernel.zmqshell")
+    ipykernel = imported("ipykernel.zmqshell")
     if ipykernel is None:
         return None
     shell_class = ipykernel.ZMQInteractiveShell

@@ -12,7 +12,7 @@ from pathlib import Path
 import rustray
 from rustray.testing import Cluster, Head, Node
 from rustray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
-from tests.support import eventually, start_program
+from tests.support import close_pipes, eventually, start_program
 
 BOUND_S = 10.0
 """Time limit for a recovery that usually takes a few seconds. The machine may be busy."""
@@ -114,6 +114,7 @@ class OtherDriver:
         rustray.kv.put("stop", b"", namespace="history")
         assert self.process.wait(20) == 0
         self._reader.join()
+        close_pipes(self.process)
 
     def check(self) -> None:
         assert all(first for _number, first, *_when in self.lines)

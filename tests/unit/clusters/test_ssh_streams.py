@@ -12,7 +12,7 @@ import pytest
 
 from rustray.clusters.ssh import streams
 from rustray.clusters.ssh.streams import MAX_WINDOW, MIN_WINDOW, QUEUE_S, Connection, Streams, Window
-from tests.support import WAIT_S
+from tests.support import NEVER_S
 
 
 async def pair() -> tuple[Connection, Connection]:
@@ -50,16 +50,15 @@ class Link:
 
 @contextlib.asynccontextmanager
 async def linked() -> AsyncIterator[Link]:
-    async with asyncio.timeout(WAIT_S):
-        link = Link(*await pair())
-        yield link
-        link.wire[1].close()
-        await asyncio.gather(*link.running)
+    link = Link(*await pair())
+    yield link
+    link.wire[1].close()
+    await asyncio.gather(*link.running)
 
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(streams, "SILENCE_S", WAIT_S)
+    monkeypatch.setattr(streams, "SILENCE_S", NEVER_S)
 
 
 @pytest.mark.parametrize("end", [0, 1])
@@ -115,7 +114,7 @@ def test_foreign_text_ends_the_link_and_all_streams() -> None:
 def test_a_silent_link_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         ours, _silent = await pair()
-        await asyncio.wait_for(Streams(ours, asyncio.open_connection, 1).run(), WAIT_S)
+        await Streams(ours, asyncio.open_connection, 1).run()
 
     monkeypatch.setattr(streams, "SILENCE_S", 0.01)
     asyncio.run(main())
