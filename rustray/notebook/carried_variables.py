@@ -15,7 +15,8 @@ from rustray.errors import OptionError
 from rustray.notebook.cell_source import names_of, with_magic_code
 from rustray.notebook.worker_cell import CARRIED
 
-_IS_MISSING = re.compile(r"(\w+) is None|'(\w+)' not in (?:globals|locals|vars|dir)\(\)")
+_IS_NONE = re.compile(r"(?<![\w.])(\w+) is None")
+_LOOKED_UP = re.compile(r"'(\w+)' not in (?:globals|locals|vars|dir)\(\)")
 
 
 def element_variables(source: str, targets: set[str]) -> frozenset[str]:
@@ -34,7 +35,7 @@ def element_variables(source: str, targets: set[str]) -> frozenset[str]:
             continue
         # A lambda reads its variables later.
         later = {name for node in ast.walk(step) if isinstance(node, ast.Lambda) for name in _reads(node)}
-        for name in names_of(step)[0]:
+        for name in names_of(step)[0] + _LOOKED_UP.findall(ast.unparse(step)):
             if name in own and name not in assigned | later:
                 raise OptionError(f"%%remote --map: {CARRIED.format(name)}")
     return frozenset(own)
@@ -85,7 +86,8 @@ def _loaded(source: str, targets: set[str]) -> set[str]:
     blocks = []
     for node in ast.walk(tree):
         if isinstance(node, ast.If):
-            tested = {one or other for one, other in _IS_MISSING.findall(ast.unparse(node.test))}
+            test = ast.unparse(node.test)
+            tested = {*_IS_NONE.findall(test), *_LOOKED_UP.findall(test)}
             if tested and tested <= _binds(node.body):
                 blocks.append((tested, _binds(node.body)))
                 node.body = [ast.Pass()]

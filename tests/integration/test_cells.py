@@ -96,11 +96,10 @@ def test_a_grid_with_skipped_elements(notebook: Notebook) -> None:
 
 def test_elements_of_a_cell_are_independent(notebook: Notebook) -> None:
     notebook.run("import random\nrng, out, count = random.Random(), [], 0")
-    shown = notebook.run(
-        "%%remote --map 'n in range(50)'\ncount += 1\nout.append(n)\nrng.random(), len(out), count"
-    )
+    assert "reads `count`" in notebook.run("%%remote --map 'n in range(50)'\ncount += 1").text["stderr"]
+    shown = notebook.run("%%remote --map 'n in range(50)'\nout.append(n)\nrng.random()")
     assert "`out`" in shown.card
-    assert notebook.run("len({row[0] for row in _}), {row[1:] for row in _}").value == "(50, {(1, 1)})"
+    assert notebook.run("len(set(_)), isinstance(_, list), out").value == "(50, True, [])"
     notebook.run("adders = rustray.map(lambda n: lambda: n + count, range(9))")
     notebook.run("%%remote --map 'n in range(50)' -o later\nlambda: n")
     assert notebook.run("adders[8](), [f() for f in later] == [*range(50)]").value == "(8, True)"
