@@ -60,12 +60,14 @@ try:
     from rustray.integrations.logging import LoggingConfig
     from rustray.model.ids import ActorID, JobID, NodeID, PlacementGroupID, TaskID, UniqueID, WorkerID
     from rustray.runtime_context import get_gpu_ids, get_runtime_context
+    from rustray.serialization import modules as _modules
     from rustray.wire.builds import refuse_changed_modules as _refuse_changed_modules
 finally:
     if _collects:
         _gc.enable()
 
 _refuse_changed_modules()
+_modules.install()
 
 __version__ = "0.1.0"
 ObjectID = ObjectRef

@@ -343,8 +343,7 @@ def _connect(
     session.info["runtime_env"] = hello["environment"]["runtime_env"]
     session.info["socket"] = path
     session.surroundings, session.has_own_server = surroundings, _server is not None
-    session.code.update_packages = update_packages
-    session.info["given_env"] = runtime_env, []
+    session.code.modules.update_packages = update_packages
     session.on_tick.append(ImportReporter(session.send, surroundings).tick)
     files = None
     if _server is None or isinstance(_server, processes.StartedProcess) and _server.settings.role == "node":
@@ -371,7 +370,7 @@ def _connect_engine(address: str, options: dict[str, Any], log_to_driver: bool) 
 
 def _attach(session: Session, log_to_driver: bool) -> None:
     """Make `session` the session of this process, and show the output of its tasks."""
-    session.on_end.append(session.code.watch_modules())
+    session.on_end.append(session.code.modules.close)
     debug.install()
     session.questions.on(
         ReadLine, lambda query, answer: answer(cells.read_line(query.prompt, query.question))

@@ -14,18 +14,20 @@ from rustray import runtime_env as runtime_envs
 from rustray import serialization
 from rustray.client import session as this_process
 from rustray.client import surroundings
-from rustray.client.functions import Code, LimitedCalls, signature_of
+from rustray.client.functions import Code, signature_of
 from rustray.client.imports import import_key
 from rustray.client.objects import ObjectRef
 from rustray.client.records import ConcurrencyLimit, Target, num_returns_of, returns_of
 from rustray.client.session import Session
+from rustray.client.snapshots import Watched
 from rustray.client.surroundings import UNCHANGED, Changes
 from rustray.errors import OptionError
-from rustray.integrations import call_settings
+from rustray.integrations.settings import call_settings
 from rustray.model.options import ActorOptions, TaskOptions
 from rustray.model.strategies import PlacementGroupSchedulingStrategy, constraint_of
 from rustray.runtime_env.variables import for_other_machines
-from rustray.serialization.bindings import Bindings
+from rustray.serialization.changes import Watch
+from rustray.serialization.snapshot import Taken
 from rustray.system.files import module_path
 from rustray.system.processes import file_system_view, variables_at_start
 from rustray.wire.messages.specs import ClassSpec, Environment, InGroup, JobSpec, PlacingSpec
@@ -39,8 +41,11 @@ class _PickledFunction(NamedTuple):
 
     session: Session
     max_calls: int | None
-    code: serialization.Packed
-    bindings: Bindings
+    code: Watched
+
+
+def _no_change() -> None:
+    return None
 
 
 class RemoteFunction:
@@ -72,7 +77,11 @@ class RemoteFunction:
         """The settings of libraries and their class. Threads have their own settings, so this is one value."""
         self._origin: RemoteFunction | None = None  # the function whose `options()` has created this one
         self._pickled: _PickledFunction | None = None  # only the origin has it
-        self._bindings: Bindings | None = None
+        self._fixed: Taken | None = None  # see `_fix`
+        self._change: Callable[[], str | None] = _no_change
+        self._code: Taken | None = (
+            None  # only if its calls need more than their arguments: see `Arguments.pack`
+        )
         self._surroundings = -1  # their revision in `_target`
         self._limit: ConcurrencyLimit | None = None
         self._signature, self._least, self._most = signature_of(function)
@@ -126,7 +135,7 @@ class RemoteFunction:
             or self._surroundings != surroundings.revision
             or count != len(sys.modules)
             or mark() != seen
-            or (self._bindings is not None and self._bindings.changed())
+            or self._change() is not None
         ):
             session, target = self._prepare()
         options = self._options
@@ -142,6 +151,8 @@ class RemoteFunction:
             None,
             options.timeout,
             self._limit,
+            0,
+            self._code,
         )
 
     def _check_arguments(self, args: tuple[object, ...], kwargs: dict[str, object]) -> None:
@@ -157,26 +168,46 @@ class RemoteFunction:
         """Register the function with the session. This is repeated when something that its tasks use changes."""
         session = this_process.auto_init()
         session.check_open()
-        revision, origin, calls = surroundings.revision, self._origin or self, self._options.max_calls
-        pickled = origin._pickled
-        purpose = session, calls
-        if pickled is None or pickled[:2] != purpose or pickled.bindings.changed():
-            function = LimitedCalls(self._function, calls) if calls else self._function
-            code = session.code.pack(function, f"function {self._name}", stacklevel=3)
-            pickled = origin._pickled = _PickledFunction(*purpose, code, Bindings(self._function))
-            session.code.on_expiry(origin)
-        watch = call_settings.watch()
-        content, limit = code_hash(self._function), self._options.max_concurrency
-        target = scheduling_class(session, pickled.code, self._name, self._options, content, limit=limit)
+        revision = surroundings.revision
+        code = self._fixed
+        if code is None:
+            code, watch = self._snapshot(session)
+            self._change = watch.change
+        settings = call_settings.watch()
+        limit = self._options.max_concurrency
+        content = code_hash(self._function)
+        target = scheduling_class(session, code.packed, self._name, self._options, content, limit=limit)
         self._limit = session.tasks.limit_of(self._function, limit)
-        self._target = watch, target
-        self._session, self._placement_group = session, session.hooks.placement_group
-        self._bindings, self._surroundings = pickled.bindings or None, revision
+        self._target = settings, target
+        self._code = code if code.generators or code.classes else None
+        self._session = session
+        self._placement_group = session.hooks.placement_group
+        self._surroundings = revision
         session.code.on_expiry(self)
         return session, target
 
+    def _snapshot(self, session: Session) -> Watched:
+        origin = self._origin or self
+        calls = self._options.max_calls
+        pickled = origin._pickled
+        if pickled is None or pickled[:2] != (session, calls) or pickled.code.watch.change() is not None:
+            taken = session.code.pack(self._function, f"function {self._name}", calls)
+            pickled = origin._pickled = _PickledFunction(
+                session, calls, session.code.watch(self._function, taken)
+            )
+            session.code.on_expiry(origin)
+        return pickled.code
+
+    def _fix(self) -> Watch:
+        """Let all later calls use the present variables. Return what shows that the program has changed them."""
+        self._fixed, watch = self._snapshot(this_process.auto_init())
+        return watch
+
     def expire_code(self) -> None:
-        self._session = self._pickled = self._bindings = None
+        self._session = None
+        self._pickled = None
+        self._code = None
+        self._change = _no_change
 
     def __reduce__(self) -> tuple[object, ...]:
         return RemoteFunction, (self._function, self._options)
@@ -232,7 +263,7 @@ def scheduling_class(
         "resources": resources,
         "runtime_env": env,
         "env_key": env_key,
-        "import_key": import_key(place, code.pickle),
+        "import_key": import_key(place),
         **places,
     }
     return session.backend.function(
@@ -306,18 +337,16 @@ def class_environment(
 
     `is_detached`: the work continues without this program. `is_internal`: it needs none of the program's files.
     """
-    info, (folders, edited) = session.info, ([], []) if is_internal else session.code.module_changes()
-    given, copied_after = info.get("given_env", (None, []))
-    if given and edited and edited != copied_after:  # the job's copies have the old code
-        info["runtime_env"], info["given_env"] = runtime_envs.prepare(given, info["folder"]), (given, edited)
+    info = session.info
+    folders, updates = ([], 0) if is_internal or session.is_worker else session.code.modules.for_workers()
     key = info.get("env_key", b"")
     merged: runtime_envs.PreparedEnv | None = info["runtime_env"] if key else None
-    if env or folders or edited:
+    if env or folders or updates:
         prepared = runtime_envs.prepare(runtime_envs.RuntimeEnv(env), info["folder"])
         merged = runtime_envs.merge(info.get("runtime_env") or {}, prepared)
         merged = merged or {"env_vars": {}, "cwd": "", "sys_path": []}
         merged = {**merged, "sys_path": [*merged["sys_path"], *folders]}
-        key = runtime_envs.key(merged, edited)
+        key = runtime_envs.key(merged, updates)
     if session.project.program is not None and not is_internal:
         session.project.program.prepare(merged, is_detached)
     return merged, key

@@ -104,7 +104,7 @@ def check_current(function: FunctionType, facts: CodeFacts) -> None:
     """Raise Uncacheable if the file of a function, which `facts` describes, no longer has its code."""
     spec, code = function.__globals__.get("__spec__"), function.__code__
     # Other loaders, such as the loader of pytest, may rewrite the code.
-    if spec and type(spec.loader) is SourceFileLoader and code.co_filename == spec.origin:
+    if spec and isinstance(spec.loader, SourceFileLoader) and code.co_filename == spec.origin:
         if read_code(code).digests[0] not in facts.digests:
             raise _not_reloaded(spec.name, spec.origin)
 

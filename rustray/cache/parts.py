@@ -24,10 +24,11 @@ from rustray.cache.paths import Paths
 from rustray.cache.values import ValueHasher
 from rustray.integrations.cloudpickle import identity_of, is_importable
 from rustray.serialization.annotations import reduce_annotate
+from rustray.serialization.class_states import GENERATED
 from rustray.serialization.classes import state_of, travels_by_value
 from rustray.serialization.global_names import global_names
-from rustray.serialization.pickler import DISPATCHER, reduce_dispatcher
-from rustray.serialization.snapshots import GENERATED
+from rustray.serialization.modules import DISPATCHER
+from rustray.serialization.pickler import reduce_dispatcher
 
 _IGNORED = GENERATED | {"__doc__", "__static_attributes__"}
 _IMMUTABLE = 1 << 8

@@ -24,7 +24,6 @@ from rustray.cache.bytecode import stable_repr
 from rustray.cache.paths import LIKE_PATH, Paths
 from rustray.integrations import class_name
 from rustray.integrations.modules import imported
-from rustray.serialization.bindings import SMALL
 from rustray.serialization.hooks import collecting
 from rustray.serialization.markers import reduce_marker
 from rustray.serialization.pickler import ByValuePickler, dispatch_table
@@ -32,6 +31,7 @@ from rustray.serialization.random_generators import GENERATORS
 
 _ATOMS = frozenset({int, float, complex, str, bytes, bool, type(None), type(Ellipsis)})
 _MARSHAL = 2  # later formats depend on reference counts
+_FEW_TEXTS = 20
 _MAX_MISSING = 100
 """Paths that do not exist are watched only while there are fewer paths than this."""
 _WITHOUT_STATE = frozenset({"_thread.lock", "_thread.RLock", "os._Environ"})
@@ -112,7 +112,7 @@ class ValueHasher(ABC):
             for item in items if str in kinds else ():
                 # A plain word as a key names an attribute or a column. Among many texts, "." is a token.
                 if type(item) is str and not (label == "keys" and item.isidentifier()):
-                    if len(items) <= SMALL or item.strip("./~"):
+                    if len(items) <= _FEW_TEXTS or item.strip("./~"):
                         self._note_text(item)
         else:
             self._write(label, len(items))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from rustray import serialization
@@ -25,7 +25,10 @@ from rustray.client.records import (
     small_value,
 )
 from rustray.client.repeated_parts import RepeatedParts
+from rustray.client.snapshots import Snapshots
 from rustray.errors import SessionError
+from rustray.serialization.hooks import noted_code
+from rustray.serialization.snapshot import Taken
 from rustray.wire.messages.tasks import (
     Pickled,
     Plain,
@@ -41,6 +44,9 @@ class PackedArguments(NamedTuple):
     deps: tuple[tuple[Place, Entry], ...] = ()
     pins: tuple[Entry, ...] = ()
     weight: int = 0
+    context: bytes = b""
+    definitions: Collection[object] = ()
+    """See `Entry.definitions`. These are for the results."""
 
 
 class Arguments:
@@ -54,6 +60,7 @@ class Arguments:
         objects: ObjectTable,
         sharing: Sharing,
         parts: RepeatedParts,
+        snapshots: Snapshots,
         fail: Callable[[Task, bytes], None],
         is_awaited_by_backend: Callable[[Task], bool],
     ) -> None:
@@ -61,16 +68,25 @@ class Arguments:
         self._objects = objects
         self._sharing = sharing
         self._parts = parts
+        self._snapshots = snapshots
         self._fail = fail
         self._ready: deque[Task] = deque()
         self.waiting: dict[int, Task] = {}
 
     def pack(
-        self, args: tuple[object, ...], kwargs: dict[str, object], signature: Callable[..., object], name: str
+        self,
+        args: tuple[object, ...],
+        kwargs: dict[str, object],
+        signature: Callable[..., object],
+        name: str,
+        code: Taken | None = None,
+        is_internal: bool = False,
     ) -> PackedArguments:
         """Pack the arguments of a call of `name`, and pin the objects that they refer to.
 
         `signature` is a function with the same parameters. Errors name the parameter that cannot be pickled.
+        `code` is the snapshot of the function, if it has random generators or classes of own modules. RustRay's own
+        actors, which are `is_internal`, do not run the code in their arguments.
         """
         deps: list[tuple[Place, Entry]] = []
         values, size = list(args), -1
@@ -83,14 +99,18 @@ class Arguments:
                 (key, self._entry_of(value)) for key, value in kwargs.items() if type(value) is ObjectRef
             ]
             kwargs = {key: None if type(value) is ObjectRef else value for key, value in kwargs.items()}
-        elif deps:
+        elif deps or code:
             size = plain_size(values)
         together: Plain | Value
         pins: tuple[Entry, ...] = ()
+        definitions: set[object] = set()
+        if size < 0:
+            self._snapshots.modules.check_new()
+            with noted_code as definitions:
+                whole = packed = serialization.serialize_call(tuple(values), kwargs, signature, name)
         if size >= 0:
             together = Plain(tuple(values))  # type: ignore[arg-type]  # `plain_size` has checked the types
         else:
-            whole = packed = serialization.serialize_call(tuple(values), kwargs, signature, name)
             if (size := packed_size(packed)) >= INLINE_LIMIT:
                 size = packed_size(packed := self._parts.shorten(whole))
             if packed.refs:
@@ -104,9 +124,19 @@ class Arguments:
                 together = Pickled(packed.pickle, tuple(map(bytes, packed.buffers)), reads_store=True)
         if deps:
             pins += tuple([entry for _place, entry in deps])
+        for entry in pins:
+            definitions.update(entry.definitions)
+        generators, classes = (code.generators, code.classes) if code else ((), frozenset())
+        added = () if is_internal else definitions - classes
+        context = b""
+        if generators or added:
+            context, _buffers, refs = self._snapshots.context(generators, added)
+            pins = self._sharing.share(refs) + pins if refs else pins
         if pins:
             self._objects.pin(pins)
-        return PackedArguments(together, tuple(deps), pins, size + len(deps) * 1024)
+        weight = size + len(context) + len(deps) * 1024
+        own_classes = classes.union(one for one in definitions if isinstance(one, type)) if added else classes
+        return PackedArguments(together, tuple(deps), pins, weight, context, own_classes)
 
     def _entry_of(self, ref: ObjectRef) -> Entry:
         if ref._table is not self._objects:

@@ -1,4 +1,4 @@
-"""Stores a large value once, although it is an argument of many calls.
+"""Stores a large value once, although it is an argument of many calls, or a variable of many snapshots.
 
 Each call is pickled, because the program may have changed the value in place. Then the large *parts* of the call, its
 buffers and the middle of a long pickle, are compared with the calls that are still stored. A reference replaces each
@@ -8,12 +8,13 @@ Each task maps the stored parts privately, so its changes reach no other task.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import weakref
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pickle import PickleBuffer
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from rustray import serialization
 from rustray.client.objects import ObjectRef, ObjectTable
@@ -21,6 +22,8 @@ from rustray.client.records import INLINE_LIMIT, Entry, packed_size
 from rustray.client.values import Writer
 from rustray.errors import RustRayError
 from rustray.serialization import Packed
+from rustray.serialization.hooks import with_bases
+from rustray.serialization.pickler import OnArrival
 
 MIN_PART = 16 << 10
 """Bytes of the smallest part that is compared."""
@@ -28,6 +31,14 @@ HEAD, TAIL = 256, 66 << 10
 """The first and the last bytes of a pickle may contain other arguments. The last frame of a pickle has up to 64 KiB."""
 PIECE = 64 << 10
 """Bytes that are compared at once. They fit into the cache of the processor."""
+OWN_OBJECT = 1 << 20
+"""A part of a snapshot with this many bytes is an object of its own, so that it outlives changes of other parts."""
+MAX_AGE = 10
+"""Such an object stays until this many cells or snapshots in a row have not used it, or its array is deleted."""
+
+Keep = Callable[[Packed], ObjectRef]
+"""Stores a pickled value in another process, which then owns the object. The objects of a gateway are out of reach
+while it is away."""
 
 
 class StoredPart(NamedTuple):
@@ -47,6 +58,10 @@ class RepeatedParts:
     _is_on: bool
     _stored: dict[tuple[int, bytes], tuple[Entry, int, int]] = field(default_factory=dict)
     """By the `_sample` of a part: its object, its position, and the size of the whole object."""
+    _recent: dict[ObjectRef, int] = field(default_factory=dict)
+    """The objects of the last snapshots, with their ages."""
+    _kept: dict[bytes, tuple[Keep, ObjectRef]] = field(default_factory=dict)
+    """The copies that `Keep` has made, by the id of the original."""
 
     def put(self, packed: Packed, contained: tuple[Entry, ...]) -> Entry:
         """Do the same as `Writer.put_packed`, and remember the parts for later calls."""
@@ -62,6 +77,7 @@ class RepeatedParts:
         return entry
 
     def _forget(self, entry: Entry, samples: list[tuple[int, bytes]]) -> None:
+        self._kept.pop(entry.id, None)
         for sample in samples:
             if sample in self._stored and self._stored[sample][0] is entry:
                 del self._stored[sample]
@@ -76,12 +92,50 @@ class RepeatedParts:
         if (stored or packed.refs) and sum(len(parts[at]) for at in new) >= INLINE_LIMIT:
             ref = self._table.new_ref(self.put(Packed(b"", [parts[at] for at in new], ()), ()))
             stored |= {at: StoredPart(ref, position) for position, at in enumerate(new, 1)}
-        if not stored:
+        return _shortened(packed, parts, stored) if stored else packed
+
+    def store(self, packed: Packed, keep: Keep | None) -> Packed:
+        """Do the same as `shorten` for a snapshot. The result is always small, and its large parts stay for a while."""
+        if self._is_on:
+            self.age()
+            parts = _parts(packed.pickle, packed.buffers)
+            stored = self._find(parts)
+            for at, part in enumerate(parts):
+                if at not in stored and len(part) >= OWN_OBJECT:
+                    stored[at] = StoredPart(self._put_part(part), 1)
+            self._recent |= {part.ref: 0 for part in stored.values()}
+            if keep is not None:
+                stored = {at: part._replace(ref=self._copy_of(part.ref, keep)) for at, part in stored.items()}
+            packed = _shortened(packed, parts, stored)
+        if packed_size(packed) < INLINE_LIMIT:
             return packed
-        ends = packed.pickle[:HEAD], packed.pickle[HEAD + len(parts[0]) :]
-        call = _Shortened(*ends, [stored.get(at) or PickleBuffer(part) for at, part in enumerate(parts)])
-        short = serialization.serialize(call)
-        return short._replace(refs=[*short.refs, *packed.refs])
+        ref = self._writer.put_pickled(packed) if keep is None else keep(packed)
+        return serialization.serialize(OnArrival(load_stored, ref))
+
+    def age(self) -> None:
+        self._recent = {ref: age + 1 for ref, age in self._recent.copy().items() if age < MAX_AGE}
+
+    def _put_part(self, part: memoryview) -> ObjectRef:
+        # An unused part of the same size is probably the earlier content of the same array.
+        with self._table.lock:
+            earlier = {place[0].id for (size, _bytes), place in self._stored.items() if size == len(part)}
+        self._recent = {
+            ref: age for ref, age in self._recent.copy().items() if age != 1 or ref.binary() not in earlier
+        }
+        ref = self._table.new_ref(self.put(Packed(b"", [part], ()), ()))
+        with suppress(TypeError):  # bytes allow no weak references
+            weakref.finalize(with_bases(part)[-1], self._drop, ref.binary()).atexit = False
+        return ref
+
+    def _drop(self, oid: bytes) -> None:
+        self._recent = {ref: age for ref, age in self._recent.copy().items() if ref.binary() != oid}
+
+    def _copy_of(self, ref: ObjectRef, keep: Keep) -> ObjectRef:
+        kept = self._kept.get(ref.binary())
+        if kept is None or kept[0] != keep:
+            data, buffers = self._table.read_parts(ref._entry)
+            kept = self._kept[ref.binary()] = keep, keep(Packed(bytes(data), buffers, ()))
+        return kept[1]
 
     def _find(self, parts: list[memoryview]) -> dict[int, StoredPart]:
         similar: dict[tuple[ObjectRef, int], list[tuple[int, int]]] = {}
@@ -98,6 +152,18 @@ class RepeatedParts:
                     old = _read(ref)
                     found |= {at: StoredPart(ref, to) for at, to in pairs if same_bytes(parts[at], old[to])}
         return found
+
+
+def load_stored(ref: ObjectRef) -> Any:
+    """Return the value of a stored object. Pickles contain a call of this function in place of large data."""
+    return ref._table.read(ref._entry)
+
+
+def _shortened(packed: Packed, parts: list[memoryview], stored: dict[int, StoredPart]) -> Packed:
+    ends = packed.pickle[:HEAD], packed.pickle[HEAD + len(parts[0]) :]
+    places = [stored.get(at) or PickleBuffer(part) for at, part in enumerate(parts)]
+    short = serialization.serialize(OnArrival(_join, *ends, places))
+    return short._replace(refs=[*short.refs, *packed.refs])
 
 
 def _parts(data: bytes | memoryview, buffers: Sequence[memoryview]) -> list[memoryview]:
@@ -119,18 +185,6 @@ def same_bytes(first: memoryview, second: memoryview) -> bool:
 
 def _read(ref: ObjectRef) -> list[memoryview]:
     return _parts(*ref._table.read_parts(ref._entry))
-
-
-@dataclass
-class _Shortened:
-    """Is unpickled as the value whose pickle has these ends and parts."""
-
-    head: bytes
-    tail: bytes
-    parts: list[StoredPart | PickleBuffer]
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return _join, (self.head, self.tail, self.parts)
 
 
 def _join(head: bytes, tail: bytes, parts: list[StoredPart | memoryview]) -> object:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -43,11 +43,13 @@ from rustray.client.records import (
     plain_size,
 )
 from rustray.client.repeated_parts import RepeatedParts
+from rustray.client.snapshots import Snapshots
 from rustray.client.streams import ObjectRefGenerator, Stream
 from rustray.client.threads import present
 from rustray.errors import ObjectLostError, error_packing
 from rustray.model import ids
 from rustray.model.ids import ClientNumber
+from rustray.serialization.snapshot import Taken
 from rustray.wire.messages.client_node import Publish, Retract, TaskCounts
 from rustray.wire.messages.queries import FindLost
 from rustray.wire.messages.tasks import (
@@ -84,6 +86,7 @@ class Tasks:
         objects: ObjectTable,
         sharing: Sharing,
         parts: RepeatedParts,
+        snapshots: Snapshots,
         waits: UserWaits,
         visit: Callable[[], None],
         running: Callable[[], Running | None],
@@ -100,7 +103,7 @@ class Tasks:
         self._visit = visit
         self._running = running
         self._prepare_stream = prepare_stream
-        self.arguments = Arguments(objects, sharing, parts, self.fail, awaits_arguments)
+        self.arguments = Arguments(objects, sharing, parts, snapshots, self.fail, awaits_arguments)
         self._abandoned_streams: deque[Stream] = deque()
         """Streams whose generators were garbage-collected."""
         self.finished = 0  # since the start, without RustRay's own tasks
@@ -148,6 +151,7 @@ class Tasks:
         timeout: float | None = None,
         limit: ConcurrencyLimit | None = None,
         observer: int = 0,
+        code: Taken | None = None,
     ) -> Any:
         """Submit a task. Return a reference, a list of references, None, or a generator, depending on `returns`.
 
@@ -176,11 +180,13 @@ class Tasks:
             limit,
             observer or self.observer,
         )
-        if args and not kwargs and (size := plain_size(args)) >= 0:
+        definitions: Collection[object] = ()
+        if code is None and args and not kwargs and (size := plain_size(args)) >= 0:
             task.args = Plain(args)  # type: ignore[arg-type]  # `plain_size` has checked the types
             task.weight += size
-        elif args or kwargs:
-            task.args, task.deps, task.pins, size = self.arguments.pack(args, kwargs, signature, target.name)
+        elif args or kwargs or code:
+            packed = self.arguments.pack(args, kwargs, signature, target.name, code, target.is_internal)
+            task.args, task.deps, task.pins, size, task.context, definitions = packed
             task.weight += size
         if waits := task.deps or limit:
             task.state = WAITING
@@ -197,6 +203,9 @@ class Tasks:
             )
             task.stream = stream
             result = stream.whole() if returns.gathered else ObjectRefGenerator(stream)
+        if definitions:
+            for entry in task.entries:
+                entry.definitions = definitions
         parent = self._running()
         if parent is not None and parent.number:
             task.parent, task.observer = (
@@ -247,7 +256,10 @@ class Tasks:
             if entry.payload is error:
                 return entry.repeat
         copy = Task(0, task.target, task.method, task.returns, timeout=task.timeout)
-        copy.args, copy.deps, copy.pins = task.args, task.deps, task.pins
+        copy.args = task.args
+        copy.context = task.context
+        copy.deps = task.deps
+        copy.pins = task.pins
         return partial(self.repeat, copy)
 
     def take_answer(self, task: Task, answer: TaskAnswer, worker: ClientNumber) -> None:

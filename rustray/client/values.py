@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import hashlib
 import os
 import sys
 import time
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -25,6 +24,7 @@ from rustray.errors import GetTimeoutError, error_packing
 from rustray.errors.task_error import TaskError, plain_error
 from rustray.integrations.modules import ipython_shell
 from rustray.model.waiters import Waiters
+from rustray.serialization.hooks import noted_code
 
 if TYPE_CHECKING:
     from rustray.client.borrowing import Sharing
@@ -361,14 +361,17 @@ class Writer:
     _sharing: Sharing
     _blocks: Store
     _shield: Shield
-    _code: dict[bytes, Entry] = field(default_factory=dict)  # the stored code that is in use, by its hash
 
     def put(self, value: Any) -> ObjectRef:
         """Store `value`. A small value stays in this process until a reference to it leaves the process."""
         self._table.settle_drops()
         if type(value) in _PRIMITIVES and (type(value) not in (str, bytes) or len(value) < INLINE_LIMIT // 4):
             return self._table.add_value(serialization.serialize(value).pickle)
-        return self.put_pickled(serialization.serialize(value, "the value given to put()"))
+        with noted_code as definitions:
+            ref = self.put_pickled(serialization.serialize(value, "the value given to put()"))
+        if definitions:
+            ref._entry.definitions = definitions
+        return ref
 
     def put_pickled(self, packed: serialization.Packed, in_store: bool = False) -> ObjectRef:
         """Store a value that is already pickled. With `in_store`, even a small value is put into the object store."""
@@ -376,24 +379,6 @@ class Writer:
         if packed_size(packed) < INLINE_LIMIT and not in_store:
             return self._table.add_value(inline(packed), contained)
         return self._table.new_ref(self.put_packed(packed, contained))
-
-    def put_code(self, code: serialization.Packed) -> ObjectRef:
-        """Store a large pickled function or class, unless the same code is still stored."""
-        key, table = hashlib.sha1(code.pickle, usedforsecurity=False).digest(), self._table
-        with table.lock:
-            if key in self._code:
-                return table.new_ref(self._code[key])
-        entry = self.put_packed(
-            code, self._sharing.share(code.refs) if code.refs else (), "variables of a function"
-        )
-        with table.lock:
-            ref = table.new_ref(entry)
-            table.on_forgotten[entry.id] = partial(self._forget_code, key)
-            self._code[key] = entry
-        return ref
-
-    def _forget_code(self, key: bytes) -> None:
-        self._code.pop(key, None)
 
     def put_packed(
         self, packed: serialization.Packed, contained: tuple[Entry, ...], origin: str = ""

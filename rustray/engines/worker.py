@@ -9,11 +9,13 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from functools import lru_cache
-from typing import NoReturn
+from typing import Any, NoReturn
 
 from rustray import serialization
+from rustray.client import snapshots
 from rustray.client.records import OwnActor, Running, WorkerHooks
 from rustray.client.session import Session, set_current
+from rustray.client.snapshots import ReceivedCode
 from rustray.client.tasks import results_of
 from rustray.console.output import Output
 from rustray.engines import Engine
@@ -128,7 +130,9 @@ class EngineWorker:
                 self.session.sharing.entry_of(oid)
                 store.deliver(oid, known)
         self.run(channel, request, lambda _call: _load(code), self.engine.runs_one_task)
-        opened_files.release()
+        if opened_files.checks:
+            snapshots.release()
+            opened_files.release()
         return self.close(channel)
 
     def run(self, channel: EngineChannel, request: Request, find: Find, is_alone: bool) -> None:
@@ -164,21 +168,15 @@ class _NoLog:
         return "its standard error"
 
 
-def _load(code: bytes) -> Callable[..., object]:
-    cached = _cache_for(code)
-    if cached:
-        return cached[0]
-    count = opened_files.count
-    function: Callable[..., object] = serialization.deserialize(code)
-    if opened_files.count == count:  # otherwise, the function would keep its files open
-        cached.append(function)
-    return function
+def _load(code: bytes) -> Any:
+    loaded = _unpickled(code, threading.get_ident())
+    return loaded.for_call() if type(loaded) is ReceivedCode else loaded
 
 
 @lru_cache(maxsize=200)
-def _cache_for(_code: bytes) -> list[Callable[..., object]]:
-    """Return the list for the loaded function with this code."""
-    return []
+def _unpickled(code: bytes, _thread: int) -> object:
+    """Return the code for one thread. Tasks that run at the same time must not share their variables."""
+    return serialization.deserialize(code)
 
 
 _worker: EngineWorker | None = None

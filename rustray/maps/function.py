@@ -12,14 +12,13 @@ from rustray.client.functions import signature_of
 from rustray.client.session import auto_init
 from rustray.errors import OptionError
 from rustray.integrations.ipykernel import kernel_shell
+from rustray.integrations.settings.cell_settings import read_settings
 from rustray.maps.batch import FunctionCaller
 from rustray.maps.identities import variant_of
 from rustray.maps.inputs import arguments_of
 from rustray.maps.records import Layout
 from rustray.maps.results import MapResults
 from rustray.maps.run import MapRun, Work, own_job
-from rustray.maps.sent_variables import begin_cell, pickled
-from rustray.maps.shared import FUNCTION
 from rustray.model import option_checks as check
 from rustray.model.options import TaskOptions
 
@@ -41,7 +40,7 @@ def map(
     seed: int | None = None,
     **options: Unpack[MapKeywords],
 ) -> MapResults[T]:
-    """Call a function for each input, in parallel, and return the values in order. A card or a bar shows the progress.
+    """Call a function for each input, in parallel, and return a list of the values. A card or a bar shows the progress.
 
     Each element gets its own stream from each random generator that the function uses. docs/map.md has all rules.
 
@@ -52,7 +51,7 @@ def map(
         `rustray.grid` are passed as keyword arguments. A generator is read only as fast as its elements finish.
     resume: keep the values of this function's last run that failed or was stopped, even if the code has changed.
     errors: "keep" returns the results even if elements have failed, and never stops early.
-    block: if False, return at once. See `MapResults.as_completed`, `wait` and `cancel`.
+    block: if False, return `MapResults` at once, which are then not a `list`. See their `as_completed` and `wait`.
     seed: seed the global generators of `random`, NumPy and PyTorch for each element, from this number and its index.
     options: the options of tasks, such as `timeout`, `max_concurrency` and `num_gpus`. They apply to each element.
         With `cache=True`, each value is saved on disk, and later runs compute only new or changed elements.
@@ -90,27 +89,36 @@ def map(
         from rustray.notebook.map_owner import keeper, start_in_server
 
         start_owner, keep = start_in_server, keeper(session)
-    begin_cell(session, keep)
     work = Work(
         name,
         function,
         {"the number of iterables": len(iterables)},
-        lambda: pickled(session, {FUNCTION: function}, f"function {name}", shared=True),
+        function,
         functools.partial(FunctionCaller, spreads),
         code_hash(function),
+        settings=read_settings(),
         variant="" if task_options.name else variant_of(function),
         arguments=len(iterables),
     )
-    layout = Layout(name, inputs.total, names, keeps_errors=errors == "keep")
+    layout = Layout(name, inputs.total, names, keeps_errors=errors == "keep", expected=inputs.expected)
     run = MapRun(
-        session, start_owner, work, inputs, layout, task_options, resume=resume, seed=seed, block=block
+        session,
+        start_owner,
+        work,
+        inputs,
+        layout,
+        task_options,
+        resume=resume,
+        seed=seed,
+        block=block,
+        keep=keep,
     )
     if not inputs.has_keys:
         run.state.repeat = functools.partial(_repeat, function, task_options, spreads)
     del inputs, work  # a traceback keeps this frame
     run.run()
     results = MapResults[T](run.state)
-    return results.wait() if block else results
+    return results._as_list().wait() if block else results
 
 
 def _repeat(function: Callable[..., object], options: TaskOptions, spreads: bool, given: Any) -> object:

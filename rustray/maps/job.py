@@ -20,7 +20,7 @@ from rustray.client.cancellation import Stop, Stopped, finish_stop
 from rustray.client.objects import ObjectRef
 from rustray.client.records import ERROR, VALUE, Sink, Task
 from rustray.client.session import Session
-from rustray.errors import RustRayError, TaskTimeoutError, UnsupportedError
+from rustray.errors import RustRayError, TaskTimeoutError
 from rustray.errors.error_packing import pack_system_error, read_summary, unpack_error
 from rustray.maps import reuse
 from rustray.maps.plan import Batch, Plan
@@ -43,14 +43,11 @@ LOOK_EVERY_S = 0.1
 UNPLACED_S = 2.5
 """If a worker does not report the line of a long element for this many seconds, its node is asked."""
 OLDEST = 3
-SILENT_S = 5.0
-"""If a batch neither ends nor reports a long element for this many seconds, compiled code holds the interpreter's lock.
-Then its worker is killed, so that the other elements are not held back, and the long element runs alone."""
 
 
 @dataclass(eq=False)
 class _Sent:
-    """The task of a batch. `is_silent`: it was killed, see `SILENT_S`.
+    """The task of a batch.
 
     `place` is the line of its long element, as the worker has reported it at the monotonic time `placed`.
     """
@@ -59,7 +56,6 @@ class _Sent:
     refs: list[ObjectRef]
     place: str = ""
     placed: float = field(default_factory=time.monotonic)
-    is_silent: bool = False
 
 
 class MapJob:
@@ -99,7 +95,6 @@ class MapJob:
         self._unsaved: list[reuse.Finished] = []
         self._notes: dict[str, None] = {}
         self._is_complete = self._is_cut = self._must_stop = False
-        self._looked = self._connected_since = time.monotonic()
         self._new: list[Piece] = []
         self._changed = threading.Condition()  # guards the following attributes
         self._pieces: list[Piece] = []
@@ -201,12 +196,9 @@ class MapJob:
 
     def _look(self) -> tuple[list[RunningElement], int, int]:
         """Return the elements that are known to run, the number of running batches, and the number of workers."""
-        running, runners, batches, now = [], set(), 0, time.monotonic()
-        if self._session.head.lost_since is not None or now - self._looked > SILENT_S / 2:
-            self._connected_since = (
-                now  # this process was cut off or stopped, so the reports could not arrive
-            )
-        self._looked, silent_s = now, SILENT_S + 2 * self._plan.batch_s
+        running = []
+        runners = set()
+        batches = 0
         with self._session.objects.lock:
             for batch, sent in self._sent.items():
                 task = sent.task
@@ -220,12 +212,6 @@ class MapJob:
                     if min(seconds, time.monotonic() - sent.placed) > UNPLACED_S:
                         sent.place = self._session.describer.place_of(task) or sent.place
                     running.append(RunningElement(batch.chunk.indices[batch.stop - 1], seconds, sent.place))
-                elif min(seconds, now - self._connected_since) > silent_s and not sent.is_silent:
-                    try:
-                        self._session.tasks.cancel(task, True, True)
-                    except UnsupportedError:
-                        continue
-                    sent.is_silent = True
         return running, batches, max(batches, len(runners))
 
     def _oldest(self) -> list[tuple[str, int | None]]:
@@ -239,7 +225,7 @@ class MapJob:
 
     def _submit(self, batch: Batch[Chunk]) -> None:
         chunk, part, options = batch.chunk, slice(batch.start, batch.stop), self._options
-        args = chunk.indices[part], chunk.items[part], chunk.is_plain, bool(self._plan.changed)
+        args = chunk.indices[part], chunk.items[part], chunk.is_plain, chunk.added
 
         def output(kind: str, text: str, name: str, pid: int, task: Task | None) -> None:
             if kind == STALL:
@@ -307,7 +293,7 @@ class MapJob:
         sent = self._sent.pop(batch)
         ref, error = sent.refs[0], sent.refs[1]._entry.payload if sent.refs[1]._entry.state == ERROR else None
         if is_cancelled := error is not None and read_summary(error).cancelled:
-            self._must_stop |= not sent.is_silent  # for example by `cancel_all`
+            self._must_stop = True  # for example by `cancel_all`
         outcome: Outcome | None = None
         if ref._entry.state != ERROR:
             try:
@@ -326,14 +312,12 @@ class MapJob:
                 outcome.errors[len(outcome.values) - 1] = error
             if count > len(outcome.errors):
                 self._plan.on_success()
-            positions = self._plan.on_outcome(
-                batch, count, sum(outcome.seconds), outcome.check_s, outcome.changed
-            )
+            positions = self._plan.on_outcome(batch, count, sum(outcome.seconds))
             is_passed_on = self._keeps and ref._entry.state != VALUE
             self._finish(batch, positions, outcome, ref if is_passed_on else None)
-            for name in outcome.changed:
-                self._notes[changed_note(name)] = None
-        elif not is_cancelled or sent.is_silent:
+            if outcome.changed:
+                self._notes[changed_note(outcome.changed)] = None
+        elif not is_cancelled:
             error = error or ref._entry.payload
             lost_with = None if read_summary(error).function_name else unpack_error(error)
             index = lost_with.element if isinstance(lost_with, TaskTimeoutError) else None
@@ -366,8 +350,8 @@ class MapJob:
 
 
 def changed_note(name: str) -> str:
-    what = f"`{name}`" if name.isidentifier() else name
+    what = name if " " in name else f"`{name}`"
     return (
-        f"An element has changed {what}, but only its own copy. Other elements and your program do not see the change. "
-        "Return what you need as the element's value."
+        f"An element has changed {what}, but only in its worker. Your program and other workers do not see the change, "
+        "and later elements in this worker do. Return what you need as the element's value."
     )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import os
 import sys
@@ -10,6 +11,7 @@ import time
 import uuid
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from types import CodeType
 from typing import Protocol
 
 from rustray.api.debug import unraised
@@ -22,6 +24,7 @@ from rustray.cache.values import FileTimes
 from rustray.client.cancellation import Stopped
 from rustray.client.functions import LimitedCalls
 from rustray.client.records import Task
+from rustray.client.repeated_parts import Keep
 from rustray.client.session import Session, current_or_none
 from rustray.console.output import output_of
 from rustray.errors import DurableStoreError, RustRayError
@@ -32,13 +35,25 @@ from rustray.maps.batch import BatchRunner
 from rustray.maps.card import MapBar, MapCard
 from rustray.maps.inputs import MAX_CHUNK, Inputs, Read
 from rustray.maps.job import MapJob
-from rustray.maps.records import Chunk, Item, Layout, MapRequest, Origin, Report, Status, decode, encode
+from rustray.maps.random_numbers import Seeded, Splitter
+from rustray.maps.records import (
+    Chunk,
+    Item,
+    Layout,
+    MapRequest,
+    Origin,
+    Report,
+    Status,
+    decode,
+    encode,
+    refs_in,
+)
 from rustray.maps.results import MapResults
-from rustray.maps.sent_variables import Sent
 from rustray.maps.shared import Build
 from rustray.maps.state import MISSING, MapState
-from rustray.maps.streams import Splitter
 from rustray.model.options import TaskOptions
+from rustray.serialization import serialize_code
+from rustray.serialization.hooks import noted_code
 from rustray.text import counted
 
 REPORT_S = 0.25
@@ -82,8 +97,8 @@ class Work:
     ----------
     identity: the name under which the cache and `resume` find earlier runs.
     code, values: the arguments of `Fingerprint`.
-    pickle: pickles the shared variables, for `build`.
-    content: the key of its run times. settings: the settings of libraries for a cell.
+    shared, cell: the function, or the variables and the code of a cell. `build` gets a copy of `shared`.
+    content: the key of its run times. settings: the settings of libraries.
     variant: separates functions with the same identity for `resume`.
     arguments: the number of iterables. For `resume`, the pair (1, 2) is another input than the arguments 1 and 2.
     """
@@ -91,10 +106,11 @@ class Work:
     identity: str
     code: object
     values: Mapping[str, object]
-    pickle: Callable[[], Sent]
+    shared: object
     build: Build
     content: bytes | None
-    settings: Mapping[str, Settings] = field(default_factory=dict)
+    settings: dict[str, Settings] = field(default_factory=dict)
+    cell: CodeType | None = None
     variant: str = ""
     arguments: int = 1
 
@@ -164,7 +180,7 @@ class Follower:
 
 
 class MapRun(Follower):
-    """Starts a map. `start_owner` creates the owner of its tasks.
+    """Starts a map. `start_owner` creates the owner of its tasks. `keep` stores its large variables.
 
     Raises SerializationError if the shared variables cannot be pickled.
     """
@@ -181,6 +197,7 @@ class MapRun(Follower):
         resume: bool,
         seed: int | None,
         block: bool,
+        keep: Keep | None,
     ) -> None:
         self._session, self._identity, self._block = (
             session,
@@ -200,18 +217,26 @@ class MapRun(Follower):
         self._earlier, self._input_keys = reuse.recall(self._identity) if resume else {}, reuse.InputKeys()
         if resume and not self._earlier:
             state.notes[NO_RUN_OF_VARIANT if work.variant else NO_RUN] = None
-        # Before the variables are pickled, because this finds the modules that workers cannot import.
         environment = class_environment(session, options.runtime_env, start_owner is not own_job)
         self._fingerprint = self._open_cache(work, options, seed) if options.cache else None
-        self._splitter = Splitter(is_open=inputs.total is None and not block)
-        with self._splitter.active():
-            shared = work.pickle()
-        self._splitter.advance(inputs.total or 0)
+        what = "variables of the cell" if work.cell else f"function {layout.name}"
+        taken = session.code.take(work.shared, what, cell=work.cell, keep=keep)
+        self._splitter = Splitter(inputs.total, block)
+        self._keep = keep
+        self._definitions: set[object] = set(taken.classes)
+        self._added: Seeded | None = None
         id = uuid.uuid4().hex
-        runner = BatchRunner(id, layout.name, shared, work.build, work.settings, seed, "torch" in sys.modules)
-        code = session.code.pack(
-            LimitedCalls(runner, options.max_calls) if options.max_calls else runner, layout.name, 3
+        runner = BatchRunner(
+            id=id,
+            name=layout.name,
+            shared=self._splitter.split(taken),
+            build=work.build,
+            cell=work.cell,
+            settings=work.settings,
+            seed=seed,
+            with_torch="torch" in sys.modules,
         )
+        code = serialize_code(LimitedCalls(runner, options.max_calls) if options.max_calls else runner, what)
         cache, place = self._fingerprint.cache if self._fingerprint else None, changed_surroundings(session)
         request = MapRequest(
             id,
@@ -246,9 +271,8 @@ class MapRun(Follower):
         try:
             self._card.display()
             if not self._block:
-                while (
-                    state.layout.total is not None and self._feed()
-                ):  # the program may change its inputs later
+                # The program may change its inputs later.
+                while state.layout.expected is not None and self._feed():
                     pass
                 return self.follow_in_thread()
             self._follow()
@@ -265,7 +289,7 @@ class MapRun(Follower):
                 self._end()
                 if lines := [*state.details(), *filter(None, [state.resume_hint])]:
                     error.add_note("\n".join(lines))
-                error.results = MapResults(state)  # type: ignore[attr-defined]
+                error.results = MapResults(state)._as_list()  # type: ignore[attr-defined]
             raise
         self._end()
 
@@ -275,40 +299,56 @@ class MapRun(Follower):
             return False
         if inputs.is_exhausted:
             self._owner.add(None)
-            self._drop_inputs()
+            self._inputs = None
             return False
         count = CACHED_CHUNK if self._fingerprint else MAX_CHUNK
-        if inputs.total is None:
+        if inputs.expected is None or inputs.total is None and self._block:
             report, unfinished = state.report, inputs.count - state.done - len(state.errors)
-            most = max(report.window + 1, min(report.room, int(AHEAD_BYTES / (self._input_bytes + 1))))
+            # Inputs with a length are sent early, so that the map survives a restart of the kernel.
+            room = report.room if inputs.expected is None else max(report.room, inputs.expected + 1)
+            most = max(report.window + 1, min(room, int(AHEAD_BYTES / (self._input_bytes + 1))))
             count = min(count, most - unfinished)
             if count <= 0:
                 return False
-        first, read = inputs.count, inputs.read(self._session, count, state.layout.name)
+        first = inputs.count
+        with noted_code as definitions:
+            read = inputs.read(self._session, count, state.layout.name)
         if inputs.repeats.found:
             state.notes[SAME_NUMBERS] = None
         if inputs.total is None:
             state.add_inputs(read.shown)
             self._input_bytes = read.size / max(1, len(read.values))
             if not inputs.has_keys:
-                pairs = enumerate(zip(read.values, read.shown, strict=True), first)
+                rows = enumerate(zip(read.values, read.shown, read.items, strict=True), first)
                 self._large |= {
-                    index: value
-                    for index, (value, shown) in pairs
+                    index: item
+                    for index, (value, shown, item) in rows
                     if type(shown) is str and shown is not value
                 }
         self._identities.append(read.identities)
-        self._owner.add(self._chunk(range(first, inputs.count), read))
+        chunk = self._chunk(range(first, inputs.count), read)
+        chunk.added = self._addition(definitions, read)
+        self._owner.add(chunk)
         return True
 
-    def _drop_inputs(self) -> None:
-        if self._inputs is not None and self._inputs.total is None:
-            self._splitter.advance(self._inputs.count)
-        self._inputs = None
+    def _addition(self, definitions: set[object], read: Read) -> Seeded | None:
+        """Return the snapshot for the code of own modules in the inputs so far."""
+        for ref in () if read.is_plain else refs_in(read.items):
+            definitions.update(ref._entry.definitions)
+        if not definitions <= self._definitions:
+            self._definitions |= definitions
+            taken = self._session.code.take(
+                list(self._definitions), "the code in the inputs", keep=self._keep
+            )
+            self._added = self._splitter.split(taken)
+        return self._added
 
     def _chunk(self, indices: range, read: Read) -> Chunk:
         if self._fingerprint is None and not self._earlier:
             return Chunk(read.labels, [], indices, read.items, (), read.is_plain)
+        if self.state.layout.total is None:  # the iterator may have changed an object since it has yielded it
+            pairs = zip(read.values, read.items, strict=True)
+            read = read._replace(values=[one if one is item else decode(item) for one, item in pairs])
         keys, cached = self._from_cache(indices, read)
         earlier, files = {}, FileTimes(Paths())
         elements = zip(indices, read.identities, read.values, strict=True)
@@ -329,12 +369,7 @@ class MapRun(Follower):
         if self._fingerprint is None:
             return [None] * len(indices), {}
         keys: dict[int, Key] = {}
-        values = read.values
-        if self.state.layout.total is None:  # the iterator may have changed an object since it has yielded it
-            values = [
-                one if one is item else decode(item) for one, item in zip(values, read.items, strict=True)
-            ]
-        for index, key in zip(indices, self._fingerprint.keys(values), strict=True):
+        for index, key in zip(indices, self._fingerprint.keys(read.values), strict=True):
             if isinstance(key, Uncacheable):
                 self.state.notes[f"Not saved in the cache: {key}."] = None
             else:
@@ -350,10 +385,12 @@ class MapRun(Follower):
         state, unsaved = self.state, []
         for piece in report.pieces:
             outcome = state.add_piece(piece)
+            self._splitter.drawn |= outcome.drawn
             for index in piece.indices if self._large else ():
-                value = self._large.pop(index, state.inputs[index])
-                if index in state.errors and isinstance(state.inputs, list):
-                    state.inputs[index] = value
+                item = self._large.pop(index, None)
+                if item is not None and index in state.errors and isinstance(state.inputs, list):
+                    with contextlib.suppress(RustRayError):  # the element has failed with this error
+                        state.inputs[index] = decode(item)
             if self._keys and piece.origin is Origin.COMPUTED:
                 keys = [self._keys.pop(index, None) for index in piece.indices]
                 unsaved += [] if report.saves else reuse.finished(piece, outcome, keys)
@@ -370,7 +407,8 @@ class MapRun(Follower):
             if self._block and state.report.status is not Status.LEFT:
                 self._owner.drop_results()
         finally:
-            self._drop_inputs()
+            self._inputs = self._added = None
+            self._splitter.end(len(state.values), is_known=state.counts[Origin.COMPUTED] == state.done)
             self._identities, self._earlier, self._large = [], {}, {}  # a traceback keeps this object
             super()._end()
 

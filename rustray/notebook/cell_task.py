@@ -7,17 +7,16 @@ import hashlib
 from dataclasses import dataclass, field, replace
 
 from rustray.api.functions import KEY_BYTES, ClassEnvironment, scheduling_class
-from rustray.client.late_imports import mark_late_imports
 from rustray.client.objects import ObjectRef
 from rustray.client.records import Sink
 from rustray.client.session import Session
 from rustray.client.surroundings import UNCHANGED, Changes
-from rustray.maps.sent_variables import PickledValue, Sent
+from rustray.maps.sent_variables import PickledValue
 from rustray.model.options import TaskOptions
 from rustray.notebook import worker_cell
-from rustray.serialization import serialize_code
+from rustray.serialization import Packed, serialize_code
 
-NOTHING = PickledValue(b"")
+NOTHING = Packed(b"", (), ())
 
 
 @dataclass(frozen=True)
@@ -45,7 +44,7 @@ class CellRequest:
     source: str
     file: str
     wanted: tuple[str, ...]
-    names: Sent
+    names: Packed
     options: dict[str, object] = field(default_factory=dict)
     timeout: float | None = None
     background: bool = False
@@ -63,7 +62,7 @@ def submit_cell(session: Session, request: CellRequest, output: Sink) -> list[Ob
     """Submit the task of a cell. Return the refs of its value and of the variables of `-o`."""
     body = functools.partial(
         worker_cell.task,
-        mark_late_imports(request.source),
+        request.source,
         request.file,
         request.wanted,
         settings=request.settings,

@@ -6,26 +6,25 @@ import ast
 import functools
 import itertools
 from argparse import ArgumentTypeError
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
 from rustray.api.debug import cell_repeats
-from rustray.client.late_imports import mark_late_imports
 from rustray.client.session import Session
 from rustray.errors import OptionError
-from rustray.maps.inputs import Inputs
+from rustray.maps.inputs import Inputs, combinations
 from rustray.maps.records import Layout
 from rustray.maps.results import MapResults
 from rustray.maps.run import MapRun, Work
-from rustray.maps.sent_variables import PickledValue, Sent, begin_cell
+from rustray.maps.sent_variables import PickledValue
 from rustray.model import option_checks as check
 from rustray.model.options import TaskOptions
 from rustray.notebook.cell_run import named_cells
 from rustray.notebook.cell_source import CellCode, read_cell
 from rustray.notebook.cell_task import content_hash
 from rustray.notebook.map_owner import keeper, start_in_server
-from rustray.notebook.worker_cell import MappedCell, cell_tree
+from rustray.notebook.worker_cell import GLOBALS_NAME, MappedCell, cell_tree, compiled
 from rustray.text.command_line import Parser
 
 if TYPE_CHECKING:
@@ -119,22 +118,16 @@ def map_clause(text: str) -> MapClause:
 
 
 class MappedSource(NamedTuple):
-    """A cell with the `variables` that it reads. `pickle` pickles them. `settings` are those of libraries."""
+    """A cell with the `variables` that it reads. `settings` are those of libraries."""
 
     code: CellCode
     file: str
     wanted: tuple[str, ...]
     name: str
     variables: Mapping[str, object]
-    pickle: Callable[[], Sent]
     settings: PickledValue | None
-
-
-class _Unshown(MapResults[Any]):
-    """Results that a notebook does not show, because the card is enough."""
-
-    def _ipython_display_(self) -> None:
-        pass
+    own: frozenset[str]
+    """The variables that each element assigns for itself."""
 
 
 def _check_independent(loops: list[MapClause]) -> None:
@@ -159,43 +152,63 @@ def run_map(shell: InteractiveShell, session: Session, cell: MappedSource, given
     task_options = TaskOptions.build(options)
     _check_independent(loops)
     iterables: list[Iterable[object]] = [only] if only else [shell.ev(loop.iterable) for loop in loops]
-    inputs = Inputs(iterables[0] if len(iterables) == 1 else list(itertools.product(*iterables)))
+    inputs = Inputs(iterables[0] if len(iterables) == 1 else combinations(iterables))
     target = ", ".join(loop.target for loop in loops)
     columns = [loop.target for loop in loops] if len(loops) > 1 else loops[0].names
     outputs = wanted[0] if wanted and wanted[0] not in cell.code.binds else "value", *wanted
-    layout = Layout(name, inputs.total, tuple(columns), outputs, cell.code.may_skip, keeps_errors)
+    layout = Layout(
+        name, inputs.total, tuple(columns), outputs, cell.code.may_skip, keeps_errors, inputs.expected
+    )
     # The number of a cell changes with each run.
     is_named = "name" in given or wanted
     work = Work(
         name if is_named else " ".join(f"{loop.target} in {loop.iterable}" for loop in loops),
         ast.unparse(cell_tree(source, cell.file, target)),
-        {f"`{variable}`": value for variable, value in cell.variables.items()}
+        {f"`{variable}`": value for variable, value in cell.variables.items() if variable != GLOBALS_NAME}
         | {"-o": " ".join(("-o", *wanted))},
-        cell.pickle,
-        functools.partial(MappedCell, mark_late_imports(source), cell.file, wanted, target),
+        cell.variables,
+        functools.partial(MappedCell, source, cell.file, wanted, target, cell.own),
         content_hash(source, wanted, target),
         {} if cell.settings is None else cell.settings.open(),
+        cell=compiled(source, cell.file, target),
     )
-    begin_cell(session, keeper(session))
     named_cells(shell.user_ns).pop(name, None)
     run = MapRun(
-        session, start_in_server, work, inputs, layout, task_options, resume=resume, seed=seed, block=block
+        session,
+        start_in_server,
+        work,
+        inputs,
+        layout,
+        task_options,
+        resume=resume,
+        seed=seed,
+        block=block,
+        keep=keeper(session),
     )
     has_value = cell.code.has_value
     del cell, work, inputs, iterables  # the traceback of a failed cell keeps this frame
-    state, results = run.state, MapResults[Any](run.state)
+    state = run.state
+
+    def results_of(column: int) -> MapResults[Any]:
+        results = MapResults[Any](state, column)
+        return results._as_list() if block else results
+
     state.repeat = cell_repeats.pop(name)
     try:
         run.run()
     finally:
+        results = results_of(0)
         if "name" in given or not (block and state.is_success):
             named_cells(shell.user_ns)[name] = results
         # A run without any value does not replace the results of an earlier run.
         for column, variable in enumerate(
             wanted if state.done or state.is_success or keeps_errors or not block else (), 1
         ):
-            shell.user_ns[variable] = MapResults(state, column)
+            shell.user_ns[variable] = results_of(column)
     if block:
         results.wait()
     is_shown = block and has_value and (not results or any(value is not None for value in results))
-    return results if is_shown else _Unshown(state)
+    if not is_shown:  # the card is enough
+        results = results_of(0)
+        vars(results)["_ipython_display_"] = lambda: None
+    return results

@@ -63,7 +63,7 @@ class OtherMachines:
                         self._others.append(machine)
             # Also without a new node, because a notebook imports most packages after `init`. If packages follow the
             # program, the installation names what is missing.
-            if self._others and self._session.code.update_packages is None:
+            if self._others and self._session.code.modules.update_packages is None:
                 self._show_differences()
 
     def _show_differences(self) -> None:

@@ -6,7 +6,8 @@ avoids that:
 - In the process that has defined a class, the class never changes when an instance arrives.
 - Every other process creates the class once. Later copies only update the attributes that the defining process has
   changed since then. Attributes that a worker has set remain.
-- An older copy does not undo a newer one, except after `forget_order`.
+- An older copy does not undo a newer one.
+- After `forget_order`, the next copy replaces all attributes. The classes of the active snapshot ignore copies.
 
 It also restores members of enums, `__slots__`, and the markers in dataclasses, for which cloudpickle fails.
 """
@@ -14,7 +15,6 @@ It also restores members of enums, `__slots__`, and the markers in dataclasses, 
 from __future__ import annotations
 
 import contextlib
-import functools
 import marshal
 import pickle
 import sys
@@ -42,8 +42,7 @@ from rustray.integrations.cloudpickle import (
 )
 from rustray.integrations.registry import check_class, integration
 from rustray.serialization.annotations import add_class_annotations
-from rustray.serialization.hooks import collecting
-from rustray.serialization.snapshots import (
+from rustray.serialization.class_states import (
     GENERATED,
     Snapshot,
     identify_methods,
@@ -51,6 +50,7 @@ from rustray.serialization.snapshots import (
     method_code,
     take_snapshot,
 )
+from rustray.serialization.hooks import collecting
 
 Versions = dict[str, int]
 """How often the value of each attribute has changed in the process that has defined the class."""
@@ -110,15 +110,26 @@ class _Received:
     versions: Versions = field(default_factory=dict)
     methods: dict[str, types.CodeType] = field(default_factory=dict)
     is_ordered: bool = True
-    """False if the next copy that arrives counts as the newest."""
+    """False if the next copy that arrives replaces all attributes."""
+    is_pinned: bool = False
+    empty: frozenset[str] = frozenset()
+    """The attributes that the class had before its first copy was applied."""
 
 
 _defined: WeakKeyDictionary[type, _Defined] = WeakKeyDictionary()
 _received: WeakKeyDictionary[type, _Received] = WeakKeyDictionary()
 
 
-Update = Callable[[], object]
-"""Applies a copy of a class again."""
+class Update(NamedTuple):
+    """A copy of a class that has arrived."""
+
+    cls: type
+    arrived: _Copy
+
+    def __call__(self) -> None:
+        _update(*self)
+
+
 _updates: ContextVar[list[Update] | None] = ContextVar("updates", default=None)
 
 
@@ -138,6 +149,15 @@ def forget_order() -> None:
     with _lock:
         for received in _received.values():
             received.is_ordered = False
+            received.is_pinned = False
+
+
+def pin(updates: list[Update]) -> None:
+    """Let exactly these classes ignore later copies, which would undo the changes of a running task."""
+    with _lock:
+        pinned = {update.cls for update in updates}
+        for cls, received in _received.items():
+            received.is_pinned = cls in pinned
 
 
 def received_classes() -> list[type]:
@@ -215,17 +235,11 @@ def _unpack(identity: str, revision: int, packed: bytes) -> type:
         received = _received.get(cls)
         if received is None:
             return cls
-        if received.revision >= revision and received.is_ordered:
-            _record(_unpack, identity, revision, packed)
+        if received.is_pinned or received.revision >= revision and received.is_ordered:
             return cls
     cls = pickle.loads(packed)
     assert cls is not None
     return cls
-
-
-def _record(update: Callable[..., object], *arguments: object) -> None:
-    if (updates := _updates.get()) is not None:
-        updates.append(functools.partial(update, *arguments))
 
 
 def _find_or_make(identity: str, make: Callable[..., type], arguments: tuple[object, ...]) -> type:
@@ -236,20 +250,21 @@ def _find_or_make(identity: str, make: Callable[..., type], arguments: tuple[obj
     with _lock:
         cls = track(identity, made)
         if cls is made:
-            _received[made] = _Received()
+            _received[made] = _Received(empty=frozenset(vars(made)))
     return cls
 
 
 def _update(cls: type, arrived: _Copy) -> None:
     revision, versions, state = arrived
     received = _received.get(cls)
-    if received is None:  # this process has defined the class
+    # The process that has defined a class has no record.
+    if received is None or received.is_pinned:
         return
-    _record(_update, cls, arrived)
+    if (updates := _updates.get()) is not None:
+        updates.append(Update(cls, arrived))
     with _lock:
-        if not received.is_ordered and revision < received.revision:
-            _rewind(cls, received, arrived)
-        received.is_ordered = True
+        if not received.is_ordered:
+            _reset(cls, received, state)
         applied, changed = received.versions, {}
         for name, value in state.items():
             code = method_code(value)
@@ -282,13 +297,15 @@ def _update(cls: type, arrived: _Copy) -> None:
         received.revision = max(revision, received.revision)
 
 
-def _rewind(cls: type, received: _Received, arrived: _Copy) -> None:
-    """Forget the changes that the defining process has made after this copy."""
-    received.revision, versions, state = arrived
-    for name in [name for name, version in received.versions.items() if version != versions.get(name)]:
-        del received.versions[name]
-        if name in vars(cls) and name not in state:
+def _reset(cls: type, received: _Received, state: dict[str, Any]) -> None:
+    """Forget all earlier copies and the changes of earlier tasks. `state` is about to be applied."""
+    for name in vars(cls).keys() - state.keys() - received.empty:
+        if not (name.startswith("__") and method_code(vars(cls)[name]) is None):
             delattr(cls, name)
+    received.revision = -1
+    received.versions = {}
+    received.methods = {name: code for name in state if (code := method_code(vars(cls).get(name)))}
+    received.is_ordered = True
 
 
 def state_of(cls: type) -> dict[str, object]:

@@ -10,7 +10,10 @@ widely, because it is sent only once.
 from __future__ import annotations
 
 import ast
+import contextlib
 import dis
+import functools
+import importlib.util
 import inspect
 import re
 import warnings
@@ -122,3 +125,53 @@ def _names_in_classes(code: CodeType) -> Iterator[str]:
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
             yield from _names_in_classes(constant)
+
+
+def _with_inner(code: CodeType) -> Iterator[CodeType]:
+    yield code
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _with_inner(constant)
+
+
+def _instructions(code: CodeType) -> list[dis.Instruction]:
+    return [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
+
+
+@functools.lru_cache(maxsize=20_000)
+def code_names(code: CodeType) -> frozenset[str]:
+    """Return the names of all global variables, attributes and modules in this code."""
+    return frozenset(name for part in _with_inner(code) for name in part.co_names)
+
+
+@functools.lru_cache(maxsize=20_000)
+def attribute_chains(code: CodeType) -> dict[str, list[tuple[str, ...]]]:
+    """Return, for each use of each global variable, the attributes that follow it. `a.b.c()` gives ("b", "c")."""
+    chains: dict[str, list[tuple[str, ...]]] = {}
+    for part in _with_inner(code):
+        uses = None
+        for step in _instructions(part):
+            if step.opname in ("LOAD_GLOBAL", "LOAD_NAME"):
+                uses = chains.setdefault(step.argval, [])
+                uses.append(())
+            elif uses and step.opname in ("LOAD_ATTR", "LOAD_METHOD", "STORE_ATTR"):
+                uses[-1] += (step.argval,)
+            else:
+                uses = None
+    return chains
+
+
+@functools.lru_cache(maxsize=20_000)
+def imported_modules(code: CodeType, package: str) -> list[tuple[str, tuple[str, ...]]]:
+    """Return the module of each `import` statement in this code, with the names after `from ... import`."""
+    imports = []
+    for part in _with_inner(code):
+        if dis.opmap["IMPORT_NAME"] not in part.co_code[::2]:
+            continue
+        steps = _instructions(part)
+        for level, members, step in zip(steps, steps[1:], steps[2:], strict=False):
+            if step.opname == "IMPORT_NAME":
+                with contextlib.suppress(ImportError):  # the statement raises this error, too
+                    name = importlib.util.resolve_name("." * level.argval + step.argval, package)
+                    imports.append((name, members.argval or ()))
+    return imports

@@ -16,7 +16,7 @@ import pickle
 import typing
 from collections.abc import Callable
 from io import BytesIO
-from types import CellType, CodeType, FunctionType, MethodType, SimpleNamespace
+from types import CellType, CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, Protocol
 from weakref import WeakValueDictionary
 
@@ -30,9 +30,11 @@ from rustray.integrations.cloudpickle import (
     identity_of,
     is_importable,
     reduce_code,
+    reduce_function,
     with_cells,
 )
 from rustray.integrations.registry import find_reducer, integration
+from rustray.serialization import modules
 from rustray.serialization.annotations import (
     LAZY_REDUCERS,
     add_lazy_parts,
@@ -40,17 +42,22 @@ from rustray.serialization.annotations import (
     without_annotations,
 )
 from rustray.serialization.classes import reduce_class, travels_by_value
-from rustray.serialization.global_names import global_names
-from rustray.serialization.hooks import collecting, is_bare_array, is_common, reduce_common, reducers
+from rustray.serialization.global_names import global_names, imported_modules
+from rustray.serialization.hooks import (
+    collecting,
+    is_bare_array,
+    is_common,
+    noted_code,
+    reduce_common,
+    reducers,
+)
 from rustray.serialization.markers import reduce_marker
+from rustray.serialization.modules import DISPATCHER
 from rustray.serialization.random_generators import GENERATORS, reduce_generator
 
 # -- decorators and annotations ------------------------------------------------------------------------------
 # Decorators and annotations create objects from functions and classes that a worker cannot import. cloudpickle fails
 # for some of these objects. Other objects lose their identity, or refer to a module that the worker does not have.
-
-DISPATCHER = functools.singledispatch(lambda _value: None).__code__  # type: ignore[attr-defined]
-"""The code of all functions that `functools.singledispatch` makes."""
 
 
 def reduce_dispatcher(function: FunctionType) -> Reduced:
@@ -176,14 +183,18 @@ MAX_SOURCE = 64 * 1024
 """The longest source of a cell that is sent, in characters. Tracebacks do not show the lines of longer cells."""
 
 
-class _Environ:
-    """Becomes the receiver's `os.environ`, so that `from os import environ` means the same as `os.environ`."""
+class OnArrival:
+    """Becomes ``function(*args)`` when it is unpickled."""
+
+    def __init__(self, function: Callable[..., object], *args: object) -> None:
+        self._reduced = function, args
 
     def __reduce__(self) -> Reduced:
-        return getattr, (os, "environ")
+        return self._reduced
 
 
-_ENVIRON = _Environ()
+_ENVIRON = OnArrival(getattr, os, "environ")
+"""With this, `from os import environ` means the same as `os.environ`."""
 
 
 class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
@@ -202,16 +213,18 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
 
     def reducer_override(self, value: Any) -> object:
         kind = type(value)
+        if noted_code.found is not None and issubclass(kind, _CODE):
+            _note_own(value, noted_code.found)
         if kind is FunctionType:
+            if self._is_importable(value):
+                return NotImplemented
             if value.__code__ is DISPATCHER:
-                return value.__qualname__ if is_importable(value) else reduce_dispatcher(value)
+                return reduce_dispatcher(value)
             if (annotate := reduce_annotate(value)) is not None:
                 return annotate
             if self.globals_ref is None:
                 self.globals_ref, self._cells = {}, {}
-            reduced = super().reducer_override(without_annotations(value))
-            if reduced is NotImplemented:  # the worker can import the function
-                return reduced
+            reduced = reduce_function(self, without_annotations(value))
             slots = function_slots(reduced)
             self._add_globals(value, slots["__globals__"])
             add_lazy_parts(value, slots)
@@ -230,6 +243,9 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
             return reduce_common(value) if is_common(value) else integration("numpy").reduce_array(value)
         return reduce_generator(value) if kind.__name__ in GENERATORS else NotImplemented
 
+    def _is_importable(self, function: FunctionType) -> bool:
+        return is_importable(function)
+
     def _add_globals(self, function: FunctionType, sent: dict[str, object]) -> None:
         """Add the global variables that cloudpickle does not find."""
         variables, names = function.__globals__, global_names(function)
@@ -242,12 +258,28 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
 
     def _sends_mentioned(self, value: object) -> bool:
         """Return whether to send a variable that only a text names. The text may have another meaning."""
-        try:
-            with collecting():
-                _TrialPickler(SimpleNamespace(update=len)).dump(value)
-        except Exception:  # if the task needs the variable, its library reports the missing name
-            return False
-        return True
+        return can_be_pickled(value)
+
+
+def can_be_pickled(value: object) -> bool:
+    try:
+        with collecting():
+            _TrialPickler(SimpleNamespace(update=len)).dump(value)
+    except Exception:  # if the task needs the variable, its library reports the missing name
+        return False
+    return True
+
+
+_CODE = FunctionType, type, ModuleType, functools._lru_cache_wrapper
+
+
+def _note_own(code: Any, found: set[object]) -> None:
+    """Add what the receiver finds in its own modules: the code itself, or the modules that it imports."""
+    if (home := modules.home_of(code)) is not None and not home[0].is_copied:
+        found.add(code)
+    elif type(code) is FunctionType and not is_importable(code):
+        imports = imported_modules(code.__code__, code.__globals__.get("__package__") or "")
+        found.update(own.module for name, _members in imports if (own := modules.find(name)))
 
 
 def dumps_class(cls: type) -> bytes:

@@ -20,8 +20,8 @@ GENERATORS: dict[str, tuple[str, Callable[[ModuleType], object]]] = {
     "Generator": ("torch", lambda torch: torch.default_generator),
 }
 """By the name of the generator's class: its module, and a function that finds the generator in the module."""
-reduce_own: ContextVar[Callable[[object], object] | None] = ContextVar("reduce_own", default=None)
-"""Reduces the other values of these classes, while the variables of a map are pickled."""
+on_generator: ContextVar[Callable[[object], object] | None] = ContextVar("on_generator", default=None)
+"""Is called with the other values of these classes, while the inputs of a map are pickled."""
 
 
 def reduce_generator(value: object) -> object:
@@ -30,8 +30,9 @@ def reduce_generator(value: object) -> object:
     module, find = GENERATORS[name]
     if (library := imported(module)) and value is find(library):
         return _generator, (name,)
-    reduce = reduce_own.get()
-    return NotImplemented if reduce is None else reduce(value)
+    if (note := on_generator.get()) is not None:
+        note(value)
+    return NotImplemented
 
 
 def _generator(name: str) -> object:

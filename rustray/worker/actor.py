@@ -18,6 +18,7 @@ from rustray import serialization
 from rustray.actor import ActorExit
 from rustray.client.functions import CALL, READY, TERMINATE, call_name, group_of
 from rustray.client.records import Entry, OutputChannel, Running
+from rustray.client.snapshots import ReceivedCode
 from rustray.errors import ActorDiedError, error_packing
 from rustray.errors.error_packing import pack_error
 from rustray.wire.messages.client_node import ActorConstructed, ActorEnded, ActorFailed, ActorUnstarted
@@ -192,7 +193,11 @@ class ActorHost:
     def _create_instance(self, lent: list[Entry]) -> None:
         # This is a separate function, so that the arguments are released before `borrowed` checks refs.
         self._enter()
+        if self.executor.files is not None:
+            self.executor.files.before_task()
         cls = serialization.deserialize(self.spec["code"])
+        if isinstance(cls, ReceivedCode):
+            cls = cls.for_actor()
         positional, kwargs = self.executor.arguments(pickle.loads(self.spec["arguments"]), lent)
         if not self.spec["asynchronous"]:
             try:

@@ -26,6 +26,7 @@ from rustray.client.functions import LastCall, LimitedCalls, signature_of
 from rustray.client.inputs import input_of_call
 from rustray.client.records import DEBUGGER, INLINE_LIMIT, NUMBERS, Entry, Running
 from rustray.client.session import Session
+from rustray.client.snapshots import use_context
 from rustray.client.tasks import results_of
 from rustray.client.values import KEEP_SLOT_S
 from rustray.errors import (
@@ -130,7 +131,7 @@ class Executor:
     inline_limit: results of this many bytes or more are stored.
     forked: True in a child process that a task has forked. It must not send results.
     keeps_resources: True after an actor's constructor. Calls keep their resources while they wait for lost arguments.
-    retiring: True after the last call that `max_calls` allows. The process ends when its objects are no longer needed.
+    retiring: True after the last call that `max_calls` allows. The process takes no further task.
     clocks: None if this process runs no tasks with time limits.
     files: None on the program's machine.
     """
@@ -216,8 +217,12 @@ class Executor:
         self, channel: Submitter, call: Call, task: Running, find: Find, lent: list[Entry]
     ) -> Outcome:
         # This is a separate function, so that arguments and result are released before `end` checks the refs in use.
+        if self.files is not None:
+            self.files.before_task()
+        # The function comes first, because the arguments may need its modules.
+        function = find(call)
         args, kwargs = self.arguments(call, lent)
-        function, interruption = find(call), self.interruption
+        interruption = self.interruption
         try:
             try:
                 if interruption.current is task:  # only the main thread can be interrupted
@@ -280,7 +285,10 @@ class Executor:
     def arguments(self, call: Call, lent: list[Entry]) -> tuple[Sequence[object], dict[str, object]]:
         """Read the arguments. Add the references in them to `lent`. The submitter holds these references."""
         if self.files is not None:
-            self.files.before_task()  # the arguments may need the program's modules
+            self.files.before_task()
+        if call.context:
+            with self.session.sharing.lending(lent, call.renamed):
+                use_context(call.context)
         args = call.args
         if args is None:
             return (), {}
@@ -450,7 +458,7 @@ def sampler() -> Sampler:
 def arguments_text(function: Callable[..., object], args: Sequence[object], kwargs: dict[str, object]) -> str:
     """Describe the arguments of a call, such as "path='a.csv', rate=0.1"."""
     if isinstance(function, LimitedCalls):
-        function = function._function
+        function = function.function
     signature = signature_of(function)[0]
     parameters = signature.parameters.values() if signature else ()
     names = [one.name for one in parameters if one.kind <= one.POSITIONAL_OR_KEYWORD] + [""] * len(args)

@@ -17,8 +17,9 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from itertools import repeat
-from typing import NoReturn
+from typing import Any, NoReturn
 
+from rustray.client import snapshots
 from rustray.client.cancellation import awaits_results
 from rustray.client.functions import call_name
 from rustray.client.node_backend import NodeBackend
@@ -28,7 +29,7 @@ from rustray.client.surroundings import Changes, Surroundings
 from rustray.console import wait_warnings
 from rustray.console.output import Output
 from rustray.errors import RuntimeEnvSetupError, sources
-from rustray.integrations.task_settings import task_settings
+from rustray.integrations.settings.task_settings import task_settings
 from rustray.model.ids import LeaseNumber, is_internal_code
 from rustray.model.inspection import ThreadStack
 from rustray.runtime_env import Filter, set_warning_filters
@@ -87,8 +88,12 @@ class Worker:
         self._durations: dict[str | bytes, float] = {}
         """How long each function ran the last time, in seconds."""
         self._lease_has_ended = False
+        self._is_spent = False
+        """Whether this process takes no further task. It ends when no other process needs it."""
         self._collected_at = peak_memory()
         self._find: Find = self._find_function
+        self._found: Any = None
+        """The function of the last task."""
         self._function = b""
         """The key of the function of the lease whose task ran last."""
         self._surroundings: Changes | None = None
@@ -185,8 +190,7 @@ class Worker:
             return None
         if self._actor is not None:
             return f"{type(self._actor.instance).__module__}.{task.name}"
-        function = self._functions.named(task.name)
-        return f"{function.__module__}.{function.__qualname__}"
+        return f"{self._found.__module__}.{getattr(self._found, '__qualname__', task.name)}"
 
     # -- the main loop ---------------------------------------------------------------------------------
 
@@ -267,17 +271,21 @@ class Worker:
                 actor.construct()
 
     def _end_lease(self, lease: int) -> None:
+        self._release()
         has_backlog = False
         if (channel := self._channels.get(lease)) is not None:
             channel.page.withdraw()
             has_backlog = not channel.connection.flush()
         self._session.send(client_node.LeaseIdle(LeaseNumber(lease), has_backlog))
 
+    def _release(self) -> None:
+        self._found = None
+        snapshots.release()
+
     def _switch_to(self, channel: Channel) -> None:
         """Prepare for the tasks of another lease."""
         self._hooks.placement_group = channel.group
         self._function = channel.function
-        self._functions.switch()
         try:
             self._enter(channel.surroundings)
             self._surroundings, self._find = channel.surroundings, self._find_function
@@ -286,6 +294,7 @@ class Worker:
 
     def _find_function(self, _call: Call) -> Callable[..., object]:
         function = self._functions.load(self._function)
+        self._found = function
         count, mark, seen = task_settings.watch
         if count != len(sys.modules) or mark() != seen:
             task_settings.restore()  # only now, because loading the function may have imported a module
@@ -316,14 +325,25 @@ class Worker:
         if opened_files.checks and is_task:
             # Before the answer, because the program may open the files for writing as soon as it has the result.
             self._state.restore()
+            self._release()
             opened_files.release()
         self._durations[function] = spent
+        if is_task and (self._interruption.has_raised or self._executor.retiring):
+            self._refuse_tasks(channel)
         channel.answer(answer, spent)
         if call.once if is_task else len(self._inbox.queue) < SHORT_QUEUE:
             # Send the result now. If this process died first, a task that may run only once would fail.
             channel.flush()
         if is_task:
             self._state.restore()
+
+    def _refuse_tasks(self, channel: Channel) -> None:
+        """Give up the lease. This precedes the last answer, which may make the submitter send another task."""
+        self._session.send(client_node.WorkerSpent())
+        with self._inbox.lock:
+            self._is_spent = True
+            channel.send(TaskWaits(True))
+            self._inbox.return_tasks(None)
 
     def _exit_after(self, end: Exit, channel: Channel, task: Running) -> NoReturn:
         self._output.end_of(task)
@@ -391,7 +411,8 @@ class Worker:
         if self._actor is not None and self._actor.take(channel, tasks):
             return
         with self._inbox.lock:
-            if self._actor is None and self._lending.waits:  # the lease was granted after the wait had begun
+            # The lease may have been granted after the wait had begun, or before the node knew of the interrupt.
+            if self._actor is None and (self._lending.waits or self._is_spent):
                 channel.send(TaskWaits(True), TasksReturned([task.number for task in tasks]))
                 return
             self._inbox.queue.extend(zip(repeat(channel), tasks))
@@ -403,6 +424,10 @@ class Worker:
         self._hooks.cancelled_calls = {call for call in calls if call[0] != channel.client}
         self._inbox.drop(channel)
         self._functions.end_lease(channel.lease)
+        if self._is_spent and self._interruption.current is None:
+            # The variables of functions may hold objects, which would keep this process.
+            self._functions = LoadedFunctions()
+            gc.collect()
         self._lease_has_ended = self._actor is None
 
     def _cancel(self, channel: Channel, number: int, recursive: bool) -> None:
@@ -422,7 +447,7 @@ class Worker:
 
     def _tick(self) -> None:
         now = time.monotonic()
-        if self._executor.retiring and not self._is_needed():
+        if self._is_spent and not self._is_needed() and not kept_failures:
             self._on_exit_when_idle()
         self._lending.tick(next(iter(self._running_tasks()), None), time.monotonic(), time.process_time())
         self._metrics.tick(now, self._running_tasks)
@@ -514,6 +539,7 @@ class Worker:
         self._session.send(client_node.Terminating())
         self._send_rest()
         self._functions = LoadedFunctions()  # functions may keep files open
+        self._release()
         kept_failures.actor = None
         kept_failures.clear()
         finished = clean_up(self._actor)

@@ -113,6 +113,8 @@ class Call(_Part):
     """The limit of its running time in seconds, or 0."""
     observer: Count = 0
     """The number of the profile that samples the task, 1 if it runs for a debugger, or 0."""
+    context: bytes = b""
+    """Seeds for its random generators, and the variables for the code in its arguments: see `client.snapshots`."""
 
 
 # -- an answer ---------------------------------------------------------------------------------------------

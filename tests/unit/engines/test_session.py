@@ -50,7 +50,7 @@ class InProcessEngine:
         threading.Thread(target=self._run, daemon=True).start()
 
     def function(self, name: str, code: bytes, spec: Mapping[str, Any]) -> Any:
-        return serialization.deserialize(code)
+        return serialization.deserialize(code).for_call()
 
     def submit(
         self, function: Any, payload: Any, needs: Sequence[Any], returns: int, retries: int
@@ -208,6 +208,7 @@ def test_modules_are_sent_with_their_code_only_until_the_session_ends(engine: In
     def copy() -> Any:
         return serialization.deserialize(serialization.serialize(status).pickle)
 
+    rustray.put(status)
     assert copy() is not status
     current().close()
     assert copy() is status

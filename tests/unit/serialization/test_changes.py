@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from rustray.serialization.bindings import MAX_ENTRIES, SMALL, Bindings
+from rustray.serialization.changes import Watch
 
 PROGRAM = """
 import argparse, functools, rustray
@@ -75,11 +75,11 @@ def program(source: str) -> dict[str, Any]:
 )
 def test_a_change_is_noticed(change: str) -> None:
     names = program(PROGRAM)
-    bindings = Bindings(names["f"])
+    watch = Watch(names["f"])
     exec("unused = 2; other = 3; RATE = 1", names)
-    assert not bindings.changed()
+    assert watch.change() is None
     exec(change, names)
-    assert bindings.changed()
+    assert watch.change()
 
 
 @pytest.mark.parametrize(
@@ -94,32 +94,42 @@ def test_a_change_is_noticed(change: str) -> None:
         ("type('Layers', (list,), {})([1])", "x[0] = 2"),
         ("types.ModuleType('settings')", "x.RATE = 2"),
         ("functools.partial(dict, rate=1)", "x.keywords['rate'] = 2"),
+        ("{key: 0 for key in range(5000)}", "x[4999] = 1"),
+        ("numpy.zeros(100_000)", "x[77_777] = 1"),
+        ("numpy.broadcast_to(base := numpy.zeros(3), (2, 3))", "base[0] = 1"),
+        ("{'a'}", "x.add('b')"),
+        ("(1, [2])", "x[1].append(3)"),
+        ("[[[lambda: RATE]]] * 300", "RATE = 2"),
         ("numpy.vectorize(lambda: RATE)", "RATE = 2"),
     ],
 )
 def test_a_change_in_other_kinds_of_settings_is_noticed(value: str, change: str) -> None:
     imports = "import collections, dataclasses, functools, numpy, types"
     names = program(f"{imports}\nRATE = 1\nx = {value}\nf = lambda: x")
-    bindings = Bindings(names["f"])
-    assert not bindings.changed()
+    watch = Watch(names["f"])
+    assert watch.change() is None
     exec(change, names)
-    assert bindings.changed()
+    assert watch.change()
 
 
 def test_a_helper_that_is_defined_later_is_noticed() -> None:
     names = program("def f(): return helper()")
-    bindings = Bindings(names["f"])
+    watch = Watch(names["f"])
     exec("def helper(): pass", names)
-    assert bindings.changed()
+    assert watch.change()
 
 
-def test_a_function_without_variables_needs_no_check() -> None:
-    assert not Bindings(program("def f(x, y=1): return len(x)")["f"])
-    assert not Bindings(program)  # workers import it
+def test_only_values_that_can_change_are_hashed() -> None:
+    names = program("import numpy\na, b, c, d = 1, (1, 'x'), numpy.sin, [1]\nf = lambda: (a, b, c, d, numpy)")
+    hashed: list[str] = []
+    Watch(names["f"], on_hashed=lambda name, _seconds: hashed.append(name))
+    assert hashed == ["d"]
 
 
-def test_the_check_of_large_data_is_short() -> None:
-    names = program(
-        f"data = [[[0] * {SMALL} for _ in range({SMALL})] for _ in range({SMALL})]\nf = lambda: data"
-    )
-    assert len(Bindings(names["f"])._entries) <= MAX_ENTRIES + 1
+def test_a_plain_comparison_ignores_the_objects_of_libraries() -> None:
+    names = program("import io\nreader, rows = io.StringIO('ab'), []\nf = lambda: (reader, rows)")
+    watch = Watch(names["f"], is_plain=True)
+    exec("reader.read(1)", names)
+    assert watch.change() is None
+    exec("rows.append(1)", names)
+    assert watch.change() == "rows"
