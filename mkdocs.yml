@@ -24,6 +24,7 @@ nav:
       - docs/troubleshooting.md
   - Explanation:
       - docs/functions.md
+      - docs/other-machines.md
       - docs/scheduling.md
       - docs/reliability.md
       - docs/heads.md

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import inspect
 import pickle
-from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterator, Mapping, Sequence
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -128,10 +128,12 @@ class ActorClass(Generic[T_co]):
 
     _cls: type
     _options: ActorOptions
+    _code_refs: Sequence[object]
+    """Keeps large code in the store, so that later actors of this class use the same copy."""
 
     def __init__(self, cls: type, options: ActorOptions) -> None:
         names = {name: getattr(cls, name) for name in ("__name__", "__qualname__", "__doc__", "__module__")}
-        self.__dict__.update(names, __wrapped__=cls, _cls=cls, _options=options)
+        self.__dict__.update(names, __wrapped__=cls, _cls=cls, _options=options, _code_refs=())
 
     def __setattr__(self, name: str, value: object) -> None:
         setattr(self._cls, name, value)
@@ -189,6 +191,7 @@ class ActorClass(Generic[T_co]):
         session.check_open()
         self._check_arguments(args, kwargs)
         code = session.code.pack(self._cls, f"actor class {self.__name__}")
+        self.__dict__["_code_refs"] = code.packed.refs
         signature = self._cls.__init__  # type: ignore[misc]
         return create_actor(session, self.facts(), code.packed, self._options, args, kwargs, signature, code)
 

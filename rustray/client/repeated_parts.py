@@ -94,16 +94,18 @@ class RepeatedParts:
             stored |= {at: StoredPart(ref, position) for position, at in enumerate(new, 1)}
         return _shortened(packed, parts, stored) if stored else packed
 
-    def store(self, packed: Packed, keep: Keep | None) -> Packed:
-        """Do the same as `shorten` for a snapshot. The result is always small, and its large parts stay for a while."""
+    def store(self, packed: Packed, keep: Keep | None, stays: bool) -> Packed:
+        """Do the same as `shorten` for a snapshot. The result is always small. `stays`: see `MAX_AGE`."""
         if self._is_on:
-            self.age()
+            if stays:
+                self.age()
             parts = _parts(packed.pickle, packed.buffers)
             stored = self._find(parts)
             for at, part in enumerate(parts):
                 if at not in stored and len(part) >= OWN_OBJECT:
                     stored[at] = StoredPart(self._put_part(part), 1)
-            self._recent |= {part.ref: 0 for part in stored.values()}
+            if stays:
+                self._recent |= {part.ref: 0 for part in stored.values()}
             if keep is not None:
                 stored = {at: part._replace(ref=self._copy_of(part.ref, keep)) for at, part in stored.items()}
             packed = _shortened(packed, parts, stored)

@@ -93,17 +93,18 @@ class Snapshots:
         *,
         cell: CodeType | None = None,
         keep: Keep | None = None,
-        stored_from: int = INLINE_LIMIT,
+        is_for_calls: bool = False,
     ) -> Taken:
         """Take a snapshot whose pickle is short, because its large parts are in the object store.
 
-        `name` describes the value in errors, such as "function f". Raises SerializationError.
+        `name` describes the value in errors, such as "function f". The stored parts stay for later maps and cells,
+        unless the snapshot `is_for_calls` of a function or class, which keeps them itself. Raises SerializationError.
         """
         self.modules.check_new()
         taken = snapshot.take(value, name, cell, self.modules.are_copied)
         packed = taken.packed
-        if packed_size(packed) >= stored_from:
-            packed = self._parts.store(packed, keep)
+        if packed_size(packed) >= (STORED_BYTES if is_for_calls else INLINE_LIMIT):
+            packed = self._parts.store(packed, keep, stays=not is_for_calls)
         data = pickle.dumps(
             OnArrival(serialization.deserialize, packed.pickle, list(map(bytes, packed.buffers))), 5
         )
@@ -111,7 +112,7 @@ class Snapshots:
 
     def pack(self, code: object, name: str, max_calls: int | None = None) -> Taken:
         """Take the snapshot of a remote function or an actor class. A worker unpickles it as a `ReceivedCode`."""
-        taken = self.take(code, name, stored_from=STORED_BYTES)
+        taken = self.take(code, name, is_for_calls=True)
         packed = serialization.serialize_code(ReceivedCode(taken.packed, max_calls), name)
         return taken._replace(packed=self._with_loggers(packed))
 

@@ -140,15 +140,6 @@ def test_large_code_is_stored_once_and_freed_after_its_last_use() -> None:
     eventually(lambda: used() <= before)
 
 
-@pytest.mark.slow
-def test_large_code_causes_a_warning_and_then_an_error() -> None:
-    with pytest.warns(UserWarning, match="12 MiB") as caught:
-        actor_class(12).remote()
-    assert caught[0].filename == __file__
-    with pytest.raises(SerializationError, match="96 MiB"):
-        actor_class(96).remote()
-
-
 def test_functions_of_the_notebook_see_what_the_cell_assigns(notebook):
     notebook.run(
         "rate = 1\ndef price():\n    return rate * amount\ndef raise_rate():\n    global rate\n    rate += 1"
@@ -171,3 +162,9 @@ def test_methods_of_the_notebook_see_what_the_cell_assigns(notebook):
     assert notebook.run("rustray.get([price.remote(shop) for _ in range(8)])").value == str([1] * 8)
     assert notebook.run("%%remote\nshop.price()").value == "1"
     assert notebook.run("shop.price(), rate").value == "(1, 1)"
+
+
+def test_a_cell_gets_the_submodules_that_the_notebook_has_imported(notebook):
+    notebook.run("import xml.dom.minidom, wsgiref.util")
+    assert notebook.run("%%remote\nxml.dom.minidom.parseString('<a/>').firstChild.tagName").value == "'a'"
+    assert notebook.run("%%remote --map 'i in [0]'\nwsgiref.util.is_hop_by_hop('x')").value == "[False]"

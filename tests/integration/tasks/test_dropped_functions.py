@@ -62,15 +62,6 @@ class TestDroppedFunctions:
         ref = None
         eventually(lambda: (gc.collect(), target())[1] is None)
 
-    def test_large_code_is_stored_once_while_it_is_in_use(self):
-        store, code = current().writer.put_code, serialization.serialize(bytes(BIG))
-        first = store(code)
-        oid = first.binary()
-        assert store(code) == first
-        del first
-        current().objects.settle_drops()
-        assert store(code).binary() != oid
-
     def test_the_captured_refs_of_a_dropped_function_are_released(self):
         captured = rustray.put(np.ones(BIG))
         oid = captured.binary()

@@ -313,17 +313,36 @@ def test_shared_inputs_are_loaded_once_per_worker(tmp_path: Path) -> None:
         "def f(x): return A().add(x)",
     ],
 )
-def test_no_element_sees_the_changes_of_another(source: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert rustray.map(run(source)["f"], range(300)) == [x % 100 == 99 for x in range(300)]
-    assert "An element has changed `out`" in capsys.readouterr().err or "numpy" in source
+def test_a_changed_variable_is_named_and_no_element_runs_again(
+    source: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    function, calls = run(source)["f"], tmp_path / "calls"
+    rustray.map(lambda x: (tick(calls), function(x)), range(300))
+    assert "An element has changed `out`" in capsys.readouterr().err and ticks(calls) == 300
 
 
 @pytest.mark.parametrize("change", ["A.seen += 1", "A.log.append(x)", "A.new = x", "x"])
-def test_a_change_of_a_class_is_named(change: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_change_of_a_class_is_named_and_does_not_reach_the_next_map(
+    change: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     source = f"class A:\n    seen, log = 0, []\ndef f(x):\n    {change}\n    return A() and x"
-    assert rustray.map(run(source)["f"], range(3)) == [0, 1, 2]
-    named = re.findall(r"class attribute `(.*?)`", capsys.readouterr().err)
+    names = run(source + "\ndef look(a): return a.seen, a.log, hasattr(a, 'new')")
+    assert rustray.map(names["f"], range(8)) == list(range(8))
+    named = re.findall(r"has changed `(.*?)`", capsys.readouterr().err)
     assert set(named) == set(re.findall(r"A\.\w+", change))
+    assert rustray.map(names["look"], [names["A"]()] * 8) == [(0, [], False)] * 8
+
+
+def test_a_lazy_model_is_loaded_once_per_worker_without_a_note(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    names = run(
+        "import io, os\nmodel = None\nreader = io.StringIO('x' * 100)\ndef f(x):\n    global model\n"
+        "    if model is None:\n        model = [tick(loads)]\n    reader.read(1)\n    return os.getpid()"
+    )
+    names |= {"tick": tick, "loads": tmp_path / "loads"}
+    pids = rustray.map(names["f"], range(40), max_retries=0)
+    assert ticks(tmp_path / "loads") == len(set(pids)) and "changed" not in capsys.readouterr().err
 
 
 def test_a_pair_is_not_resumed_as_two_arguments() -> None:

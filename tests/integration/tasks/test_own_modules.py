@@ -1,0 +1,224 @@
+"""Tasks, maps and actors get the program's own modules as they are in memory."""
+
+from __future__ import annotations
+
+import importlib
+import itertools
+import pickle
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import rustray
+from rustray.errors import RustRayError, SerializationError
+from tests.support import ticks
+from tests.unit.cache.programs import run
+
+Load = Callable[[str], Any]
+_numbers = itertools.count()
+
+
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """One folder for all tests, because each new entry of `sys.path` needs new workers."""
+    folder = tmp_path_factory.mktemp("modules")
+    sys.path.insert(0, str(folder))
+    yield folder
+    sys.path.remove(str(folder))
+    for name in [name for name in sys.modules.copy() if name.startswith("own_")]:
+        del sys.modules[name]
+
+
+@pytest.fixture
+def load(folder: Path) -> Load:
+    def load(source: str) -> Any:
+        name = f"own_{next(_numbers)}"
+        (folder / f"{name}.py").write_text(source)
+        importlib.invalidate_caches()
+        return importlib.import_module(name)
+
+    return load
+
+
+def everywhere(function: Callable[[int], object]) -> list[object]:
+    """Return `function(0)` from a map and from a task."""
+    return [*rustray.map(function, [0]), rustray.get(rustray.remote(function).remote(0))]
+
+
+def test_variables_arrive_and_an_edit_arrives_only_with_a_reload(load: Load) -> None:
+    module = load("RATE = 1\nTABLE = {}\ndef run(x): return RATE, dict(TABLE)")
+    module.RATE = 10
+    module.TABLE["a"] = 2
+    Path(module.__file__).write_text("this is no longer Python")
+    assert everywhere(module.run) == [(10, {"a": 2})] * 2
+    actor = rustray.remote(type("Holder", (), {"run": staticmethod(module.run)})).remote()
+    assert rustray.get(actor.run.remote(0)) == (10, {"a": 2})
+    for text in ("1", "1 + 1"):
+        Path(module.__file__).write_text(f"def run(x): return {text}")
+        importlib.reload(module)
+        assert everywhere(module.run) == [eval(text)] * 2
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        "config.RATE",
+        "getattr(config, 'RA' + 'TE')",
+        "'{0.RATE}'.format(config) and [config][0].RATE",
+        "vars(config)['RATE']",
+        "__import__(NAME).RATE",
+        "config.by_text()",
+        "config.Model().rate",
+        "config.decorated()",
+        "config.dispatched(1)",
+        "imported()",
+    ],
+)
+def test_each_way_to_a_variable_gives_its_present_value(load: Load, use: str) -> None:
+    module = load(
+        "import contextlib, functools\nRATE = 1\ndef by_text(): return globals()['RA' + 'TE']\n"
+        "class Model:\n    @functools.cached_property\n    def rate(self): return RATE\n"
+        "@functools.cache\ndef decorated(): return RATE\n"
+        "@functools.singledispatch\ndef dispatched(x): pass\ndispatched.register(int, lambda x: RATE)"
+    )
+    name = module.__name__
+    source = f"import {name} as config\nNAME = {name!r}\ndef imported():\n    from {name} import RATE\n    return RATE"
+    function = run(f"{source}\ndef f(x): return {use}")["f"]
+    for module.RATE in (2, 3):
+        assert everywhere(function) == [module.RATE] * 2
+
+
+def test_markers_locks_and_classes_keep_their_identity(load: Load) -> None:
+    module = load(
+        "import pickle, threading\nMISSING = object()\nlock = threading.Lock()\n"
+        "class Fit:\n    def __init__(self): self.lock, self.rows = threading.RLock(), []\nfit = Fit()\n"
+        "class Point: pass\n"
+        "def run(marker):\n    with lock, fit.lock: return marker is MISSING, fit.rows, pickle.dumps(Point()), Point()"
+    )
+    module.fit.rows.append(1)
+    ((is_marker, rows, pickled, point),) = rustray.map(module.run, [module.MISSING])
+    assert is_marker and rows == [1] and type(point) is type(pickle.loads(pickled)) is module.Point
+
+
+@pytest.mark.parametrize("first", ["None", "sqlite3.connect(':memory:')"])
+def test_a_changed_variable_that_cannot_be_pickled_is_an_error_only_if_it_is_used(load: Load, first: str) -> None:
+    module = load(f"import sqlite3\ndb = {first}\ndef run(x): return bool(db)\ndef other(x): return 1")
+    assert everywhere(module.run) == [first != "None"] * 2
+    earlier = module.db
+    module.db = module.sqlite3.connect(":memory:")
+    try:
+        with pytest.raises(SerializationError, match=r"own_\d+\.db` has a sqlite3.Connection"):
+            rustray.map(module.run, [0])
+        assert everywhere(module.other) == [1, 1]
+    finally:
+        for connection in filter(None, (earlier, module.db)):
+            connection.close()
+
+
+def test_a_lock_that_the_import_does_not_create_is_an_error(load: Load) -> None:
+    module = load("import threading\nSTATE = {}\ndef run(x): return len(STATE)")
+    module.STATE["lock"] = module.threading.Lock()
+    with pytest.raises(RustRayError, match="STATE` has a _thread.lock"):
+        rustray.map(module.run, [0])
+
+
+def test_a_value_sees_the_variables_while_it_is_unpickled(load: Load) -> None:
+    module = load("PATH = 'a'\nclass Model:\n    def __setstate__(self, state): self.path = PATH")
+    module.PATH = "b"
+    model = module.Model()
+    model.path = None
+    assert everywhere(lambda _x: model.path) == ["b", "b"]
+
+
+def test_a_task_starts_from_the_values_of_its_call_but_keeps_what_it_has_loaded(tmp_path: Path) -> None:
+    names = run(
+        "from tests.support import tick\nimport os\nrows, count, model = [], 0, None\ndef f():\n    global count, model\n"
+        "    if model is None:\n        model = tick(loads)\n    rows.append(1)\n    count += 1\n"
+        "    return len(rows), count, os.getpid()"
+    )
+    names["loads"] = tmp_path / "loads"
+    task = rustray.remote(names["f"])
+    results = rustray.get([task.remote() for _ in range(20)])
+    assert {result[:2] for result in results} == {(1, 1)}
+    assert ticks(tmp_path / "loads") == len({result[2] for result in results})
+
+
+def test_a_large_variable_is_loaded_once_per_worker_and_a_slow_one_is_named(
+    load: Load, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("rustray.client.snapshots.NOTABLE_S", 0.001)
+    module = load(
+        "import os\nfrom tests.support import tick\nclass Table:\n    def __setstate__(self, state):\n"
+        "        vars(self).update(state)\n        tick(self.path)\ntable = Table()\n"
+        "def run(): return table.data[-1], os.getpid()"
+    )
+    vars(module.table).update(data=bytearray(4 << 20), path=tmp_path / "loads")
+    task = rustray.remote(module.run)
+    results = rustray.get([task.remote() for _ in range(12)])
+    assert ticks(tmp_path / "loads") == len({pid for _value, pid in results})
+    module.table.data[-1] = 7
+    assert rustray.get(task.remote())[0] == 7
+    assert capsys.readouterr().err.count(".table` can change in place") == 1
+
+
+@pytest.mark.parametrize("generator", ["numpy.random.default_rng(1)", "random.Random(1)", "numpy.random.RandomState(1)"])
+def test_generators_of_a_module_are_split_and_move_only_after_a_draw(load: Load, generator: str) -> None:
+    module = load(
+        f"import numpy, random, rustray\nrng = {generator}\ndef draw(x=1): return rng.random() if x else None\n"
+        "@rustray.remote\ndef task(): return rng.random()\ndef nested(x): return rustray.get(task.remote())"
+    )
+    before = pickle.dumps(module.rng)
+    rustray.map(module.draw, [0, 0])
+    assert pickle.dumps(module.rng) == before
+    numbers = [*rustray.map(module.draw, [1] * 5), *rustray.map(module.nested, range(3))]
+    numbers += rustray.get([module.task.remote() for _ in range(5)])
+    numbers += rustray.map(lambda function: function(), [module.draw] * 3)
+    assert len(set(numbers)) == 16
+
+
+def test_a_generator_in_an_estimator_is_a_parameter() -> None:
+    np = pytest.importorskip("numpy")
+    tree = pytest.importorskip("sklearn.tree").DecisionTreeRegressor(random_state=np.random.RandomState(0))
+    seen = rustray.map(lambda _x: tree.random_state.get_state()[1][0], range(2), max_retries=0)
+    assert seen == [0, 0] == [tree.random_state.get_state()[1][0]] * 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_module", [True, False])
+def test_numba_compiles_again_only_after_a_change(load: Load, is_module: bool) -> None:
+    pytest.importorskip("numba")
+    source = (
+        "import numba, os\nRATE = 1\n@numba.njit\ndef inner(x): return x * RATE\n@numba.njit\n"
+        "def outer(x): return inner(x)\ndef run(x): return bool(outer.signatures), outer(x), os.getpid()"
+    )
+    names = vars(load(source)) if is_module else run(source)
+    for names["RATE"] in (2, 3):
+        rows = [row for _ in range(8) for row in rustray.map(names["run"], [1])]
+        assert {value for _was_compiled, value, _pid in rows} == {names["RATE"]}
+        assert sum(not row[0] for row in rows) == len({row[2] for row in rows})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("package", "source"),
+    [
+        ("pydantic", "class Row(pydantic.BaseModel):\n    x: int = 1\ndef run(x): return Row(x='2').x * RATE"),
+        (
+            "sqlalchemy",
+            "from sqlalchemy import orm\nclass Base(orm.DeclarativeBase): pass\nclass Row(Base):\n"
+            "    __tablename__ = 'row'\n    x: orm.Mapped[int] = orm.mapped_column(primary_key=True)\n"
+            "engine = sqlalchemy.create_engine('sqlite://')\ndef run(x):\n    Base.metadata.create_all(engine)\n"
+            "    with orm.Session(engine) as s:\n        s.add(Row(x=2))\n        return s.query(Row).one().x * RATE",
+        ),
+        ("jax", "@jax.jit\ndef twice(x): return 2 * x * RATE\ndef run(x): return int(twice(1))"),
+        ("torch", "class Net(torch.nn.Module):\n    def forward(self): return 2 * RATE\nnet = Net()\nrun = lambda x: net()"),
+    ],
+)
+def test_classes_and_decorators_of_libraries(load: Load, package: str, source: str) -> None:
+    pytest.importorskip(package)
+    module = load(f"import {package}\nRATE = 1\n{source}")
+    for module.RATE in (2, 3):
+        assert everywhere(module.run) == [2 * module.RATE] * 2
