@@ -222,6 +222,8 @@ class Executor:
         # The function comes first, because the arguments may need its modules.
         function = find(call)
         args, kwargs = self.arguments(call, lent)
+        if self.session.hooks.cancelled_calls:
+            self.check_not_cancelled(task)
         interruption = self.interruption
         try:
             try:

@@ -427,6 +427,7 @@ class Worker:
         if self._is_spent and self._interruption.current is None:
             # The variables of functions may hold objects, which would keep this process.
             self._functions = LoadedFunctions()
+            self._release()
             gc.collect()
         self._lease_has_ended = self._actor is None
 

@@ -109,7 +109,10 @@ CHANGES = [
     (("model",), "model.w = {n}"),
     (("model",), "Model.gain = {n}"),
     (("model",), "Model.at = lambda self, x: self.w * x - {n} * self.gain"),
-    (("model",), "class Model:\n    gain = {n}\n    def at(self, x): return x * self.gain\nmodel = Model(); model.w = 1"),
+    (
+        ("model",),
+        "class Model:\n    gain = {n}\n    def at(self, x): return x * self.gain\nmodel = Model(); model.w = 1",
+    ),
     (("inner",), "def inner(x): return x * {n}"),
     (("inner",), "inner = functools.partial(lambda a, x: a - x, {n})"),
     (("env",), "os.environ['LEVEL'] = '{n}'"),

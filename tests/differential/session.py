@@ -12,9 +12,20 @@ from tests.support.notebook import Notebook
 
 INPUTS = ["range(4)", "[3, 1, 3, 2]", "range(2, 7)", "(i for i in range(5))", "range(100)"]
 WEIGHTS = {
-    **{"change": 30, "define": 8, "edit_file": 5, "edit_module": 3, "reload": 1.5},
-    **{"map": 15, "mapped_cell": 8, "cell": 6, "tasks": 10, "arguments": 4, "actor": 1},
-    **{"damage": 3, "kill_worker": 0.7, "restart": 0.15},
+    "change": 30,
+    "define": 8,
+    "edit_file": 5,
+    "edit_module": 3,
+    "reload": 1.5,
+    "map": 15,
+    "mapped_cell": 8,
+    "cell": 6,
+    "tasks": 10,
+    "arguments": 4,
+    "actor": 1,
+    "damage": 3,
+    "kill_worker": 0.7,
+    "restart": 0.15,
 }
 
 
@@ -76,7 +87,9 @@ class Session:
     def edit_module(self) -> None:
         # Python compares the size of a file and its time in whole seconds with the compiled file.
         self._edits += 1
-        text = HELPER.format(factor=self._chance.randrange(1, 4)) + "#" * (self._seed % 100 * 1000 + self._edits)
+        text = HELPER.format(factor=self._chance.randrange(1, 4)) + "#" * (
+            self._seed % 100 * 1000 + self._edits
+        )
         (self._folder / "helper.py").write_text(text)
 
     def reload(self) -> None:
@@ -123,7 +136,9 @@ class Session:
         self._compare(f"got = {self._chance.choice(sources)}", "[helper.Shape(4).length]")
 
     def actor(self) -> None:
-        source = "class Holder:\n    def run(self, x): return f(x)\nholder = rustray.remote(Holder).remote()\n"
+        source = (
+            "class Holder:\n    def run(self, x): return f(x)\nholder = rustray.remote(Holder).remote()\n"
+        )
         self._compare(source + "got = [rustray.get(holder.run.remote(2))]\ndel holder", "[f(2)]")
 
     def damage(self) -> None:

@@ -12,7 +12,6 @@ import pytest
 
 import rustray
 from rustray.client.session import current
-from rustray.errors import SerializationError
 from rustray.wire.messages.queries import StoreStats
 from tests.support import WAIT_S, Gate, eventually
 

@@ -7,7 +7,7 @@ import pytest
 
 import rustray
 from rustray.client.session import current
-from rustray.maps.sent_variables import pickled
+from rustray.serialization import snapshot
 from tests.support import eventually
 from tests.support.notebook import Notebook
 
@@ -112,12 +112,13 @@ def test_cells_share_a_stored_variable_until_it_changes(value, change):
     try:
 
         def stored():
-            sent = pickled(current(), {"value": value}, "variables")
+            sent = current().code.take(value, "the value").packed
             expected = value.tolist() if isinstance(value, np.ndarray) else value.to_dict("list")
-            read = rustray.get(sent)["value"]
+            read = snapshot.Copy(sent.pickle).value
+            snapshot.leave()
             assert type(read) is type(value)
             assert (read.tolist() if isinstance(value, np.ndarray) else read.to_dict("list")) == expected
-            return {entry.id for entry in sent._entry.contains}
+            return set(sent.refs)
 
         first = stored()
         assert first and stored() == first

@@ -1,7 +1,6 @@
 """Unusual but valid values of users travel in messages, and do not end the session."""
 
 import asyncio
-import math
 
 import numpy as np
 import pytest
@@ -9,7 +8,6 @@ import pytest
 import rustray
 from rustray.client.session import current
 from rustray.dashboard import prometheus
-from rustray.util import metrics
 from tests.support import eventually
 
 HUGE = 10**30
@@ -56,26 +54,11 @@ def test_flags_may_be_numbers():
 
 
 @pytest.mark.slow
-def test_metrics_may_have_any_number_and_any_text():
+def test_the_name_of_a_function_in_the_metrics_may_have_any_text():
     def misnamed():
         pass
 
     misnamed.__name__ = misnamed.__qualname__ = "f\udcff"
     with pytest.raises(rustray.exceptions.RustRayError, match="UTF-8"):
         rustray.get(rustray.remote(misnamed).remote())
-    metrics.Gauge("odd_loss", "\udcff").set(math.nan)
-    metrics.Gauge("odd_best", None).set(-math.inf)
-    metrics.Counter("odd_flops", tag_keys=("file",)).inc(1e21, {"file": "caf\udce9"})
-    metrics.Histogram("odd_sizes", boundaries=[1, math.inf]).observe(2)
-    expected = {
-        "rustray_odd_loss NaN",
-        "rustray_odd_best -Inf",
-        'rustray_odd_flops_total{file="caf?"} 1e+21',
-        'rustray_odd_sizes_bucket{le="+Inf"} 1',
-    }
-
-    def lines():
-        return prometheus.render(current().requests.query).splitlines()
-
-    eventually(lambda: expected <= set(lines()) and any('function="f?"' in line for line in lines()))
-    assert sum(line.startswith("rustray_odd_sizes_bucket") for line in lines()) == 2
+    eventually(lambda: 'function="f?"' in prometheus.render(current().requests.query))

@@ -10,7 +10,6 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray import serialization
 from rustray.client import class_cache
 from rustray.client.session import current
 from rustray.wire.messages.queries import LoseObject

@@ -8,6 +8,7 @@ import time
 import pytest
 
 import rustray
+from rustray.serialization import snapshot
 from tests.integration.tasks.functions import CPUS, add, echo
 from tests.support import eventually
 
@@ -71,21 +72,16 @@ def test_a_task_can_read_its_assigned_resources():
     assert rustray.get_runtime_context().get_assigned_resources() == {}
 
 
-def test_a_function_is_pickled_once_for_all_its_options():
-    class Captured:
-        pickled = 0
-
-        def __reduce__(self):
-            Captured.pickled += 1
-            return int, (5,)
-
-    captured = Captured()
+def test_a_function_has_one_snapshot_for_all_its_options(monkeypatch):
+    captured, taken = [5], []
+    take = snapshot.take
+    monkeypatch.setattr(snapshot, "take", lambda *args: taken.append(args) or take(*args))
 
     @rustray.remote
     def read():
-        return captured
+        return captured[0]
 
     refs = [read.options(name=f"read {number}").remote() for number in range(3)]
     refs.append(read.options(num_cpus=0).options(max_retries=0).remote())
     assert rustray.get(refs) == [5] * 4
-    assert Captured.pickled == 1
+    assert len(taken) == 1

@@ -104,7 +104,9 @@ def test_markers_locks_and_classes_keep_their_identity(load: Load) -> None:
 
 
 @pytest.mark.parametrize("first", ["None", "sqlite3.connect(':memory:')"])
-def test_a_changed_variable_that_cannot_be_pickled_is_an_error_only_if_it_is_used(load: Load, first: str) -> None:
+def test_a_changed_variable_that_cannot_be_pickled_is_an_error_only_if_it_is_used(
+    load: Load, first: str
+) -> None:
     module = load(f"import sqlite3\ndb = {first}\ndef run(x): return bool(db)\ndef other(x): return 1")
     assert everywhere(module.run) == [first != "None"] * 2
     earlier = module.db
@@ -164,7 +166,9 @@ def test_a_large_variable_is_loaded_once_per_worker_and_a_slow_one_is_named(
     assert capsys.readouterr().err.count(".table` can change in place") == 1
 
 
-@pytest.mark.parametrize("generator", ["numpy.random.default_rng(1)", "random.Random(1)", "numpy.random.RandomState(1)"])
+@pytest.mark.parametrize(
+    "generator", ["numpy.random.default_rng(1)", "random.Random(1)", "numpy.random.RandomState(1)"]
+)
 def test_generators_of_a_module_are_split_and_move_only_after_a_draw(load: Load, generator: str) -> None:
     module = load(
         f"import numpy, random, rustray\nrng = {generator}\ndef draw(x=1): return rng.random() if x else None\n"
@@ -205,7 +209,10 @@ def test_numba_compiles_again_only_after_a_change(load: Load, is_module: bool) -
 @pytest.mark.parametrize(
     ("package", "source"),
     [
-        ("pydantic", "class Row(pydantic.BaseModel):\n    x: int = 1\ndef run(x): return Row(x='2').x * RATE"),
+        (
+            "pydantic",
+            "class Row(pydantic.BaseModel):\n    x: int = 1\ndef run(x): return Row(x='2').x * RATE",
+        ),
         (
             "sqlalchemy",
             "from sqlalchemy import orm\nclass Base(orm.DeclarativeBase): pass\nclass Row(Base):\n"
@@ -214,7 +221,10 @@ def test_numba_compiles_again_only_after_a_change(load: Load, is_module: bool) -
             "    with orm.Session(engine) as s:\n        s.add(Row(x=2))\n        return s.query(Row).one().x * RATE",
         ),
         ("jax", "@jax.jit\ndef twice(x): return 2 * x * RATE\ndef run(x): return int(twice(1))"),
-        ("torch", "class Net(torch.nn.Module):\n    def forward(self): return 2 * RATE\nnet = Net()\nrun = lambda x: net()"),
+        (
+            "torch",
+            "class Net(torch.nn.Module):\n    def forward(self): return 2 * RATE\nnet = Net()\nrun = lambda x: net()",
+        ),
     ],
 )
 def test_classes_and_decorators_of_libraries(load: Load, package: str, source: str) -> None:
