@@ -1,4 +1,7 @@
-"""Runs the batches of a map in a worker. Each batch is a task with two results: its `Outcome`, and None or an error."""
+"""Runs the batches of a map in a worker. Each batch is a task with two results: its `Outcome`, and None or an error.
+
+The task of a cell without `--map` has the cell's value in place of None, and then the variables of `-o`.
+"""
 
 from __future__ import annotations
 
@@ -72,6 +75,7 @@ class BatchRunner:
     ----------
     id: makes the pickle of each map different.
     seed, with_torch: the option `seed`, and whether the program has imported PyTorch.
+    is_plain_cell: see `Layout`.
     """
 
     id: str
@@ -82,11 +86,12 @@ class BatchRunner:
     settings: dict[str, Settings]
     seed: int | None
     with_torch: bool
+    is_plain_cell: bool
     _copies: dict[int, SharedCopy] = field(default_factory=dict)  # by thread, because Dask has several
 
     def __call__(
         self, indices: Sequence[int], items: Sequence[object], is_plain: bool, added: Seeded | None
-    ) -> tuple[Outcome, None]:
+    ) -> tuple[object, ...]:
         """Run elements until the time of the batch is over. `added` has the variables for the code in the items."""
         task = running.get()
         assert task is not None
@@ -95,18 +100,23 @@ class BatchRunner:
         files = opened_files.count
         copy = self._copies.pop(threading.get_ident(), None)
         if copy is None or not copy.copy.enter():
-            copy = SharedCopy(self.shared, self.build, self.cell)
+            copy = SharedCopy(self.shared, self.build, self.cell, is_watched=not self.is_plain_cell)
         copy.add(added)
         run = _Run(self.name, task, copy.drawn)
         with use_settings(self.settings):
             error = run.run(self._caller(task, copy, indices, is_plain), items)
         run.outcome.changed = copy.change()
         # An idle worker must not keep files open.
-        if opened_files.count == files:
+        if opened_files.count == files and not self.is_plain_cell:
             self._copies[threading.get_ident()] = copy
+        results: dict[int, object] = {0: run.outcome}
+        if self.is_plain_cell:
+            results |= vars(copy.call).pop("results")
+        elif error is None:
+            results[1] = None
         if error is not None:
-            raise PartialFailure(error, {0: run.outcome})
-        return run.outcome, None
+            raise PartialFailure(error, results)
+        return tuple(results.values())
 
     def _caller(
         self, task: Running, copy: SharedCopy, indices: Sequence[int], is_plain: bool
@@ -227,7 +237,8 @@ class _Run:
             )
             before = None if self._has_reported or not count else self._finished(count)
             self._has_reported = True
-            self._task.input = items_text(self._items[count : count + 1] or self._items)
+            if len(self._items) > 1:
+                self._task.input = items_text(self._items[count : count + 1] or self._items)
             text = base64.b64encode(pickle.dumps(Stall(count, place, before), 5)).decode()
             self._task.channel.log(STALL, text, self._task.number)
             self._task.channel.flush()

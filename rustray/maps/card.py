@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import time
 from collections.abc import Mapping
 from html import escape
@@ -18,6 +19,8 @@ from rustray.maps.records import Status
 from rustray.maps.state import MapState
 from rustray.text import clock, colours
 
+log = logging.getLogger(__name__)
+
 
 class MapCard:
     """The card of a map. Any thread can call `update`.
@@ -27,8 +30,9 @@ class MapCard:
     """
 
     def __init__(self, state: MapState, id: str, label: str = "") -> None:
-        self._state = state
+        self.state = state
         self._label = label or state.layout.name
+        self.id = id
         self._id = f"rustray-{id}"
         self._shown = 0.0
         self._is_attached = bool(label)
@@ -36,23 +40,33 @@ class MapCard:
         self._parent: Mapping[str, object] | None = None
 
     def _line(self) -> str:
-        return self._state.summary() + ("" if self._state.has_ended else f" (as of {clock(time.time())})")
+        return self.state.summary() + ("" if self.state.has_ended else f" (as of {clock(time.time())})")
 
     def __repr__(self) -> str:
-        return "\n".join([f"{self._label}: {self._line()}", *self._state.details()])
+        return "\n".join([f"{self._label}: {self._line()}", *self.state.details()])
 
-    def _repr_html_(self) -> str:
-        state = self._state
-        colour = colours.DONE if state.is_success else colours.FAILED if state.errors else colours.CANCELLED
+    def _title(self) -> str:
+        state = self.state
+        colour = colours.CANCELLED
         if state.report.status in (Status.RUNNING, Status.LEFT):
             colour = colours.RUNNING
+        elif state.is_success:
+            colour = colours.DONE
+        elif state.errors or state.problem is not None or state.report.status is Status.TIMED_OUT:
+            colour = colours.FAILED
+        return (
+            f'<span style="color:{colour}">&#9679;</span> <b>{escape(self._label)}</b> {escape(self._line())}'
+        )
+
+    def _repr_html_(self) -> str:
+        state = self.state
         rows = "".join(
             f'<code style="background:none;padding:0">{escape(inputs)}</code><span>{escape(text)}</span>'
             for inputs, text in state.rows()
         )
         look = "display:grid;grid-template-columns:fit-content(40%) 1fr;gap:0 1.5em;align-items:baseline"
         return laid_out(
-            f'<span style="color:{colour}">&#9679;</span> <b>{escape(self._label)}</b> {escape(self._line())}',
+            self._title(),
             colour_bar(state.total, state.done, len(state.errors), state.stopped, state.report.batches),
             rows and f'<div style="{look}">{rows}</div>',
             *(f"<small>{escape(sentence)}</small>" for sentence in state.sentences()),
@@ -72,12 +86,18 @@ class MapCard:
                 shell.events.register("post_run_cell", self._on_cell_end)
 
     def update(self) -> None:
-        if self._shown and (self._state.has_ended or time.monotonic() - self._shown >= 2 * EVERY_S):
+        if self._shown and (self.state.has_ended or time.monotonic() - self._shown >= 2 * EVERY_S):
             self._publish()
 
     def _publish(self) -> None:
+        try:
+            self._send()
+        except Exception:  # a card that cannot be shown must not stop its map
+            log.exception("Cannot update the card of %r", self._label)
+
+    def _send(self) -> None:
         if (shell := kernel_shell()) is not None:
-            with self._state.changed:  # an older state must not arrive last
+            with self.state.changed:  # an older state must not arrive last
                 self._shown = time.monotonic()
                 data = {"text/plain": repr(self), "text/html": self._repr_html_()}
                 content = {"data": data, "metadata": self._metadata, "transient": {"display_id": self._id}}
@@ -86,7 +106,7 @@ class MapCard:
                 )
 
     def _on_cell_end(self, *_result: object) -> None:
-        if self._state.has_ended and (shell := kernel_shell()) is not None:
+        if self.state.has_ended and (shell := kernel_shell()) is not None:
             shell.events.unregister("post_run_cell", self._on_cell_end)
         self._publish()
 

@@ -66,6 +66,10 @@ class MapJob:
     output: receives the output of the elements.
     on_end: called in the job's thread when the map has ended.
     keeps: keep all labels and results for another kernel. Otherwise they are dropped after their report.
+
+    Attributes
+    ----------
+    refs: for a cell without `--map`, its value and the variables of `-o`. They exist once `has_started` is set.
     """
 
     def __init__(
@@ -100,6 +104,9 @@ class MapJob:
         self._pieces: list[Piece] = []
         self._dropped = 0
         self.labels: list[Sequence[object]] = []
+        self.refs: list[ObjectRef] = []
+        self.has_started = threading.Event()
+        self._is_late = False
         self.state = Report(saves=self._cache is not None)
         threading.Thread(target=self._run, name="rustray-map", daemon=True).start()
 
@@ -130,6 +137,11 @@ class MapJob:
             self._changed.wait_for(lambda: self._has_ended)
             return self.state.stopped or Stopped()
 
+    def time_out(self) -> None:
+        """Stop a cell that has reached its time limit, without waiting."""
+        self._is_late = True
+        self._events.put(partial(setattr, self, "_must_stop", True))
+
     @property
     def _has_ended(self) -> bool:
         return self.state.status is not Status.RUNNING
@@ -139,7 +151,9 @@ class MapJob:
         return not self._has_ended and bool(self._plan.waiting or self._sent)
 
     def drop_results(self) -> None:
-        self._pieces, self.labels = [], []
+        self._pieces = []
+        self.labels = []
+        self.refs = []
 
     # -- the thread ------------------------------------------------------------------------------------
 
@@ -170,10 +184,13 @@ class MapJob:
             ended = {index for piece in self._new for index in piece.indices} if running else ()
             if self._is_complete and not (self._is_cut or self._plan.waiting or self._plan.batches):
                 status = Status.DONE
+            if self._is_late:
+                status = Status.TIMED_OUT
             self._sent, self._plan = {}, Plan(False, False)
             del self._target  # its code keeps the shared variables
             running = [one for one in running if one.element not in ended]
             self._publish(status=status, running=running, tasks=(), batches=0, stopped=stopped)
+            self.has_started.set()
             self._on_end()
 
     def _handle_events(self, timeout: float) -> None:
@@ -239,7 +256,7 @@ class MapJob:
             "",
             args,
             {},
-            2,
+            1 + len(self.layout.outputs) if self.layout.is_plain_cell else 2,
             retries,
             options.retry_exceptions,
             self._submit,
@@ -249,8 +266,12 @@ class MapJob:
             self._observer,
         )
         sent = self._sent[batch] = _Sent(refs[1]._entry.task, refs)
+        if self.layout.is_plain_cell:
+            self.refs = refs[1:]
+            self.has_started.set()
         if sent.task is not None:
-            sent.task.input = items_text(args[1])
+            # Only the worker of a cell can read its variables.
+            sent.task.input = "" if self.layout.is_plain_cell else items_text(args[1])
         self._session.objects.when_ready(
             refs[1]._entry, lambda: self._events.put(partial(self._on_ended, batch))
         )

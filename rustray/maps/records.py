@@ -105,6 +105,7 @@ class Layout(NamedTuple):
     may_skip: whether the cell contains `continue`.
     keeps_errors: the option errors="keep".
     expected: see `Inputs.expected`.
+    is_plain_cell: whether it is a cell without `--map`. Then the outputs are further results of its only task.
     """
 
     name: str
@@ -114,6 +115,7 @@ class Layout(NamedTuple):
     may_skip: bool = False
     keeps_errors: bool = False
     expected: int | None = None
+    is_plain_cell: bool = False
 
 
 @dataclass(frozen=True)
@@ -222,6 +224,7 @@ class Status(Enum):
     """All elements have ended, with a value or an error."""
     STOPPED = "stopped"
     GAVE_UP = "stopped early"
+    TIMED_OUT = "timed out"
     LEFT = "left running"
     """The kernel restarts."""
 
@@ -244,6 +247,7 @@ class Report:
     room: how many more inputs keep the workers busy.
     notes: sentences for the user.
     saves: whether the owner saves results in the cache. Otherwise the program must do it.
+    expected_s: the run time of earlier runs of a cell without `--map`.
     """
 
     status: Status = Status.RUNNING
@@ -256,3 +260,4 @@ class Report:
     notes: Sequence[str] = ()
     stopped: Stopped | None = None
     saves: bool = True
+    expected_s: float | None = None

@@ -180,7 +180,7 @@ class MapResults(Sequence[T]):
         if isinstance(error := unpack_error(state.errors[index]), TaskError):
             failed = plain_error(error)
             failed._repeat = state.repeat and partial(state.repeat, state.inputs[index])
-            if not failed.callers:
+            if state.layout.inputs and not failed.callers:
                 failed._trace = failed._trace._replace(arguments=", ".join(named(self._input(index).items())))
         return error
 

@@ -182,6 +182,8 @@ class Follower:
 class MapRun(Follower):
     """Starts a map. `start_owner` creates the owner of its tasks. `keep` stores its large variables.
 
+    A cell without `--map` brings its own `card`, with the state.
+
     Raises SerializationError if the shared variables cannot be pickled.
     """
 
@@ -198,6 +200,7 @@ class MapRun(Follower):
         seed: int | None,
         block: bool,
         keep: Keep | None,
+        card: MapCard | None = None,
     ) -> None:
         self._session, self._identity, self._block = (
             session,
@@ -206,7 +209,7 @@ class MapRun(Follower):
             block,
         )
         self._inputs: Inputs | None = inputs
-        state = self.state = MapState(layout, time.time())
+        state = self.state = card.state if card else MapState(layout, time.time())
         state.add_inputs(inputs.shown)
         self._identities: list[Sequence[object]] = []
         self._large: dict[
@@ -225,7 +228,7 @@ class MapRun(Follower):
         self._keep = keep
         self._definitions: set[object] = set(taken.classes)
         self._added: Seeded | None = None
-        id = uuid.uuid4().hex
+        id = card.id if card else uuid.uuid4().hex
         runner = BatchRunner(
             id=id,
             name=layout.name,
@@ -235,6 +238,7 @@ class MapRun(Follower):
             settings=work.settings,
             seed=seed,
             with_torch="torch" in sys.modules,
+            is_plain_cell=layout.is_plain_cell,
         )
         code = serialize_code(LimitedCalls(runner, options.max_calls) if options.max_calls else runner, what)
         cache, place = self._fingerprint.cache if self._fingerprint else None, changed_surroundings(session)
@@ -250,9 +254,9 @@ class MapRun(Follower):
             os.uname().nodename,
             session.tasks.observer,
         )
-        is_card = kernel_shell() is not None and not session.is_worker
-        card = MapCard(state, id) if is_card else MapBar(state, session, block)
-        super().__init__(state, start_owner(session, request), card)
+        if card is None and kernel_shell() is not None and not session.is_worker:
+            card = MapCard(state, id)
+        super().__init__(state, start_owner(session, request), card or MapBar(state, session, block))
 
     def _open_cache(self, work: Work, options: TaskOptions, seed: int | None) -> Fingerprint | None:
         try:
@@ -287,9 +291,10 @@ class MapRun(Follower):
                     error.add_note(self._stop())
             finally:
                 self._end()
-                if lines := [*state.details(), *filter(None, [state.resume_hint])]:
-                    error.add_note("\n".join(lines))
-                error.results = MapResults(state)._as_list()  # type: ignore[attr-defined]
+                if not state.layout.is_plain_cell:
+                    if lines := [*state.details(), *filter(None, [state.resume_hint])]:
+                        error.add_note("\n".join(lines))
+                    error.results = MapResults(state)._as_list()  # type: ignore[attr-defined]
             raise
         self._end()
 
@@ -402,7 +407,7 @@ class MapRun(Follower):
         try:
             if state.is_success:
                 reuse.forget(self._identity)
-            elif state.done and state.report.status is not Status.LEFT:
+            elif state.done and state.report.status is not Status.LEFT and not state.layout.is_plain_cell:
                 self._remember()
             if self._block and state.report.status is not Status.LEFT:
                 self._owner.drop_results()

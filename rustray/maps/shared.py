@@ -19,7 +19,7 @@ QUICK_S, SLOW_SHARE = 0.002, 20
 
 
 class SharedCopy:
-    """Loads a snapshot. `cell` is the code of the cell, or None for a function.
+    """Loads a snapshot. `cell` is the code of the cell, or None for a function. `is_watched`: see `change`.
 
     Attributes
     ----------
@@ -28,15 +28,17 @@ class SharedCopy:
     drawn: the numbers of the generators from which an element has drawn.
     """
 
-    def __init__(self, shared: Seeded, build: Build, cell: CodeType | None) -> None:
+    def __init__(self, shared: Seeded, build: Build, cell: CodeType | None, is_watched: bool) -> None:
         self.copy = Copy(shared.packed.pickle)
         self.call = build(self.copy.value)
         self.streams = self._own_streams = _streams(self.copy, shared)
         self.drawn: set[int] = set()
         self._additions: dict[bytes, Copy] = {}
-        self._watch: Watch | None = Watch(
-            self.copy.value, self.copy.generators, cell=cell, is_plain=True, in_worker=True
-        )
+        self._watch: Watch | None = None
+        if is_watched:
+            self._watch = Watch(
+                self.copy.value, self.copy.generators, cell=cell, is_plain=True, in_worker=True
+            )
         self._next_search = 0.0
 
     def add(self, added: Seeded | None) -> None:

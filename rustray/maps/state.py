@@ -53,7 +53,8 @@ class MapState:
         self.repeat: Callable[[Any], object] | None = None
         self.counts: Counter[Origin] = Counter()
         self.resume_hint = ""
-        self._started, self._ended = started, ended
+        self.started = started
+        self._ended = ended
         self._saved_s = 0.0
         self._last_piece = time.monotonic()
         self._recent: deque[float] = deque(maxlen=200)
@@ -107,6 +108,10 @@ class MapState:
     # -- descriptions ----------------------------------------------------------------------------------
 
     @property
+    def elapsed_s(self) -> float:
+        return max(1e-6, (self._ended or time.time()) - self.started)
+
+    @property
     def done(self) -> int:
         return self.counts.total()
 
@@ -131,7 +136,7 @@ class MapState:
     def summary(self) -> str:
         """Return a line such as "40 of 100 done, 2 failed, 4 running, 6/s, for 7.0 s, about 10 s left"."""
         report, computed = self.report, self.counts[Origin.COMPUTED]
-        seconds = max(1e-6, (self._ended or time.time()) - self._started)
+        seconds = self.elapsed_s
         parts = task_counts(self.total, self.done, len(self.errors), self.stopped, report.batches)
         reused = [
             f"{self.counts[one]:,} {one.value}" for one in (Origin.CACHE, Origin.EARLIER) if self.counts[one]

@@ -12,23 +12,26 @@ from rustray import clusters
 from rustray.api import core
 from rustray.errors import RustRayError
 from rustray.integrations.ipykernel import kernel_shell
+from rustray.maps.card import MapCard
+from rustray.maps.records import Status, decode
+from rustray.maps.results import MapResults
+from rustray.maps.run import Follower
+from rustray.maps.state import MapState
 from rustray.notebook import connect
-from rustray.notebook.cell_card import RUNNING, CellCard, CellState
-from rustray.notebook.cell_client import CellClient, earlier_clients
-from rustray.notebook.cell_run import named_cells
+from rustray.notebook.cell_client import CellClient, earlier_clients, result_of
+from rustray.notebook.cell_records import CellState
 from rustray.notebook.connect import notebook_session
-from rustray.notebook.map_owner import attach_map
+from rustray.notebook.map_owner import ServerOwner
+from rustray.notebook.named_cells import named_cells
+from rustray.notebook.plain_cell import CellCard
 
 if TYPE_CHECKING:
     from rustray.client.objects import ObjectRef
-    from rustray.maps.card import MapCard
-    from rustray.maps.results import MapResults
 
 
 class AttachedCell(NamedTuple):
-    client: CellClient
     state: CellState
-    card: CellCard | MapCard
+    card: MapCard
     results: Sequence[ObjectRef | MapResults[object]]
     """The cell's value, then its `-o` variables. [] if they are lost."""
 
@@ -57,10 +60,8 @@ class Attached(dict[str, Any]):
         if kernel_shell() is None or not self._cells:
             print(self)
             return
-        for client, _state, card, _results in self._cells.values():
-            card.display()
-            if isinstance(card, CellCard) and card.state.ended is None:
-                client.cards.show(card)
+        for cell in self._cells.values():
+            cell.card.display()
 
 
 def attach() -> Attached:
@@ -79,7 +80,9 @@ def attach() -> Attached:
         try:
             # The earlier kernel has already shown the results of the other cells.
             found += [
-                (client, state) for state in client.cells() if state.has_results or state.status == RUNNING
+                (client, state)
+                for state in client.cells()
+                if state.has_results or state.status is Status.RUNNING
             ]
         except RustRayError as error:
             print(f"rustray: the cells of an earlier kernel are not available: {error}")
@@ -116,12 +119,23 @@ def _bind_value(variables: dict[str, Any], name: str) -> None:
             variables[name] = value
 
 
-def _attached(client: CellClient, state: CellState, name: str) -> AttachedCell:
-    if state.mapped:
-        return AttachedCell(client, state, *attach_map(client, state, name))
-    if state.status == RUNNING:
-        client.follow(state.cell, state.name, named=True)
-    return AttachedCell(client, state, CellCard(state, name, from_before=True), client.results(state.cell))
+def _attached(client: CellClient, cell: CellState, label: str) -> AttachedCell:
+    """Follow the cell or the map of an earlier kernel."""
+    layout, chunks = result_of(client.server.take_over.remote(cell.cell))
+    state = MapState(layout, cell.started, cell.ended)
+    state.add_inputs([decode(item) for chunk in chunks for item in chunk])
+    state.add_inputs([None] * ((layout.total or 0) - len(state.inputs)))  # the kernel had not sent them yet
+    card = (MapCard if cell.mapped else CellCard)(state, cell.cell, label)
+    follower = Follower(state, ServerOwner(client, cell.cell, cell.name, cell.ended is None), card)
+    follower.receive(0.0)
+    follower.follow_in_thread()
+    results = [MapResults[object](state, column) for column in range(len(layout.outputs) or 1)]
+    if cell.ended is not None:
+        results[0].cancel()  # waits for the thread
+    if isinstance(card, CellCard):
+        client.cards.add(card)
+        return AttachedCell(cell, card, client.results(cell.cell))
+    return AttachedCell(cell, card, results)
 
 
 def labels(names: list[str]) -> list[str]:

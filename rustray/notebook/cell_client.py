@@ -1,22 +1,19 @@
-"""The kernel's connection to the cell server: it runs cells there, and shows their output and cards."""
+"""The kernel's connection to the cell server: it runs cells there, and shows their output."""
 
 from __future__ import annotations
 
 import contextlib
-import dataclasses
-import functools
-import logging
 import math
 import shlex
 import threading
 import time
 import uuid
+import weakref
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
 from rustray.api import core
 from rustray.api.actors import ActorHandle
-from rustray.api.debug import unraised
 from rustray.client.cancellation import Stopped
 from rustray.client.objects import ObjectRef
 from rustray.client.records import Task
@@ -26,26 +23,26 @@ from rustray.console.output import TaskLog
 from rustray.console.transcript import OutputSource
 from rustray.errors import ActorError, RustRayError, TaskError, UnsupportedError
 from rustray.integrations.ipykernel import is_restarting, kernel_shell
-from rustray.maps.records import Item
+from rustray.maps.records import Chunk, Item, MapRequest, Status
 from rustray.model import ids
 from rustray.model.ids import CELL_SERVER_PREFIX, is_internal_name
 from rustray.notebook import connect, saved_cells
-from rustray.notebook.cell_card import FAILED, LEFT, LOST, STOPPED, CellCard, CellState
-from rustray.notebook.cell_server import CellOutcome, CellServer
-from rustray.notebook.cell_task import CellRequest
+from rustray.notebook.cell_records import CellState
+from rustray.notebook.cell_server import CellEnd, CellServer
 from rustray.serialization import Packed
 from rustray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 from rustray.wire.messages.queries import ListActorNames, ListNodes
 
 if TYPE_CHECKING:
     from rustray.api.signatures import ActorKeywords
+    from rustray.notebook.plain_cell import CellCard
 
 T = TypeVar("T")
 
-log = logging.getLogger(__name__)
-
 ANSWER_S = 10.0
 """How long to wait for an answer of the cell server, in seconds. Stopping a cell takes up to two seconds."""
+
+KEEP_ALIVE_S = 30.0
 
 Show = Callable[[str, str, int], None]
 """Shows output, given its kind, text and pid (see `console.output`)."""
@@ -59,7 +56,17 @@ class CellClient:
         self.server = server
         self._outputs = _outputs_of(session)
         session.objects.delegated_tasks.append(self)
-        self.cards = CardUpdater(session, server)
+        self.cards: weakref.WeakSet[CellCard] = weakref.WeakSet()
+        """The cards that show a last state when the session ends."""
+        threading.Thread(target=self._keep_alive, name="rustray-cell-server", daemon=True).start()
+
+    def _keep_alive(self) -> None:
+        """Show the cell server regularly that this kernel is running."""
+        while self.is_open(self.session) and self.session.ended is None:
+            # With a timeout, the calls would pile up while the cluster is out of reach.
+            with contextlib.suppress(RustRayError):
+                core.get(self.server.keep_alive.remote())
+            time.sleep(min(KEEP_ALIVE_S, connect.grace_s() / 4))
 
     def is_open(self, session: Session) -> bool:
         """Return whether this client belongs to `session`, and its cell server is probably running."""
@@ -67,22 +74,24 @@ class CellClient:
 
     # -- cells -----------------------------------------------------------------------------------------
 
-    def run(self, request: CellRequest, on_output: Callable[[], None]) -> ObjectRef[CellOutcome]:
+    def run(
+        self, request: MapRequest, chunk: Chunk, timeout: float | None, on_output: Callable[[], None]
+    ) -> ObjectRef[CellEnd]:
         """Run a cell and show its output. Return the ref of the result of `CellServer.run_cell`.
 
         `on_output` is called for each output, in any thread.
         """
-        show = output_here(request.name, named=False)
+        show = output_here(request.layout.name, named=False)
 
         def write(kind: str, text: str, pid: int) -> None:
             on_output()
             show(kind, text, pid)
 
-        return self._outputs.call(write, lambda: self.server.run_cell.remote(request))
+        return self._outputs.call(write, lambda: self.server.run_cell.remote(request, chunk, timeout))
 
-    def submit(self, request: CellRequest) -> list[ObjectRef]:
+    def submit(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> list[ObjectRef]:
         """Start a background cell, and return the refs of its value and of the variables of `-o`."""
-        refs: list[ObjectRef] = result_of(self.server.submit.remote(request))
+        refs: list[ObjectRef] = result_of(self.server.submit.remote(request, chunk, timeout))
         return refs
 
     def follow(self, cell: str, name: str, named: bool) -> ObjectRef:
@@ -94,8 +103,8 @@ class CellClient:
 
     def cells(self) -> list[CellState]:
         """Return the states of all cells, the oldest first."""
-        states: dict[str, CellState] = core.get(self.server.states.remote(), timeout=ANSWER_S)
-        return list(states.values())
+        states: list[CellState] = core.get(self.server.states.remote(), timeout=ANSWER_S)
+        return states
 
     def results(self, cell: str) -> list[ObjectRef]:
         """Return the refs of a cell, or [] if they are no longer available."""
@@ -114,8 +123,11 @@ class CellClient:
 
     def stop(self, cell: str) -> Stopped:
         """Stop the tasks of a cell. Raises GetTimeoutError if the cell server does not answer in time."""
-        stopped: Stopped = core.get(self.server.stop.remote(cell), timeout=ANSWER_S)
-        return stopped
+        stopping: ObjectRef[Stopped] = self.server.stop.remote(cell)
+        # Users often press the stop button twice.
+        with contextlib.suppress(KeyboardInterrupt):
+            return core.get(stopping, timeout=ANSWER_S)
+        return core.get(stopping, timeout=ANSWER_S)
 
     # -- the methods of `client.objects.DelegatedTasks` ------------------------------------------------
 
@@ -228,7 +240,9 @@ def _home_node(session: Session) -> str:
 def _leave(client: CellClient) -> None:
     """Handle the end of the session: stop the cells of this kernel, unless the kernel restarts."""
     restarts = is_restarting()
-    client.cards.close(LEFT if restarts else STOPPED)
+    for card in list(client.cards):
+        if not card.state.has_ended:
+            card.close(Status.LEFT if restarts else Status.STOPPED)
     if not restarts:
         client.server._channel.kill(True)
 
@@ -261,105 +275,3 @@ def earlier_clients(session: Session) -> list[CellClient]:
             saved_cells.delete(name)
     _earlier[:] = clients
     return clients
-
-
-POLL_S = 0.5
-"""The time between two queries if there are cards of unfinished cells."""
-IDLE_POLL_S = 30.0
-"""The maximum time between two queries. They show the cell server that the kernel is running."""
-CELL_END_S = 0.3
-"""How long the end of a notebook cell waits for an answer."""
-
-
-class CardUpdater:
-    """Updates the progress cards of cells. A thread queries the cell server regularly.
-
-    Clients without a front end (nbclient, nbconvert) ignore updates that arrive between two notebook cells. So these
-    updates are repeated at the end of the next notebook cell.
-    """
-
-    def __init__(self, session: Session, server: ActorHandle) -> None:
-        self._session = session
-        self._server = server
-        self._lock = threading.Lock()
-        self._shown: dict[str, CellCard] = {}
-        """The cards of unfinished cells."""
-        self._changed: dict[str, CellCard] = {}
-        """The cards that were updated since the end of the last notebook cell."""
-        self._wake = threading.Event()
-        self._shell = kernel_shell()
-        if self._shell is not None:
-            self._shell.events.register("post_run_cell", self._on_cell_end)
-        threading.Thread(target=self._poll, name="rustray-cards", daemon=True).start()
-
-    def show(self, card: CellCard) -> None:
-        """Update this card until its cell has ended."""
-        with self._lock:
-            self._shown[card.state.cell] = card
-        self._wake.set()
-
-    def hide(self, cell: str) -> None:
-        with self._lock:
-            self._shown.pop(cell, None)
-
-    def close(self, status: str) -> None:
-        """Stop all updates, and show `status` as the final state on the cards of unfinished cells."""
-        with self._lock:
-            cards, self._shown = list(self._shown.values()), {}
-        for card in cards:
-            self._update(card, dataclasses.replace(card.state, status=status, ended=time.time()))
-
-    def _poll(self) -> None:
-        idle_s = min(IDLE_POLL_S, connect.grace_s() / 4)
-        while self._is_open():
-            try:
-                self._refresh(
-                    None
-                )  # with a timeout, the queries would pile up while the cluster is out of reach
-            except RustRayError:
-                pass  # the cards show the time of their last update
-            except Exception:  # an unexpected error must not stop the updates of other cells
-                log.exception("Cannot update the cards of %%remote cells")
-            self._wake.wait(POLL_S if self._shown else idle_s)
-            self._wake.clear()
-        self.close(LOST)
-        if self._shell is not None:
-            self._shell.events.unregister("post_run_cell", self._on_cell_end)
-
-    def _is_open(self) -> bool:
-        return self._session.ended is None and self._server._channel.dead is None
-
-    def _refresh(self, timeout: float | None) -> None:
-        with self._lock:
-            shown = list(self._shown)
-        states: dict[str, CellState] = core.get(self._server.states.remote(shown), timeout=timeout)
-        for cell, state in states.items():
-            with self._lock:
-                card = self._shown.get(cell)
-                if card is None:
-                    continue
-                if state.ended is not None:
-                    del self._shown[cell]
-                if state.status == FAILED:
-                    unraised[:] = [functools.partial(self._ref_of, cell)]
-                self._changed[cell] = card
-            self._update(card, state)
-
-    def _ref_of(self, cell: str) -> ObjectRef | None:
-        return next(iter(core.get(self._server.results.remote(cell))), None) if self._is_open() else None
-
-    def _update(self, card: CellCard, state: CellState) -> None:
-        try:
-            card.update(state)
-        except Exception:  # its front end may be closed; the other cards still need updates
-            self.hide(state.cell)
-            log.exception("Cannot update the card of %r", state.name)
-
-    def _on_cell_end(self, *_result: object) -> None:
-        if self._shown and self._is_open():
-            with contextlib.suppress(RustRayError, KeyboardInterrupt):
-                self._refresh(CELL_END_S)
-        with self._lock:
-            cards, self._changed = list(self._changed.values()), {}
-        for card in cards:
-            self._update(card, card.state)

@@ -7,9 +7,7 @@ import functools
 import inspect
 import re
 import sys
-import time
 import traceback
-import uuid
 from argparse import ArgumentTypeError
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
@@ -20,31 +18,23 @@ from IPython.core.magic import Magics, cell_magic, magics_class, output_can_be_s
 
 from rustray.api import core
 from rustray.api.debug import cell_repeats
-from rustray.api.functions import changed_surroundings, class_environment
 from rustray.api.profile import profile
 from rustray.errors import ActorAlreadyExistsError, ActorDiedError, OptionError, TaskError
-from rustray.integrations.settings.cell_settings import read_settings
-from rustray.maps.sent_variables import PickledValue
 from rustray.model.option_checks import suggestion, unknown_name
-from rustray.model.options import TaskOptions
 from rustray.notebook.carried_variables import element_variables
-from rustray.notebook.cell_card import FAILED, SENDING, CellCard, CellState
-from rustray.notebook.cell_client import cell_client
-from rustray.notebook.cell_run import CellRun, named_cells
 from rustray.notebook.cell_source import CellCode, definitions, read_cell
-from rustray.notebook.cell_task import CellRequest
 from rustray.notebook.connect import notebook_session
 from rustray.notebook.line_magic import documented, short_errors
 from rustray.notebook.map_cell import (
     MAP_OPTIONS,
+    Cell,
     CellOptions,
-    MappedSource,
     add_map_options,
     run_map,
 )
-from rustray.notebook.map_owner import keeper
-from rustray.notebook.worker_cell import GLOBALS_NAME, compiled
-from rustray.serialization import serialize_code
+from rustray.notebook.named_cells import named_cells
+from rustray.notebook.plain_cell import run_cell
+from rustray.notebook.worker_cell import GLOBALS_NAME
 from rustray.serialization.global_names import names_in_text
 from rustray.serialization.pickler import can_be_pickled
 from rustray.text.command_line import Parser, parse_line
@@ -281,14 +271,16 @@ def remote_cell_magic(shell: InteractiveShell, options: CellOptions, body: str) 
             raise unknown_name("variable that this cell assigns", name, code.binds)
     name = options.get("name", wanted[0] if loops and wanted else f"cell_{number}")
     cell_repeats[name] = functools.partial(_repeat, shell, options.copy(), body)
+    own: frozenset[str] = frozenset()
     if loops:
         own = element_variables(code.source, {name for loop in loops for name in loop.names})
         code = replace(code, reads=tuple(name for name in code.reads if name not in own))
-        session = notebook_session()
-        cell = MappedSource(code, file, wanted, name, _variables_of(shell, code), _library_settings(), own)
-        value = run_map(shell, session, cell, options)
+    session = notebook_session()
+    cell = Cell(code, file, wanted, name, _variables_of(shell, code))
+    if loops:
+        value = run_map(shell, session, cell, options, own)
     else:
-        value = _run(shell, code, file, wanted, {**options, "name": name})
+        value = run_cell(shell, session, cell, options.copy())
     note_unreturned(name, code.binds.difference(wanted), code.imports)
     if "name" in options and not (loops or options.get("background")):
         named_cells(shell.user_ns)[name] = value
@@ -341,80 +333,6 @@ def define(shell: InteractiveShell, code: CellCode, number: int, options: Mappin
 # -- a cell that runs --------------------------------------------------------------------------------------
 
 
-LARGE_BYTES = 50 << 20
-"""If the variables of a cell are larger, a card shows that they are being sent."""
-
-
-_LIBRARIES = frozenset({"anndata", "numpy", "pandas", "polars", "pyarrow", "torch", "xarray"})
-"""The libraries whose values can be large. For other classes, reading the size may run the user's code."""
-
-
-def _size(value: object) -> int:
-    """Estimate the size of an array or table in bytes. `sys.getsizeof` takes seconds for a large DataFrame."""
-    if type(value).__module__.partition(".")[0] not in _LIBRARIES:
-        return 0
-    size, count = getattr(value, "nbytes", None), getattr(value, "size", None)
-    return size if isinstance(size, int) else 16 * count if isinstance(count, int) else 0
-
-
-def _run(
-    shell: InteractiveShell,
-    code: CellCode,
-    file: str,
-    wanted: tuple[str, ...],
-    options: CellOptions,
-) -> object:
-    session = notebook_session()
-    background, timeout = options.pop("background", False), options.pop("timeout", None)
-    TaskOptions.build(options)  # report wrong options before anything is sent
-    name = options.pop("name")
-    # Before the variables are pickled, because this finds the modules that workers cannot import.
-    environment = class_environment(session, None, is_detached=True)
-    variables = _variables_of(shell, code)
-    card = CellCard(CellState(uuid.uuid4().hex, name, status=SENDING))
-    is_large = sum(map(_size, variables.values())) >= LARGE_BYTES
-    if is_large:
-        card.display()
-    try:
-        request = CellRequest(
-            cell=card.state.cell,
-            name=name,
-            source=code.source,
-            file=file,
-            wanted=wanted,
-            names=session.code.take(
-                variables, "variables of the cell", cell=compiled(code.source, file), keep=keeper(session)
-            ).packed,
-            options=dict(options),
-            timeout=timeout,
-            background=background,
-            settings=_library_settings(),
-            environment=environment,
-            surroundings=changed_surroundings(session),
-            observer=session.tasks.observer,
-        )
-    except BaseException:  # a value that cannot be pickled, or the stop button
-        card.update(replace(card.state, status=FAILED, ended=time.time()))
-        raise
-    del variables  # the traceback of a failed cell keeps this frame
-    # If this run fails, the value of an earlier run must not remain under this name.
-    named_cells(shell.user_ns).pop(name, None)
-    card.update(CellState(request.cell, name))
-    if background and not is_large:
-        card.display()
-    run = CellRun(cell_client(session), request, card if card.is_shown else None)
-    try:
-        with run:
-            value, *results = run.start() if background else run.results()
-            shell.user_ns.update(zip(wanted, results, strict=True))
-            if background:
-                named_cells(shell.user_ns)[name] = value
-    finally:
-        shell.user_ns.update(run.variables)
-        request = request.without_values()
-    return value
-
-
 def _variables_of(shell: InteractiveShell, code: CellCode) -> dict[str, object]:
     """Return the variables that a cell reads. A variable that only its texts mention must allow a pickle."""
     variables = captured(code.reads, shell)
@@ -436,10 +354,6 @@ def with_globals(variables: dict[str, object], shell: InteractiveShell) -> dict[
 
 def _nothing() -> None:
     pass
-
-
-def _library_settings() -> PickledValue:
-    return PickledValue(serialize_code(read_settings(), "settings").pickle)
 
 
 def captured(reads: Iterable[str], shell: InteractiveShell) -> dict[str, object]:

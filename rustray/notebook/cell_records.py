@@ -4,42 +4,77 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 import threading
 import time
-from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
-from rustray.api.progress import RunTimes
-from rustray.client.cancellation import Stop, Stopped, finish_stop
-from rustray.client.losses import error_line
-from rustray.client.records import ERROR, OutputChannel, Task
-from rustray.client.session import Session
+from rustray.client.objects import ObjectRef
+from rustray.client.records import OutputChannel, Task
 from rustray.console.output import LogEntry, RecentOutput, TaskLog
-from rustray.errors.error_packing import read_summary
 from rustray.maps.job import MapJob
-from rustray.maps.records import MapRequest, Status
-from rustray.model import ids
-from rustray.notebook.cell_card import DONE, FAILED, RUNNING, STOPPED, CellState
-from rustray.notebook.cell_task import CellRequest, submit_cell
-from rustray.notebook.worker_cell import SAME
+from rustray.maps.records import Layout, Report, Status
 from rustray.worker.channel import running
 
-LONG_CELL_S = 10.0
-"""The card of a cell shows its running line after this many seconds."""
+
+class CellState(NamedTuple):
+    """Describes a cell or a map.
+
+    Attributes
+    ----------
+    cell: the id of this run. name: the name that the user sees.
+    started, ended: in seconds since the epoch. `ended` is None while the cell runs.
+    wanted: the variables of `-o`.
+    mapped: whether it is a map of the user, and not a cell without `--map`.
+    has_results: whether the cell server still has its results.
+    """
+
+    cell: str
+    name: str
+    status: Status
+    started: float
+    ended: float | None
+    wanted: tuple[str, ...]
+    mapped: bool
+    has_results: bool
 
 
-class Record(ABC):
+@dataclasses.dataclass
+class EndedMap:
+    """What a new kernel needs of a `MapJob` from the disk."""
+
+    layout: Layout
+    labels: list[Sequence[object]]
+    state: Report
+    refs: list[ObjectRef] = dataclasses.field(default_factory=list)
+    is_busy = False
+
+    def report(self, received: int, _timeout: float) -> Report:
+        return dataclasses.replace(self.state, pieces=self.state.pieces[received:])
+
+    def drop_results(self) -> None:
+        self.labels = []
+        self.refs = []
+        self.state = Report(self.state.status)
+
+
+class Record:
     """A cell or a map that is running or has ended, with its output.
 
     Attributes
     ----------
-    end_reason: STOPPED or TIMED_OUT if the server has stopped it, else "".
+    job: the creator of the record sets it.
+    timer: stops a cell with `--timeout`.
+    number: the number of the task of a cell without `--map`, once a kernel has its refs.
     is_seen: whether a later kernel has asked for its results after its end. Then they are not saved.
     """
 
+    job: MapJob | EndedMap
+
     def __init__(self, id: str, loop: asyncio.AbstractEventLoop) -> None:
         self.id = id
-        self.end_reason = ""
+        self.number: int | None = None
         self.has_results = True
         self.is_seen = False
         self.timer: asyncio.TimerHandle | None = None
@@ -53,21 +88,24 @@ class Record(ABC):
         """The channel and the number of each call that receives the output."""
         self._flush_scheduled = False
 
-    @abstractmethod
-    def state(self, run_times: RunTimes) -> CellState: ...
+    def state(self) -> CellState:
+        layout = self.job.layout
+        return CellState(
+            cell=self.id,
+            name=layout.name,
+            status=Status.RUNNING if self._ended_at is None else self.job.state.status,
+            started=self._started,
+            ended=self._ended_at,
+            wanted=layout.outputs[1:],
+            mapped=not layout.is_plain_cell,
+            has_results=self.has_results,
+        )
 
-    @abstractmethod
-    def stop(self, began: float) -> Stopped:
-        """Stop its tasks, and wait for that. `began` is the monotonic time of the request."""
+    def drop_results(self) -> None:
+        self.has_results = False
+        self.job.drop_results()
 
-    @abstractmethod
-    def drop_results(self) -> None: ...
-
-    @property
-    def is_busy(self) -> bool:
-        return not self.ended.is_set()
-
-    def _on_end(self) -> None:
+    def on_end(self) -> None:
         """Any thread can call this."""
         self._loop.call_soon_threadsafe(self._end)
 
@@ -113,95 +151,3 @@ class Record(ABC):
     def log(self) -> TaskLog:
         with self._lock:
             return self._output.log()
-
-
-class CellRecord(Record):
-    """Submits the task of a cell. `refs` are its value and the variables of `-o`. `task` is None after its end."""
-
-    def __init__(self, session: Session, request: CellRequest, loop: asyncio.AbstractEventLoop) -> None:
-        super().__init__(request.cell, loop)
-        self._session, self._request = session, request.without_values()
-        self._status, self._failure = RUNNING, ""
-        self._firsts: list[int] = []
-        self.refs = submit_cell(session, request, self._on_output)
-        entry = self.refs[0]._entry
-        self.task, self.number = entry.task, ids.number_of(entry.id)
-        if self.task is not None:
-            self.task.input = ""  # only its worker can read the variables
-        session.objects.when_ready(entry, self._on_end)
-
-    def _on_output(self, kind: str, text: str, name: str, pid: int, task: Task | None) -> None:
-        if kind == SAME:
-            self._firsts = [int(first) for first in text.split()]
-        else:
-            self.show(kind, text, name, pid, task)
-
-    def _end(self) -> None:
-        entry, self.task, self._status = self.refs[0]._entry, None, DONE
-        if entry.state == ERROR:
-            error = read_summary(entry.payload)
-            self._status, self._failure = STOPPED if error.cancelled else FAILED, error_line(error)
-        elif self._firsts:
-            self.refs = [
-                self.refs[first] for first in self._firsts
-            ]  # so the kernel fetches a large result once
-        super()._end()
-
-    def stop(self, began: float) -> Stopped:
-        return finish_stop(Stop(self._session, filter(None, [self.task])), began)
-
-    def drop_results(self) -> None:
-        self.refs, self.has_results = [], False
-
-    def state(self, run_times: RunTimes) -> CellState:
-        task, ran, ends = self.task, None, None
-        with self._session.objects.lock:
-            if task is not None and task.sent_to is not None:
-                ran = task.sent_to.run_s(task)
-        if task is not None and ran is not None and task.target.key in run_times:
-            ends = time.time() + run_times[task.target.key] - ran
-        return CellState(
-            cell=self.id,
-            name=self._request.name,
-            status=self._status if self.is_busy else self.end_reason or self._status,
-            running=ran is not None,
-            started=self._started,
-            ended=self._ended_at,
-            wanted=self._request.wanted,
-            has_results=self.has_results,
-            ends=ends,
-            failure=self._failure,
-            place=self._session.describer.place_of(task) if task and (ran or 0.0) > LONG_CELL_S else "",
-        )
-
-
-class MapRecord(Record):
-    def __init__(self, session: Session, request: MapRequest, loop: asyncio.AbstractEventLoop) -> None:
-        super().__init__(request.id, loop)
-        self.job = MapJob(session, request, self.show, self._on_end, keeps=True)
-
-    @property
-    def is_busy(self) -> bool:
-        """False also while the map waits for inputs, because its kernel may have ended."""
-        return self.job.is_busy
-
-    def stop(self, began: float) -> Stopped:
-        return self.job.stop()
-
-    def drop_results(self) -> None:
-        self.has_results = False
-        self.job.drop_results()
-
-    def state(self, run_times: RunTimes) -> CellState:
-        layout, report = self.job.layout, self.job.state
-        return CellState(
-            cell=self.id,
-            name=layout.name,
-            status=RUNNING if self._ended_at is None else DONE if report.status is Status.DONE else STOPPED,
-            running=bool(report.batches),
-            started=self._started,
-            ended=self._ended_at,
-            wanted=layout.outputs[1:],
-            mapped=True,
-            has_results=self.has_results,
-        )

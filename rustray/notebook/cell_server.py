@@ -15,10 +15,11 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import contextvars
+import dataclasses
 import logging
 import time
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from rustray.actor import exit_actor
@@ -27,21 +28,17 @@ from rustray.cache import Uncacheable
 from rustray.client import clock
 from rustray.client.cancellation import Stopped
 from rustray.client.objects import ObjectRef
-from rustray.client.records import ERROR
+from rustray.client.records import VALUE
 from rustray.client.session import current
 from rustray.console.output import TaskLog, output_of
 from rustray.console.wait_warnings import WaitWarnings
 from rustray.errors import RustRayError, TaskCancelledError
-from rustray.errors.error_packing import read_summary
 from rustray.maps.job import MapJob
-from rustray.maps.records import Chunk, Item, Layout, MapRequest, Report, decode, refs_in
-from rustray.maps.sent_variables import Sent, value_or_ref
+from rustray.maps.records import Chunk, Item, Layout, MapRequest, Report, Status, decode, refs_in
 from rustray.model import ids
 from rustray.notebook import saved_cells
-from rustray.notebook.cell_card import STOPPED, TIMED_OUT, CellState
-from rustray.notebook.cell_records import CellRecord, MapRecord, Record
-from rustray.notebook.cell_task import CellRequest
-from rustray.notebook.saved_cells import EndedMap, SavedRecord
+from rustray.notebook.cell_records import CellState, EndedMap, Record
+from rustray.notebook.saved_cells import SavedRecord
 from rustray.runtime_context import get_runtime_context
 from rustray.serialization import Packed
 from rustray.wire.messages.queries import GetIdleState
@@ -59,14 +56,11 @@ MAX_WAITS = 256
 """Maximum number of calls that wait for maps or for stops at the same time."""
 
 
-class CellOutcome(NamedTuple):
-    """The final state of a cell, its value, and the variables of `-o`.
+class CellEnd(NamedTuple):
+    """The last report of a cell, its value, and the variables of `-o`. Each result is an `Item` or a ref."""
 
-    Small results are values, and others are refs. If the cell was stopped, the missing results are None.
-    """
-
-    state: CellState
-    results: list[Sent | None]
+    report: Report
+    results: list[object]
 
 
 class CellServer:
@@ -86,8 +80,6 @@ class CellServer:
         self._threads = concurrent.futures.ThreadPoolExecutor(MAX_WAITS, "rustray-cells")
         self._run_times = RunTimeQuery(session)
         self._last_query = time.monotonic()
-        self._stops: set[asyncio.Task[Stopped]] = set()
-        """The event loop keeps only weak references to these tasks."""
         self._idle_check = self._loop.create_task(self._end_when_idle())
         if session.is_worker:
             output_of(session).sink = None  # output that belongs to no cell
@@ -97,67 +89,75 @@ class CellServer:
 
     # -- running cells ---------------------------------------------------------------------------------
 
-    async def run_cell(self, request: CellRequest) -> CellOutcome:
-        """Run a cell and wait for its end."""
-        cell = self._start(request)
-        with cell.followed():
-            await cell.ended.wait()
-        results = [
-            None if cell.end_reason and _was_cancelled(ref) else value_or_ref(ref) for ref in cell.refs
-        ]
-        return CellOutcome(cell.state({}), results)
+    async def run_cell(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> CellEnd:
+        """Run a cell without `--map`, and wait for its end. `chunk` has its only element."""
+        if request.id in self._refused:
+            return CellEnd(Report(Status.STOPPED), [])
+        record = self._start_cell(request, chunk, timeout)
+        with record.followed():
+            await record.ended.wait()
+        return CellEnd(record.job.report(0, 0.0), [_item_or_ref(ref) for ref in record.job.refs])
 
-    async def submit(self, request: CellRequest) -> list[ObjectRef]:
+    async def submit(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> list[ObjectRef]:
         """Start a background cell, and return the refs of its value and of the variables of `-o`."""
-        return (self._start(request)).refs
+        if request.id in self._refused:
+            raise TaskCancelledError(f"{request.layout.name} was stopped before it started.")
+        record = self._start_cell(request, chunk, timeout)
+        if not (refs := await self.results(record.id)):
+            raise RustRayError(" ".join([f"{request.layout.name} has not started.", *record.job.state.notes]))
+        return refs
 
-    async def follow_cell(self, cell: str) -> CellState:
-        """Wait for the end of a cell that was submitted before, and return its final state."""
+    async def follow_cell(self, cell: str) -> None:
+        """Wait for the end of a cell that was submitted before."""
         record = self._cells.get(cell)
         if record is None:
             raise RustRayError("The output of this cell is no longer available.")
         with record.followed():
             await record.ended.wait()
-        return record.state({})
 
     async def keep(self, item: Item) -> list[ObjectRef]:
         """Store a variable of a kernel that is connected through a gateway, and return its ref."""
         self._session.sharing.hold_now(item.refs)
         return [self._session.writer.put_pickled(Packed(item.pickle, item.buffers, item.refs), in_store=True)]
 
-    def _start(self, request: CellRequest) -> CellRecord:
-        if request.cell in self._refused:
-            raise TaskCancelledError(f"{request.name} was stopped before it started.")
+    def _start(self, request: MapRequest) -> tuple[Record, MapJob]:
         # Until this call ends, only the kernel holds the variables. They must survive its restart.
-        self._session.sharing.hold_now(request.names.refs)
+        self._session.sharing.hold_now(request.code.refs)
         self._remove_old()
-        # A new context has no running call, so the task does not end with the kernel's call.
-        cell = self._cells[request.cell] = contextvars.Context().run(
-            CellRecord, self._session, request, self._loop
+        record = Record(request.id, self._loop)
+        # A new context has no running call, so the tasks do not end with the kernel's call.
+        job = contextvars.Context().run(
+            MapJob, self._session, request, record.show, record.on_end, keeps=True
         )
-        if request.timeout is not None:
-            cell.timer = self._loop.call_later(request.timeout, self._time_out, cell)
-        return cell
+        record.job = job
+        self._cells[request.id] = record
+        return record, job
+
+    def _start_cell(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> Record:
+        record, job = self._start(request)
+        job.add(chunk)
+        job.add(None)
+        if timeout is not None:
+            record.timer = self._loop.call_later(timeout, job.time_out)
+        return record
 
     def _running(self) -> list[Record]:
-        return [cell for cell in list(self._cells.values()) if cell.is_busy]
+        return [cell for cell in list(self._cells.values()) if cell.job.is_busy]
 
     def _warn(self, line: str) -> None:
         """Show a warning in all cells that have no running task."""
         for cell in self._running():
-            if not cell.state({}).running:
+            if not cell.job.state.batches:
                 cell.show("stderr", line, "", 0, None)
 
     # -- maps: see `maps.job.MapJob` -------------------------------------------------------------------
 
     async def start_map(self, request: MapRequest) -> None:
-        self._session.sharing.hold_now(request.code.refs)
-        self._remove_old()
-        self._cells[request.id] = contextvars.Context().run(MapRecord, self._session, request, self._loop)
+        self._start(request)
 
     def _job(self, cell: str) -> MapJob | EndedMap:
         record = self._cells.get(cell)
-        if not isinstance(record, MapRecord | SavedRecord) or not record.has_results or record.job is None:
+        if record is None or not record.has_results:
             raise RustRayError("The results of this map are no longer available. Run it again.")
         return record.job
 
@@ -173,7 +173,14 @@ class CellServer:
 
     async def report(self, cell: str, received: int, timeout: float) -> Report:
         self._last_query = time.monotonic()
-        return await self._loop.run_in_executor(self._threads, self._job(cell).report, received, timeout)
+        job = self._job(cell)
+        report = await self._loop.run_in_executor(self._threads, job.report, received, timeout)
+        if job.refs and (task := job.refs[0]._entry.task) is not None:
+            key = task.target.key
+            return dataclasses.replace(
+                report, expected_s=self._run_times.get(time.monotonic(), [key]).get(key)
+            )
+        return report
 
     async def take_over(self, cell: str) -> tuple[Layout, list[Sequence[object]]]:
         """Return the layout and the labels of a map whose kernel has ended."""
@@ -185,57 +192,47 @@ class CellServer:
 
     # -- stopping cells --------------------------------------------------------------------------------
 
-    async def stop(self, cell: str, late_s: float = 0.0) -> Stopped:
-        """Stop the tasks of a cell within two seconds. `late_s` is the time since the user pressed the stop button."""
-        if cell in self._cells:
-            return await self._stop(self._cells[cell], STOPPED, late_s)
-        self._refused.append(cell)
-        return Stopped(dropped=1)
+    async def stop(self, cell: str) -> Stopped:
+        """Stop the tasks of a cell within two seconds."""
+        if cell not in self._cells:
+            self._refused.append(cell)
+            return Stopped(dropped=1)
+        job = self._cells[cell].job
+        if not isinstance(job, MapJob) or job.state.status is not Status.RUNNING:
+            return Stopped()
+        return await self._loop.run_in_executor(self._threads, job.stop)
 
     async def cancel(self, oid: bytes, force: bool, recursive: bool) -> None:
         """Cancel the task that creates this object, as `rustray.cancel` does."""
-        if (cell := self._cell_of(oid)) is not None and cell.task is not None:
-            self._session.tasks.cancel(cell.task, force, recursive)
+        cell = self._cell_of(oid)
+        if cell is not None and cell.job.refs and (task := cell.job.refs[0]._entry.task) is not None:
+            self._session.tasks.cancel(task, force, recursive)
 
-    def _cell_of(self, oid: bytes) -> CellRecord | None:
-        cells = (cell for cell in self._cells.values() if isinstance(cell, CellRecord))
-        return next((cell for cell in cells if cell.number == ids.number_of(oid)), None)
-
-    async def _stop(self, cell: Record, reason: str, late_s: float = 0.0) -> Stopped:
-        if cell.ended.is_set():
-            return Stopped()
-        cell.end_reason = reason
-        return await self._loop.run_in_executor(self._threads, cell.stop, time.monotonic() - late_s)
-
-    def _time_out(self, cell: CellRecord) -> None:
-        task = self._loop.create_task(self._stop(cell, TIMED_OUT))
-        self._stops.add(task)
-        task.add_done_callback(self._stops.discard)
+    def _cell_of(self, oid: bytes) -> Record | None:
+        return next((cell for cell in self._cells.values() if cell.number == ids.number_of(oid)), None)
 
     # -- queries of kernels ----------------------------------------------------------------------------
 
-    async def states(self, cells: Iterable[str] | None = None) -> dict[str, CellState]:
-        """Return the states of these cells, or of all cells, the oldest first. Cells that no longer exist are left out.
-
-        The query also shows that the kernel is running.
-        """
+    async def keep_alive(self) -> None:
+        """Record that a kernel is running."""
         self._last_query = time.monotonic()
         self._kernel = call.channel if (call := running.get()) else None
-        names = list(self._cells) if cells is None else cells
-        records = {name: self._cells[name] for name in names if name in self._cells}
-        keys = [
-            cell.task.target.key for cell in records.values() if isinstance(cell, CellRecord) and cell.task
-        ]
-        run_times = self._run_times.get(time.monotonic(), keys)
-        return {name: cell.state(run_times) for name, cell in records.items()}
+
+    async def states(self) -> list[CellState]:
+        """Return the states of all cells, the oldest first."""
+        await self.keep_alive()
+        return [cell.state() for cell in self._cells.values()]
 
     async def results(self, cell: str) -> list[ObjectRef]:
-        """Return the refs of a cell, or [] if they are no longer available."""
+        """Return the refs of a cell without `--map`, or [] if they are no longer available."""
         record = self._cells.get(cell)
-        if not isinstance(record, CellRecord | SavedRecord):
+        if record is None:
             return []
-        record.is_seen = record.ended.is_set()
-        return record.refs
+        if isinstance(record.job, MapJob):
+            await self._loop.run_in_executor(self._threads, record.job.has_started.wait)
+        if refs := record.job.refs:
+            record.number = ids.number_of(refs[0].binary())
+        return refs
 
     async def restore(self, names: list[str]) -> None:
         """Take over the cells that earlier cell servers have saved."""
@@ -245,7 +242,7 @@ class CellServer:
 
     async def delivered(self, cell: str) -> None:
         """Drop the results of a cell, because the kernel has received them."""
-        if cell in self._cells and not self._cells[cell].is_busy:
+        if cell in self._cells and not self._cells[cell].job.is_busy:
             self._cells[cell].drop_results()
 
     async def log(self, cell: str) -> TaskLog:
@@ -288,7 +285,7 @@ class CellServer:
         last_query = self._last_query
         records = [cell for cell in self._cells.values() if cell.has_results and not cell.is_seen]
         for record in records:
-            if isinstance(record, MapRecord):
+            if isinstance(record.job, MapJob):
                 record.job.abandon()
             await record.ended.wait()
         try:
@@ -305,5 +302,10 @@ class CellServer:
         exit_actor()
 
 
-def _was_cancelled(ref: ObjectRef) -> bool:
-    return ref._entry.state == ERROR and read_summary(ref._entry.payload).cancelled
+def _item_or_ref(ref: ObjectRef) -> Item | ObjectRef:
+    """Return the value if it is small, is in this process and contains no refs. Otherwise return the ref."""
+    entry = ref._entry
+    if entry.state != VALUE or entry.contains:
+        return ref
+    data, buffers = entry.payload if type(entry.payload) is tuple else (entry.payload, [])
+    return Item(data, buffers, [])

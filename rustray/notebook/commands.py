@@ -29,12 +29,12 @@ from rustray.console.output import TaskLog
 from rustray.console.tracebacks import running_shell
 from rustray.errors import OptionError, RustRayError, UnsupportedError
 from rustray.integrations.ipykernel import kernel_shell
+from rustray.maps.records import Status
 from rustray.model.ids import is_internal_code, is_internal_name, make_object_id, task_of
 from rustray.model.option_checks import type_text, unknown_name
-from rustray.notebook.cell_card import RUNNING
 from rustray.notebook.cell_client import known_clients
-from rustray.notebook.cell_run import CELLS
 from rustray.notebook.connect import connected_cluster, has_own_cluster, notebook_path, notebook_session
+from rustray.notebook.named_cells import CELLS
 from rustray.text import counted
 from rustray.text.table import Table
 from rustray.util import state
@@ -210,7 +210,7 @@ def cancel(evaluate: Evaluate, what: str = "", all: bool = False) -> None:
     `what` is the name of a cell, or an expression that gives a ref, a list of refs, or the id of a task.
     """
     cells = [(client, cell) for client in known_clients(current()) for cell in client.cells()]
-    running = [(client, cell) for client, cell in cells if cell.status == RUNNING]
+    running = [(client, cell) for client, cell in cells if cell.status is Status.RUNNING]
     if all:
         print(f"rustray: {core.cancel_all()}.")
     else:

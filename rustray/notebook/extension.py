@@ -15,10 +15,10 @@ from rustray.api.connect import is_initialized
 from rustray.console import tracebacks
 from rustray.notebook import commands
 from rustray.notebook.cell_magics import ACTOR, REMOTE, CellMagics, print_hint
-from rustray.notebook.cell_run import named_cells
 from rustray.notebook.commands import Text
 from rustray.notebook.connect import already_connected
 from rustray.notebook.line_magic import RUSTRAY, ConsoleMagics
+from rustray.notebook.named_cells import named_cells
 from rustray.text.command_line import Parser
 
 if TYPE_CHECKING:

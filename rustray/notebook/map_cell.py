@@ -4,26 +4,27 @@ from __future__ import annotations
 
 import ast
 import functools
+import hashlib
 import itertools
 from argparse import ArgumentTypeError
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
 from rustray.api.debug import cell_repeats
+from rustray.api.functions import KEY_BYTES
 from rustray.client.session import Session
 from rustray.errors import OptionError
+from rustray.integrations.settings.cell_settings import read_settings
 from rustray.maps.inputs import Inputs, combinations
 from rustray.maps.records import Layout
 from rustray.maps.results import MapResults
 from rustray.maps.run import MapRun, Work
-from rustray.maps.sent_variables import PickledValue
 from rustray.model import option_checks as check
 from rustray.model.options import TaskOptions
-from rustray.notebook.cell_run import named_cells
 from rustray.notebook.cell_source import CellCode, read_cell
-from rustray.notebook.cell_task import content_hash
 from rustray.notebook.map_owner import keeper, start_in_server
+from rustray.notebook.named_cells import named_cells
 from rustray.notebook.worker_cell import GLOBALS_NAME, MappedCell, cell_tree, compiled
 from rustray.text.command_line import Parser
 
@@ -117,17 +118,36 @@ def map_clause(text: str) -> MapClause:
     return MapClause(ast.unparse(loop.target), tuple(name.id for name in bound), ast.unparse(loop.iter))
 
 
-class MappedSource(NamedTuple):
-    """A cell with the `variables` that it reads. `settings` are those of libraries."""
+class Cell(NamedTuple):
+    """A cell with the `variables` that it reads. `file` is its name in tracebacks. `wanted` is the option `-o`."""
 
     code: CellCode
     file: str
     wanted: tuple[str, ...]
     name: str
-    variables: Mapping[str, object]
-    settings: PickledValue | None
-    own: frozenset[str]
-    """The variables that each element assigns for itself."""
+    variables: dict[str, object]
+
+    def work(self, identity: str, kind: Callable[..., Any], *arguments: object, target: str = "") -> Work:
+        """`kind` is the class in `worker_cell` that runs it, with its own `arguments`. `target` is that of `--map`."""
+        source = self.code.source
+        values = {f"`{name}`": value for name, value in self.variables.items() if name != GLOBALS_NAME}
+        return Work(
+            identity=identity,
+            # Only the cache reads it, which needs `--map`.
+            code=target and ast.unparse(cell_tree(source, self.file, target)),
+            values=values | {"-o": " ".join(("-o", *self.wanted))},
+            shared=self.variables,
+            build=functools.partial(kind, source, self.file, self.wanted, *arguments),
+            content=content_hash(source, self.wanted, target),
+            settings=read_settings(),
+            cell=compiled(source, self.file, target),
+        )
+
+
+def content_hash(source: str, wanted: tuple[str, ...], target: str = "") -> bytes:
+    """Return a hash of the code, independent of the cell's number. It identifies the expected run times."""
+    content = repr((source.strip(), wanted, target))
+    return hashlib.sha1(content.encode(errors="surrogateescape"), usedforsecurity=False).digest()[:KEY_BYTES]
 
 
 def _check_independent(loops: list[MapClause]) -> None:
@@ -140,9 +160,13 @@ def _check_independent(loops: list[MapClause]) -> None:
             )
 
 
-def run_map(shell: InteractiveShell, session: Session, cell: MappedSource, given: CellOptions) -> object:
-    """Run the map, assign the variables of `-o`, and return the value of the cell."""
-    options, source, wanted, name = given.copy(), cell.code.source, cell.wanted, cell.name
+def run_map(
+    shell: InteractiveShell, session: Session, cell: Cell, given: CellOptions, own: frozenset[str]
+) -> object:
+    """Run the map, assign the variables of `-o`, and return the value of the cell. `own`: see `MappedCell`."""
+    options = given.copy()
+    wanted = cell.wanted
+    name = cell.name
     loops = options.pop("loops")
     block, resume = not options.pop("background", False), options.pop("resume", False)
     seed, keeps_errors = options.pop("seed", None), options.pop("keeps_errors", False)
@@ -161,17 +185,8 @@ def run_map(shell: InteractiveShell, session: Session, cell: MappedSource, given
     )
     # The number of a cell changes with each run.
     is_named = "name" in given or wanted
-    work = Work(
-        name if is_named else " ".join(f"{loop.target} in {loop.iterable}" for loop in loops),
-        ast.unparse(cell_tree(source, cell.file, target)),
-        {f"`{variable}`": value for variable, value in cell.variables.items() if variable != GLOBALS_NAME}
-        | {"-o": " ".join(("-o", *wanted))},
-        cell.variables,
-        functools.partial(MappedCell, source, cell.file, wanted, target, cell.own),
-        content_hash(source, wanted, target),
-        {} if cell.settings is None else cell.settings.open(),
-        cell=compiled(source, cell.file, target),
-    )
+    identity = name if is_named else " ".join(f"{loop.target} in {loop.iterable}" for loop in loops)
+    work = cell.work(identity, MappedCell, target, own, target=target)
     named_cells(shell.user_ns).pop(name, None)
     run = MapRun(
         session,
@@ -186,7 +201,9 @@ def run_map(shell: InteractiveShell, session: Session, cell: MappedSource, given
         keep=keeper(session),
     )
     has_value = cell.code.has_value
-    del cell, work, inputs, iterables  # the traceback of a failed cell keeps this frame
+    # The traceback of a failed cell keeps this frame.
+    cell.variables.clear()
+    del work, inputs, iterables
     state = run.state
 
     def results_of(column: int) -> MapResults[Any]:

@@ -3,22 +3,15 @@
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING
 
 from rustray.api import core
 from rustray.client.cancellation import Stopped
 from rustray.client.repeated_parts import Keep
 from rustray.client.session import Session
 from rustray.console.cells import CellOutput
-from rustray.maps.card import MapCard
-from rustray.maps.records import Chunk, MapRequest, Report, Status, decode
-from rustray.maps.results import MapResults
-from rustray.maps.run import Follower, Owner
-from rustray.maps.state import MapState
+from rustray.maps.records import Chunk, MapRequest, Report, Status
+from rustray.maps.run import Owner
 from rustray.notebook.cell_client import CellClient, cell_client, result_of
-
-if TYPE_CHECKING:
-    from rustray.notebook.cell_card import CellState
 
 OUTPUT_S = 2.0
 """Maximum number of seconds to wait for the last output of a map."""
@@ -60,19 +53,3 @@ def start_in_server(session: Session, request: MapRequest) -> Owner:
     client = cell_client(session)
     result_of(client.server.start_map.remote(request))
     return ServerOwner(client, request.id, request.layout.name)
-
-
-def attach_map(client: CellClient, cell: CellState, label: str) -> tuple[MapCard, list[MapResults[object]]]:
-    """Follow the map of an earlier kernel. Return its card, and its results for its value and each variable of `-o`."""
-    layout, chunks = result_of(client.server.take_over.remote(cell.cell))
-    state = MapState(layout, cell.started, cell.ended)
-    state.add_inputs([decode(item) for chunk in chunks for item in chunk])
-    state.add_inputs([None] * ((layout.total or 0) - len(state.inputs)))  # the kernel had not sent them yet
-    card = MapCard(state, cell.cell, label)
-    follower = Follower(state, ServerOwner(client, cell.cell, cell.name, cell.ended is None), card)
-    follower.receive(0.0)
-    follower.follow_in_thread()
-    results = [MapResults[object](state, column) for column in range(len(layout.outputs) or 1)]
-    if cell.ended is not None:
-        results[0].cancel()  # waits for the thread
-    return card, results

@@ -14,17 +14,14 @@ from collections.abc import Sequence
 from typing import NamedTuple, cast
 
 from rustray.api import named_values
-from rustray.api.progress import RunTimes
 from rustray.cache import LIVE_VALUES, Uncacheable
-from rustray.client.cancellation import Stopped
 from rustray.client.objects import ObjectRef
 from rustray.client.records import ERROR, VALUE
 from rustray.client.session import Session
 from rustray.console.output import TaskLog
 from rustray.errors import ObjectNotFoundError
-from rustray.maps.records import Item, Layout, Report, decode
-from rustray.notebook.cell_card import CellState
-from rustray.notebook.cell_records import CellRecord, MapRecord, Record
+from rustray.maps.records import Item, decode
+from rustray.notebook.cell_records import CellState, EndedMap, Record
 from rustray.serialization import Packed
 
 NAMESPACE = "rustray-cells"
@@ -33,24 +30,13 @@ KEEP_S = 30 * 86400.0
 _LIVE = [name.encode() for name in LIVE_VALUES if name.startswith("_")]
 
 
-class EndedMap(NamedTuple):
-    """What a new kernel needs of a `MapJob`."""
-
-    layout: Layout
-    labels: list[Sequence[object]]
-    state: Report
-
-    def report(self, received: int, _timeout: float) -> Report:
-        return dataclasses.replace(self.state, pieces=self.state.pieces[received:])
-
-
 class SavedCell(NamedTuple):
-    """`values` has the pickled results of a cell, or their packed errors. A map has `job` instead."""
+    """`values` has the pickled results of a cell without `--map`, or their packed errors."""
 
     state: CellState
     log: TaskLog
     values: list[Item | bytes]
-    job: EndedMap | None
+    job: EndedMap
 
 
 class SavedRecord(Record):
@@ -58,18 +44,13 @@ class SavedRecord(Record):
 
     def __init__(self, session: Session, saved: SavedCell, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(saved.state.cell, loop)
-        self._state, self._log, self.job = saved.state, saved.log, saved.job
-        self.refs = [_restored(session, value) for value in saved.values]
+        self._state = saved.state
+        self._log = saved.log
+        self.job = dataclasses.replace(saved.job, refs=[_restored(session, value) for value in saved.values])
         self.ended.set()
 
-    def state(self, run_times: RunTimes) -> CellState:
-        return dataclasses.replace(self._state, has_results=self.has_results)
-
-    def stop(self, began: float) -> Stopped:
-        return Stopped()
-
-    def drop_results(self) -> None:
-        self.refs, self.job, self.has_results = [], None, False
+    def state(self) -> CellState:
+        return self._state._replace(has_results=self.has_results)
 
     def log(self) -> TaskLog:
         return self._log
@@ -91,10 +72,7 @@ def save(session: Session, notebook: str, records: Sequence[Record]) -> None:
 
 
 def _saved(session: Session, record: Record) -> SavedCell:
-    job = record.job if isinstance(record, MapRecord | SavedRecord) else None
-    if job is None:
-        assert isinstance(record, CellRecord | SavedRecord)
-        return SavedCell(record.state({}), record.log(), [_raw(session, ref) for ref in record.refs], None)
+    job = record.job
     report = job.report(0, 0.0)
     pieces = [piece._replace(outcome=decode(piece.outcome)) for piece in report.pieces]
     for value in (value for piece in pieces for value in decode(piece.outcome).values):
@@ -106,7 +84,7 @@ def _saved(session: Session, record: Record) -> SavedCell:
         for chunk in job.labels
     ]
     ended = EndedMap(job.layout, labels, dataclasses.replace(report, pieces=pieces))
-    return SavedCell(record.state({}), record.log(), [], ended)
+    return SavedCell(record.state(), record.log(), [_raw(session, ref) for ref in job.refs], ended)
 
 
 def _raw(session: Session, ref: ObjectRef) -> Item | bytes:

@@ -16,13 +16,8 @@ from rustray.client.inputs import input_text
 from rustray.errors import OptionError
 from rustray.errors.frames import ENDED_GLOBALS
 from rustray.integrations.modules import imported
-from rustray.integrations.settings.cell_settings import use_settings
 from rustray.maps.records import encode
-from rustray.maps.sent_variables import PickledValue
-from rustray.serialization import Packed
-from rustray.serialization.snapshot import Copy
 from rustray.worker.channel import running
-from rustray.worker.executor import PartialFailure
 from rustray.worker.process_state import after_task
 
 VALUE_NAME = "__cell_value__"
@@ -35,62 +30,67 @@ CARRIED = (
     "element's part the value of the cell, and combine the parts afterwards, for example with sum(). For a value of "
     "one element, assign `{0}` first or use another name. To load it once in each worker, write `if {0} is None:`."
 )
-SAME = "same-results"
-"""The kind of a task's output that lists, for each result, the first result that is the same object."""
 
 
-def task(
-    source: str,
-    file: str,
-    wanted: Sequence[str],
-    names: Packed,
-    settings: PickledValue | None = None,
-    waited_for: bool = True,
-) -> object:
-    """Run a cell as a task. Return its value, or a tuple of its value and the `wanted` variables.
+class PlainCell:
+    """The `maps.shared.Build` of a cell without `--map`.
 
-    If a notebook waits for the cell, the value does not contain parts of figures, see `show_figures`.
+    If a notebook has `waited_for` the cell, its value does not contain parts of figures, see `show_figures`.
+
+    Attributes
+    ----------
+    results: the value and the `wanted` variables, by their positions among the results of the task.
     """
-    variables = Copy(names.pickle).value
-    if (own_task := running.get()) is not None:
-        own_task.input = input_text(
-            (), {name: value for name, value in variables.items() if _is_data(name, value)}
-        )
-    space = getattr(variables.get(GLOBALS_NAME), "__globals__", {})
-    # Classes of the notebook stay in this process, and their methods use `space`. Later tasks must not see what the
-    # cell assigns. Functions in the result need the assigned values until the result is pickled.
-    before = space.copy()
-    after_task.append(lambda: space.update(before))
-    own = space.keys() | _names_in_functions(compiled(source, file))
-    space.update(variables)
-    space.pop(GLOBALS_NAME, None)
-    value = None
 
-    def drop_others() -> None:
-        # Functions keep `space` until the next garbage collection, and these values may be large.
-        for name in space.keys() - own:
-            del space[name]
+    def __init__(
+        self, source: str, file: str, wanted: Sequence[str], waited_for: bool, variables: dict[str, Any]
+    ) -> None:
+        self._source = source
+        self._file = file
+        self._wanted = wanted
+        self._waited_for = waited_for
+        self._variables = variables
+        self.results: dict[int, object] = {}
 
-    with use_settings({} if settings is None else settings.open()):
+    def __call__(self, _element: object) -> tuple[int, ...]:
+        """Run the cell. Return, for each result, the first result that is the same object. The kernel loads it once."""
+        variables = self._variables
+        if (task := running.get()) is not None:
+            task.input = input_text(
+                (), {name: value for name, value in variables.items() if _is_data(name, value)}
+            )
+        space = getattr(variables.get(GLOBALS_NAME), "__globals__", {})
+        # Classes of the notebook stay in this process, and their methods use `space`. Later tasks must not see what the
+        # cell assigns. Functions in the result need the assigned values until the result is pickled.
+        before = space.copy()
+        after_task.append(lambda: space.update(before))
+        own = space.keys() | _names_in_functions(compiled(self._source, self._file))
+        space.update(variables)
+        space.pop(GLOBALS_NAME, None)
+        value = None
+
+        def drop_others() -> None:
+            # Functions keep `space` until the next garbage collection, and these values may be large.
+            for name in space.keys() - own:
+                del space[name]
+
         try:
-            value, variables = run(source, file, wanted, space)
-        except BaseException as error:
+            value, variables = run(self._source, self._file, self._wanted, space)
+        except BaseException:
             after_task.append(drop_others)  # after the worker has read the variables of the failure
             # As in a local cell, the notebook gets what the cell has assigned before the error.
-            values = {index: space[name] for index, name in enumerate(wanted, 1) if name in space}
-            raise PartialFailure(error, values) from None
+            self.results = {at: space[name] for at, name in enumerate(self._wanted, 2) if name in space}
+            raise
         finally:
-            is_drawing = show_figures(value)  # before the settings are reset
-    drop_others()
-    if waited_for and is_drawing:
-        value = None
-    if not wanted:
-        return value
-    results = value, *(variables[name] for name in wanted)
-    if (call := running.get()) is not None:
-        firsts = (next(at for at, other in enumerate(results) if other is one) for one in results)
-        call.channel.log(SAME, " ".join(map(str, firsts)), call.number)
-    return results
+            is_drawing = show_figures(value)
+        drop_others()
+        results = [
+            None if self._waited_for and is_drawing else value,
+            *(variables[name] for name in self._wanted),
+        ]
+        self.results = dict(enumerate(results, 1))
+        ids = list(map(id, results))
+        return tuple(map(ids.index, ids))
 
 
 def _is_data(name: str, value: object) -> bool:

@@ -46,15 +46,14 @@ def test_cards_in_a_notebook_that_ran_without_a_front_end(tmp_path: Path) -> Non
 def test_cards_are_updated_after_an_internal_error(notebook: Notebook, tmp_path: Path) -> None:
     gate = notebook.make_gate(tmp_path / "gate")
     notebook.run(
-        "from rustray.notebook.cell_client import cell_client\nfrom rustray.client.session import current\n"
-        "cards, errors = cell_client(current()).cards, []\nkept = cards._refresh\n"
-        "def defect(timeout): errors.append(1); raise ZeroDivisionError\n"
+        "from rustray.notebook.plain_cell import CellCard\nerrors = []\nkept = CellCard._progress\n"
+        "def defect(card): errors.append(1); raise ZeroDivisionError\n"
     )
     shown = notebook.run("%%remote -b --name odd\ngate.wait()")
     gate.wait_for_waiters()
-    notebook.run("cards._refresh = defect")
+    notebook.run("CellCard._progress = defect")
     eventually(lambda: notebook.run("bool(errors)").value == "True")
-    notebook.run("cards._refresh = kept")
+    notebook.run("CellCard._progress = kept")
     gate.open()
     notebook.wait_until(lambda: shown.card.startswith("odd: done after"))
 

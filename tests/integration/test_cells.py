@@ -23,16 +23,20 @@ def test_suppressed_output_is_reported_above_the_value(notebook: Notebook) -> No
 def test_errors_of_the_cell_server_are_raised(notebook: Notebook) -> None:
     refused = notebook.run("%%remote --name ''\n1")
     assert "name=''" in refused.text["stderr"]
+    for how in ("", "-b", "--map 'n in range(2)'"):
+        refused = notebook.run(f"%%remote {how} --priority 99\n1")
+        assert "priority=99" in refused.text["stderr"], refused
+    server = "rustray.notebook.cell_client.cell_client(rustray.client.session.current()).server"
     notebook.run(
-        "from unittest import mock\nfrom rustray.notebook import cell_magics\n"
-        "unchecked = mock.patch.object(cell_magics, 'TaskOptions')\nunchecked.start()"
+        "def refuse(_request): raise rustray.errors.OptionError('not today')\n"
+        f"rustray.get({server}.__ray_call__.remote(lambda server: setattr(server, '_start', refuse)))"
     )
     try:
         for how in ("", "-b", "--map 'n in range(2)'"):
-            refused = notebook.run(f"%%remote {how} --priority 99\n1")
-            assert "priority=99" in refused.text["stderr"], refused
+            refused = notebook.run(f"%%remote {how}\n1")
+            assert "not today" in refused.text["stderr"], refused
     finally:
-        notebook.run("unchecked.stop()")
+        notebook.run(f"rustray.get({server}.__ray_call__.remote(lambda server: delattr(server, '_start')))")
 
 
 # -- loops -------------------------------------------------------------------------------------------------
@@ -103,6 +107,27 @@ def test_elements_of_a_cell_are_independent(notebook: Notebook) -> None:
     notebook.run("adders = rustray.map(lambda n: lambda: n + count, range(9))")
     notebook.run("%%remote --map 'n in range(50)' -o later\nlambda: n")
     assert notebook.run("adders[8](), [f() for f in later] == [*range(50)]").value == "(8, True)"
+
+
+def test_a_cell_loads_a_model_once_in_each_worker(notebook: Notebook) -> None:
+    notebook.run("import os, uuid\nmodel = None")
+    notebook.run(
+        "%%remote --map 'n in range(200)' -o used\nif model is None:\n    model = uuid.uuid4().hex\nos.getpid(), model"
+    )
+    assert notebook.run("len(set(used)) == len(dict(used)), len(used), model").value == "(True, 200, None)"
+
+
+def test_each_cell_draws_other_random_numbers(notebook: Notebook) -> None:
+    notebook.run("import random\nrng = random.Random(1)")
+    first, second = (notebook.run("%%remote\nrng.random()").value for _ in range(2))
+    assert float(first) != float(second)
+
+
+def test_results_that_are_one_object_arrive_as_one(notebook: Notebook) -> None:
+    notebook.run("rows = []")
+    shown = notebook.run("%%remote -o rows same\nrows.append(bytes(2 << 20))\nsame = rows")
+    assert not shown.cards and not shown.text["stderr"]
+    assert notebook.run("rows is same, len(rows[0])").value == "(True, 2097152)"
 
 
 def test_a_cached_cell(notebook: Notebook) -> None:

@@ -125,9 +125,9 @@ def test_an_interrupt_right_after_the_submission_leaves_nothing_running(
     notebook: Notebook, tmp_path: Path, background: bool
 ) -> None:
     gate = notebook.make_gate(tmp_path / "gate")
-    place = "cell_magics.CellRun, 'start'" if background else "cell_client.CellClient, 'run'"
+    place = "cell_client.CellClient, 'submit'" if background else "cell_client.CellClient, 'run'"
     notebook.run(
-        "from rustray.notebook import cell_client, cell_magics\n"
+        "from rustray.notebook import cell_client\n"
         "def interrupted(*arguments):\n    kept(*arguments)\n    raise KeyboardInterrupt\n"
         f"place, name = {place}\n"
         "kept = getattr(place, name)\nsetattr(place, name, interrupted)"
@@ -138,7 +138,7 @@ def test_an_interrupt_right_after_the_submission_leaves_nothing_running(
     printed = notebook.run(
         "from rustray.client.session import current\n"
         "[cell.status for client in cell_client.known_clients(current()) for cell in client.cells()"
-        f" if cell.name == 'pressed{background}' and cell.status != 'stopped']"
+        f" if cell.name == 'pressed{background}' and cell.status.value != 'stopped']"
     )
     assert printed.value == "[]", printed
     gate.open()

@@ -11,14 +11,14 @@ from collections.abc import Callable
 import rustray
 from rustray.client import cancellation
 from rustray.client.session import current
-from rustray.notebook import cell_client, cell_run, cell_server, commands
+from rustray.notebook import cell_client, commands, map_owner
 from tests.support import WAIT_S, Gate
 
 
 def raise_limits() -> None:
     def change() -> None:
-        cancellation.KILL_S = cell_server.KILL_S = WAIT_S
-        cell_run.STOP_S = cell_run.SHOWN_S = cell_client.ANSWER_S = commands.QUERY_TIMEOUT_S = WAIT_S
+        cancellation.KILL_S = WAIT_S
+        map_owner.OUTPUT_S = cell_client.ANSWER_S = commands.QUERY_TIMEOUT_S = WAIT_S
 
     _call_in_kernel_and_server(change)
 

@@ -11,23 +11,17 @@ import pytest
 from rustray.client.cancellation import Stopped
 from rustray.client.losses import grouped_failures
 from rustray.errors import OptionError
+from rustray.errors.error_packing import pack_error
+from rustray.maps.records import Layout, Report, RunningElement, Status
+from rustray.maps.state import MapState
 from rustray.notebook import worker_cell
 from rustray.notebook.attach import labels
 from rustray.notebook.carried_variables import element_variables
-from rustray.notebook.cell_card import (
-    DONE,
-    FAILED,
-    LEFT,
-    LOST,
-    RUNNING,
-    CellCard,
-    CellState,
-    clock,
-)
 from rustray.notebook.cell_magics import REMOTE
 from rustray.notebook.cell_source import read_cell
-from rustray.notebook.cell_task import content_hash
-from rustray.notebook.map_cell import map_clause
+from rustray.notebook.map_cell import content_hash, map_clause
+from rustray.notebook.plain_cell import CellCard
+from rustray.text import clock
 from rustray.text.command_line import parse_line
 
 
@@ -173,7 +167,7 @@ def test_what_a_cell_loads_stays_for_later_elements(test: str) -> None:
 
 
 def test_a_semicolon_suppresses_the_value() -> None:
-    assert worker_cell.task("a = 1\na;\n", "c", ("a",), {}) == (None, 1)
+    assert worker_cell.run("a = 1\na;\n", "c", ("a",), {}) == (None, {"a": 1})
 
 
 def test_equal_errors_are_grouped() -> None:
@@ -200,42 +194,52 @@ def test_text_of_stopped_tasks(stopped: Stopped, expected: str) -> None:
     assert str(stopped) == expected
 
 
-def cell(status: str = RUNNING, **more: Any) -> CellState:
-    return CellState("id", "<fit>", status, started=100.0, ended=None if status == RUNNING else 112.0, **more)
+def card(status: Status = Status.RUNNING, error: str = "", label: str = "", **report: Any) -> CellCard:
+    state = MapState(Layout("<fit>", 1, (), ("value", "model"), is_plain_cell=True), 100.0, 112.0)
+    state.report = Report(status, **report)
+    if error:
+        state.errors[0] = pack_error(ValueError(error), "fit", pid=1)
+    if status is not Status.RUNNING:
+        state.end()
+    return CellCard(state, "id", label)
+
+
+RUNS = [RunningElement(0, 5.0, "fit.py:3")]
 
 
 @pytest.mark.parametrize(
-    ("state", "expected"),
+    ("shown", "expected"),
     [
-        (cell(running=True), "running for 5.0 s"),
-        (cell(), "waiting for a worker for 5.0 s"),
-        (cell(running=True, ends=117.3), "running for 5.0 s, about 12 s left"),
-        (cell(running=True, ends=104.0), "running for 5.0 s"),
-        (cell(running=True, ends=105.04), "running for 5.0 s"),
-        (cell(DONE), "done after 12 s"),
-        (cell(FAILED), "failed after 12 s"),
-        (cell(FAILED, failure="ValueError: no"), "failed after 12 s: ValueError: no"),
-        (cell(FAILED, failure="E: " + 99 * "x"), f"failed after 12 s: E: {76 * 'x'}…"),
-        (cell(LEFT), "left running after 12 s, %rustray attach shows it"),
-        (cell(LOST, running=True), "connection lost after 12 s"),
+        (card(running=RUNS), "running for 12 s"),
+        (card(), "waiting for a worker for 12 s"),
+        (card(running=RUNS, expected_s=17.3), "running for 12 s, about 12 s left"),
+        (card(running=RUNS, expected_s=4.0), "running for 12 s"),
+        (card(running=RUNS, expected_s=5.04), "running for 12 s"),
+        (card(running=[RunningElement(0, 11.0, "fit.py:3")]), "running for 12 s, at fit.py:3"),
+        (card(Status.DONE), "done after 12 s"),
+        (card(Status.DONE, "no"), "failed after 12 s: ValueError: no"),
+        (card(Status.DONE, 99 * "x"), f"failed after 12 s: ValueError: {67 * 'x'}…"),
+        (card(Status.TIMED_OUT), "timed out after 12 s"),
+        (card(Status.LEFT), "left running after 12 s, %rustray attach shows it"),
     ],
 )
-def test_text_of_a_card(state: CellState, expected: str) -> None:
-    assert state.text(105.0) == expected
+def test_text_of_a_card(shown: CellCard, expected: str) -> None:
+    assert repr(shown).partition(" (as of")[0] == f"<fit>: {expected}"
 
 
 def test_only_the_card_of_a_running_cell_has_a_time() -> None:
-    running, done = CellCard(cell()), CellCard(cell(DONE))
+    running = card()
+    done = card(Status.DONE)
     assert "(as of " in repr(running) and "(as of " in running._repr_html_()
     assert repr(done) == "<fit>: done after 12 s"
     assert "&lt;fit&gt;" in done._repr_html_() and "(as of " not in done._repr_html_()
 
 
-def test_an_older_state_does_not_replace_the_end_of_a_cell() -> None:
-    card = CellCard(cell())
-    card.update(cell(DONE))
-    card.update(cell(running=True))
-    assert repr(card) == "<fit>: done after 12 s"
+def test_a_closed_card_keeps_its_last_state() -> None:
+    closed = card()
+    closed.close(Status.STOPPED)
+    closed.state.problem = OptionError("the session has ended")
+    assert repr(closed) == "<fit>: stopped after 12 s"
 
 
 def test_cells_with_the_same_source_share_their_run_times() -> None:
@@ -245,8 +249,10 @@ def test_cells_with_the_same_source_share_their_run_times() -> None:
 
 
 def test_the_card_of_an_earlier_kernel_shows_its_start_and_its_variables() -> None:
-    card = CellCard(cell(DONE, wanted=("model",)), "fit#1", True)
-    assert repr(card) == f"fit#1: done after 12 s; started {clock(100.0)}; variables: model"
+    assert (
+        repr(card(Status.DONE, label="fit#1"))
+        == f"fit#1: done after 12 s; started {clock(100.0)}; variables: model"
+    )
 
 
 def test_cells_with_the_same_name_get_numbers() -> None:

@@ -26,7 +26,9 @@ class Report:
 
 
 def value_of(source: str, waited_for: bool = True, **names: object) -> Any:
-    return worker_cell.task(source, "c", (), names, waited_for=waited_for)
+    cell = worker_cell.PlainCell(source, "c", (), waited_for, names)
+    cell(None)
+    return cell.results[1]
 
 
 def received(value: object) -> Any:
@@ -89,7 +91,9 @@ def test_figures_are_returned_at_any_depth() -> None:
 
 def test_returned_variables_contain_their_figures() -> None:
     (line,) = Figure().subplots().plot(np.arange(3.0))
-    (_value, given) = worker_cell.task("lines = {'a': line}\n1", "c", ("lines",), {"line": line})
+    cell = worker_cell.PlainCell("lines = {'a': line}\n1", "c", ("lines",), True, {"line": line})
+    cell(None)
+    given = cell.results[2]
     received(given)["a"].get_xdata()[0] = 7
 
 

@@ -8,7 +8,7 @@ from IPython.core.interactiveshell import InteractiveShell
 import rustray
 from rustray.errors.task_error import TaskError
 from rustray.notebook import cell_magics, extension
-from rustray.notebook.cell_run import MAX_NAMED_CELLS, NamedCells, named_cells
+from rustray.notebook.named_cells import MAX_NAMED_CELLS, NamedCells, named_cells
 
 
 def test_loading_keeps_existing_variables() -> None:
