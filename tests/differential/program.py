@@ -111,7 +111,7 @@ CHANGES = [
     (("model",), "Model.at = lambda self, x: self.w * x - {n} * self.gain"),
     (
         ("model",),
-        "class Model:\n    gain = {n}\n    def at(self, x): return x * self.gain\nmodel = Model(); model.w = 1",
+        "class Model:\n    gain = w = {n}\n    def at(self, x): return self.w + x * self.gain\nmodel = Model()",
     ),
     (("inner",), "def inner(x): return x * {n}"),
     (("inner",), "inner = functools.partial(lambda a, x: a - x, {n})"),
@@ -132,5 +132,5 @@ CHANGES = [
 ]
 """The terms that each statement affects. `n` has few values, so that earlier states return."""
 
-DAMAGE = "Model.gain = -x; Model.extra = x; helper.SCALE = -x; helper.EXTRA = x; helper.Shape.sides = x; cfg['a'] = -x"
+DAMAGE = "Model.gain = helper.SCALE = helper.EXTRA = helper.Shape.sides = cfg['a'] = -x"
 """What a task does to its worker. Nothing of it may reach later work."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import copy
+import ctypes
 import functools
 import itertools
 import json
@@ -231,15 +232,14 @@ def test_each_element_has_its_own_time_limit(hang: Any) -> None:
 
 
 @pytest.mark.slow
-def test_an_element_that_holds_the_lock_of_the_interpreter_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rustray.maps.job.SILENT_S", 0.5)
-    results = rustray.map(
-        lambda x: sum(itertools.count()) if x == 50 else x, range(200), block=False, num_cpus=0.5
-    )
-    assert len(list(itertools.islice(results.as_completed(), 199))) == 199
-    eventually(lambda: results._state.report.running)
-    results.cancel()
-    assert results._state.rows()[0][0] == "50"
+def test_an_element_that_holds_the_lock_of_the_interpreter_repeats_no_neighbour(tmp_path: Path) -> None:
+    def element(x: int) -> None:
+        tick(tmp_path / "calls")
+        if x == 50:
+            ctypes.PyDLL(None).sleep(7)
+
+    rustray.map(element, range(200))
+    assert ticks(tmp_path / "calls") == 200
 
 
 def test_options_apply_to_each_element(tmp_path: Path) -> None:

@@ -96,7 +96,8 @@ def test_markers_locks_and_classes_keep_their_identity(load: Load) -> None:
         "import pickle, threading\nMISSING = object()\nlock = threading.Lock()\n"
         "class Fit:\n    def __init__(self): self.lock, self.rows = threading.RLock(), []\nfit = Fit()\n"
         "class Point: pass\n"
-        "def run(marker):\n    with lock, fit.lock: return marker is MISSING, fit.rows, pickle.dumps(Point()), Point()"
+        "def run(marker):\n"
+        "    with lock, fit.lock: return marker is MISSING, fit.rows, pickle.dumps(Point()), Point()"
     )
     module.fit.rows.append(1)
     ((is_marker, rows, pickled, point),) = rustray.map(module.run, [module.MISSING])
@@ -137,7 +138,8 @@ def test_a_value_sees_the_variables_while_it_is_unpickled(load: Load) -> None:
 
 def test_a_task_starts_from_the_values_of_its_call_but_keeps_what_it_has_loaded(tmp_path: Path) -> None:
     names = run(
-        "from tests.support import tick\nimport os\nrows, count, model = [], 0, None\ndef f():\n    global count, model\n"
+        "from tests.support import tick\nimport os\nrows, count, model = [], 0, None\n"
+        "def f():\n    global count, model\n"
         "    if model is None:\n        model = tick(loads)\n    rows.append(1)\n    count += 1\n"
         "    return len(rows), count, os.getpid()"
     )
@@ -223,7 +225,8 @@ def test_numba_compiles_again_only_after_a_change(load: Load, is_module: bool) -
         ("jax", "@jax.jit\ndef twice(x): return 2 * x * RATE\ndef run(x): return int(twice(1))"),
         (
             "torch",
-            "class Net(torch.nn.Module):\n    def forward(self): return 2 * RATE\nnet = Net()\nrun = lambda x: net()",
+            "class Net(torch.nn.Module):\n    def forward(self): return 2 * RATE\n"
+            "net = Net()\nrun = lambda x: net()",
         ),
     ],
 )
