@@ -9,7 +9,7 @@ import os
 import threading
 import warnings
 from collections.abc import Callable, Mapping
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 from rustray import runtime_env as runtime_envs
 from rustray import serialization
@@ -28,6 +28,7 @@ from rustray.errors import OptionError, SessionError, VersionMismatchError
 from rustray.integrations.logging import LoggingConfig
 from rustray.model import option_checks
 from rustray.model.options import job_options
+from rustray.system import batch_jobs
 from rustray.system.limits import raise_file_limit
 from rustray.text.table import html_table
 from rustray.wire import builds
@@ -35,6 +36,9 @@ from rustray.wire.codec import from_plain
 from rustray.wire.messages.client_node import Hello
 from rustray.wire.messages.queries import ReadLine, StopReading
 from rustray.wire.messages.specs import JobOptions, JobSpec
+
+if TYPE_CHECKING:
+    from rustray.clusters.job_cluster import JobCluster
 
 CONNECT_TIMEOUT_S = 30.0
 ENGINES = ("ray", "dask")
@@ -50,7 +54,7 @@ IGNORED_INIT = frozenset(
 """Arguments of `ray.init` that have no effect here. They are accepted so that programs for Ray work."""
 
 _init_lock = threading.RLock()
-_server: processes.StartedProcess | processes.AdoptedServer | None = None
+_server: processes.StartedProcess | processes.AdoptedServer | JobCluster | None = None
 _must_keep_server: Callable[[], bool] | None = None
 """Returns whether the server must continue to run after this process, because the next kernel will use it."""
 
@@ -116,9 +120,10 @@ def init(
     address: the cluster to connect to.
 
         - None: the cluster in the environment variable RUSTRAY_ADDRESS. If it is not set, start a new cluster, which
-          ends with this process.
+          ends with this process. In a batch job with several machines, it has a node on each of them, unless you
+          give resources. See docs/engines.md.
         - "auto": the cluster in RUSTRAY_ADDRESS, or else the newest cluster on this machine.
-        - "local": always start a new cluster.
+        - "local": always start a new cluster on this machine.
         - the name of a cluster on this machine: see `rustray.clusters`.
         - "host:port" or "host:port,host:port,...": the heads of a cluster in the network. The token is read from
           RUSTRAY_TOKEN or RUSTRAY_TOKEN_FILE, and certificates from the folder RUSTRAY_TLS_DIR.
@@ -216,7 +221,13 @@ def init(
                 logging_config.apply()
             return _context(session)
         update_packages = None
-        if address is None or address == "local":
+        if address is None and not needs_new_cluster and (machines := batch_jobs.own_machines()) > 1:
+            from rustray.clusters import job_cluster
+
+            _server = job_cluster.start(machines)
+        if _server is not None:
+            path = _server.socket
+        elif address is None or address == "local":
             offered = processes.count_resources(num_cpus, num_gpus, resources)
             folder = processes.check_spilling_directory(spill_folder) if spill_folder else ""
             settings = processes.ServerSettings(
@@ -348,7 +359,7 @@ def _connect(
     session.info["given_env"] = runtime_env, []
     session.on_tick.append(ImportReporter(session.send, surroundings).tick)
     _attach(session, log_to_driver)
-    if _server is None or isinstance(_server, processes.StartedProcess) and _server.settings.role == "node":
+    if _server is None or registry.heads_of(os.path.dirname(path)):
         from rustray.project.program import ProgramFiles  # an embedded server has no other machines
 
         output.on_written = session.project.on_written

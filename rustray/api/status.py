@@ -14,7 +14,7 @@ from rustray.client.session import current
 from rustray.metrics.task_events import RUNNING, Event, chrome_trace
 from rustray.model.resources import is_shown
 from rustray.model.rows import EstimateRow, NodeRow, Sample, numbers
-from rustray.text import byte_size, duration
+from rustray.text import byte_size, duration, launch_lines
 from rustray.text.table import html_table
 from rustray.wire.messages import queries
 
@@ -73,6 +73,7 @@ class ClusterStatus:
     tasks_per_s: finished tasks per second.
     functions: the recent functions, the latest first.
     stops: when the cluster stops by itself, in words; "" if it does not.
+    launches: why nodes on other machines have not started yet, such as Slurm's reason for a pending job.
     """
 
     nodes: tuple[NodeStatus, ...]
@@ -86,6 +87,7 @@ class ClusterStatus:
     tasks_per_s: float = 0.0
     functions: tuple[FunctionStatus, ...] = ()
     stops: str = ""
+    launches: Sequence[str] = ()
 
     def facts(self) -> list[tuple[str, str]]:
         workers = f"{self.workers}" if self.busy is None else f"{self.busy} busy of {self.workers}"
@@ -99,6 +101,7 @@ class ClusterStatus:
                 ("Memory", f"{byte_size(self.memory)} of {byte_size(self.memory_total)}"),
                 ("Tasks", f"{self.tasks_per_s:,.0f}/s"),
             ]
+        rows += [("Starting on", line) for line in self.launches]
         return rows + [("Stops", self.stops)] * bool(self.stops)
 
     def __repr__(self) -> str:
@@ -143,7 +146,9 @@ def query_status(query: queries.Querier) -> ClusterStatus:
     )
     samples, functions = query(queries.ClusterSamples()), query(queries.ListEstimates())
     return replace(
-        cluster_status(nodes, workers, store, samples, functions), stops=str(query(queries.GetIdleState()))
+        cluster_status(nodes, workers, store, samples, functions),
+        stops=str(query(queries.GetIdleState())),
+        launches=launch_lines(query(queries.ListLaunches())),
     )
 
 

@@ -14,7 +14,6 @@ import time
 from collections.abc import Collection, Sequence
 from typing import TypedDict, cast
 
-import rustray.clusters
 from rustray.api.explain import Explainer
 from rustray.api.report import Report, add_options, export
 from rustray.api.status import TIMELINE_FILE, task_events, write
@@ -32,7 +31,7 @@ from rustray.model.ids import is_internal_code
 from rustray.model.option_checks import suggestion
 from rustray.model.resources import NODE_ID, is_shown
 from rustray.model.rows import GoneNodeRow, NodeRow, TaskCountRow, WaitingRow, numbers
-from rustray.text import byte_size, counted, demand_text, infeasible_text, short_duration
+from rustray.text import byte_size, counted, demand_text, infeasible_text, launch_lines, short_duration
 from rustray.text.command_line import Parser
 from rustray.text.table import Column, Table
 from rustray.util.state import MAX_SUMMED, sum_objects
@@ -181,17 +180,9 @@ def _status(query: queries.Querier, node: Process) -> Status:
         "tasks_per_s": sample.get("tasks_per_s", 0.0),
         "memory": {"used_bytes": sample.get("memory", 0), "total_bytes": sample.get("memory_total", 0)},
         "stops": str(query(queries.GetIdleState())),
-        "launches": launches(title),
+        "launches": launch_lines(query(queries.ListLaunches())),
         "token_file": token_file or os.path.join(node.folder, CONNECTION_FILE),
     }
-
-
-def launches(title: str) -> Sequence[str]:
-    """Return a line for each reason why nodes on other machines have not started yet."""
-    try:
-        return rustray.clusters.find(title).launches
-    except RustRayError:
-        return ()  # the cluster has no name, or its heads are on another machine
 
 
 def recently_gone(rows: list[GoneNodeRow], now: float) -> list[GoneNodeRow]:

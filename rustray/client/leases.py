@@ -49,7 +49,7 @@ from rustray.wire.messages.client_node import (
     TasksWithdrawn,
     WithdrawTasks,
 )
-from rustray.wire.messages.specs import ClassSpec, Position
+from rustray.wire.messages.specs import ClassSpec, JobTime, Position
 from rustray.wire.messages.tasks import (
     CancelTask,
     ItemsTaken,
@@ -101,10 +101,12 @@ class ClientLease:
     granted: float = field(init=False)  # 0 after the first answer
     oldest: int = 0  # the first task in `in_flight` at the last tick
     oldest_since: float = 0.0  # the time at which a tick first saw this task
+    job_time: JobTime | None = None  # as it was at `received`
+    received: float = field(init=False)
 
     def __post_init__(self) -> None:
         self.node = node_of(self.worker)
-        self.idle_since = self.granted = time.monotonic()
+        self.idle_since = self.granted = self.received = time.monotonic()
 
     def send(self, tasks: Iterable[Task]) -> None:
         """Send tasks to the worker. The code of the function is sent before the first tasks."""
@@ -247,7 +249,13 @@ class LeaseManager:
     # -- messages from the node ------------------------------------------------------------------------
 
     def on_lease(
-        self, key: bytes, number: LeaseNumber, worker: ClientNumber, socket_fd: int, page_fd: int
+        self,
+        key: bytes,
+        number: LeaseNumber,
+        worker: ClientNumber,
+        socket_fd: int,
+        page_fd: int,
+        job_time: JobTime | None = None,
     ) -> None:
         """The node grants a lease. The descriptors are a socket to the worker and the worker's page."""
         target = self.cache.get(key)
@@ -261,6 +269,7 @@ class LeaseManager:
         lease = ClientLease(
             number, target, worker, connection, page, self._link.next_number(), self.send, self.tasks.project
         )
+        lease.job_time = job_time
         with self.lock:
             self._leases[number] = lease
             target.leases.append(lease)
@@ -465,6 +474,12 @@ class LeaseManager:
         if kind == losses.TIMEOUT and position and (late := in_flight.pop(position.number, None)):
             self.tasks.take_answer(
                 late, TaskAnswer(late.number, losses.overdue(late, position)), lease.worker
+            )
+        if lease.job_time is not None and started in in_flight:
+            held_s = time.monotonic() - lease.received
+            text = (
+                losses.of_job_time(in_flight[started], lease.job_time, held_s, lease.running_s(), kind)
+                or text
             )
         again, failed = losses.of_lease(in_flight, started, kind, text, position)
         target.metrics.retried += any(task.number == started for task in again)

@@ -24,8 +24,8 @@ from rustray.errors import (
     error_packing,
 )
 from rustray.errors.error_packing import ErrorSummary, read_summary
-from rustray.text import duration
-from rustray.wire.messages.specs import Position
+from rustray.text import duration, short_duration
+from rustray.wire.messages.specs import JobTime, Position
 from rustray.wire.messages.tasks import Failure
 from rustray.wire.page import LeasePage
 
@@ -77,6 +77,29 @@ def of_lease(
                 task.retries -= 1
         again.append(task)
     return again, failed
+
+
+FRESH_JOB_S = 60.0
+"""A task that starts within this time after its node, and in the first quarter of the job, has had the whole job."""
+JOB_CLOCK_S = 5.0
+"""The clock of Slurm may differ by this time from the clock of a node."""
+
+
+def of_job_time(task: Task, job: JobTime, held_s: float, run_s: float, kind: str) -> str:
+    """Return how the worker has ended if the cause is the time limit of its Slurm job. Otherwise return "".
+
+    Slurm signals all processes of the job at once. So the node's own report may name any of them, or may not arrive.
+    If the task has had the whole job, it loses its retries, because the next job would be too short as well.
+    `job` was measured `held_s` seconds ago, and the task has run for `run_s` seconds.
+    """
+    if kind not in (*BY_ITSELF, NODE) or held_s < job.left_s - JOB_CLOCK_S:
+        return ""
+    if job.age_s + held_s - run_s < min(FRESH_JOB_S, job.limit_s / 4):
+        task.retries = 0
+    return (
+        f"ended at the time limit of its Slurm job, which is {short_duration(job.limit_s)}. The task had run for "
+        f"{short_duration(run_s)}. Split the work, or start longer jobs with the option --time of sbatch."
+    )
 
 
 def of_actor(

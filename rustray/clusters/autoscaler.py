@@ -9,6 +9,8 @@ from collections.abc import Mapping, Sequence
 from math import ceil, floor
 from typing import NamedTuple
 
+from rustray.model.launches import LaunchedNode
+
 WAIT_S = 2.0
 """Tasks must wait for this time in seconds before nodes are started for them."""
 IDLE_S = 300.0
@@ -16,27 +18,6 @@ IDLE_S = 300.0
 MIN_PAUSE_S, MAX_PAUSE_S = 10.0, 300.0
 """Pauses in seconds after a node that failed to start. Each failure doubles the pause."""
 _EPSILON = 1e-6
-
-
-class LaunchedNode(NamedTuple):
-    """A node that a launcher has started or requested.
-
-    Attributes
-    ----------
-    id: the launcher's id, such as the number of a Slurm job.
-    resources: such as {"CPU": 4.0}. For a node that has not joined the cluster, only the requested resources.
-    leases: the number of its slots in use; None if it has not joined the cluster.
-    reason: why it has not started, in words.
-    pid: the process of a node that has joined.
-    draining: whether it accepts no new tasks, for example because its time limit is near.
-    """
-
-    id: str
-    resources: Mapping[str, float] = {}
-    leases: int | None = None
-    reason: str = ""
-    pid: int = 0
-    draining: bool = False
 
 
 class SlotDemand(NamedTuple):
@@ -72,6 +53,7 @@ class Autoscaler:
         self._idle_since: dict[str, float] = {}
         self._waiting_since: float | None = None
         self._size: Mapping[str, float] = {}  # the resources of the latest node
+        self._machines = 1  # of the latest node
         self._started = 0  # nodes that the latest step has started
         self._pause = 0.0
         self.retry_at = 0.0
@@ -123,6 +105,7 @@ class Autoscaler:
                 self._pause = 0.0
             self._joined[node.id] = self._joined.get(node.id, False) or node.leases is not None
             self._size = node.resources or self._size
+            self._machines = node.machines
         return failed
 
     def _missing(self, active: Sequence[LaunchedNode], waiting: Sequence[SlotDemand]) -> int:
@@ -130,7 +113,7 @@ class Autoscaler:
         if not self._size:
             return 0 if active else 1  # the first node shows the size of all nodes
         load = sum(request.slots / fitting for request in waiting if (fitting := self._fitting(request)))
-        return max(0, ceil(load - _EPSILON) - sum(not node.leases for node in active))
+        return max(0, ceil(load / self._machines - _EPSILON) - sum(not node.leases for node in active))
 
     def _fitting(self, request: SlotDemand) -> int:
         """Return how many slots of this kind fit on one node."""

@@ -7,7 +7,7 @@ import signal
 import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 
 from rustray.api.status import ClusterStatus, query_status
@@ -15,9 +15,12 @@ from rustray.clusters import processes, registry
 from rustray.clusters.connection import Contact, reach
 from rustray.clusters.processes import HeadSettings, NodeSettings, StartedProcess
 from rustray.clusters.registry import LABEL, Process
-from rustray.errors import ClusterStartError, OptionError
-from rustray.text import counted, short_duration
+from rustray.errors import ClusterStartError, OptionError, RustRayError
+from rustray.text import counted, launch_lines, short_duration
 from rustray.text.table import html_table
+from rustray.wire.messages.queries import ListLaunches
+
+LAUNCHES_TIMEOUT_S = 2.0
 
 
 class Cluster:
@@ -120,7 +123,12 @@ class Cluster:
         from rustray.clusters import launcher_process
 
         group = self._members()
-        return launcher_process.state_lines(self.name, group) if group[0].role != "embedded" else []
+        # The sidebar lists all clusters every few seconds. So ask only if it is cheap and can have a result.
+        has_launcher = group[0].ssh or launcher_process.is_in_use(self.name, group)
+        if has_launcher and self.nodes and not group[0].waits:
+            with suppress(RustRayError), self.contact() as contact:
+                return launch_lines(contact.query_within(LAUNCHES_TIMEOUT_S, ListLaunches()))
+        return []
 
     def scale(
         self,

@@ -63,6 +63,11 @@ class Contact:
         assert self._session is not None
         return self._session.requests.query(query)
 
+    def query_within(self, timeout: float, query: Query[T]) -> T:
+        """Do the same as `query`, but raise SessionError after `timeout` seconds."""
+        assert self._session is not None
+        return self._session.requests.query_within(timeout, query)
+
     def close(self) -> None:
         if self._session is not None:
             self._session.close()

@@ -13,9 +13,9 @@ from contextlib import AbstractContextManager, contextmanager
 from types import ModuleType
 from typing import TYPE_CHECKING, NotRequired, TypedDict
 
-from rustray.clusters.autoscaler import LaunchedNode
 from rustray.clusters.launchers import ClusterAccess, Launcher, LaunchTarget, joined_node
 from rustray.errors import ClusterStartError
+from rustray.model.launches import LaunchedNode
 from rustray.model.rows import NodeRow
 from rustray.text.command_line import Parser
 from rustray.wire.security import CA_FILE, CERTIFICATE_FILE, KEY_FILE

@@ -2,7 +2,8 @@
 
 `scale` starts the first nodes, so that the user sees errors at once. Then a background process continues. It replaces
 nodes that have ended, and adds and releases nodes between the minimum and the maximum. When the cluster has stopped,
-it stops these nodes. Its log and the files `settings.json` and `state.json` are in `launch-ID` of the runtime folder.
+it stops these nodes. After each step, it reports the nodes to the head, which explains why tasks wait.
+Its log and the files `settings.json` and `state.json` are in `launch-ID` of the runtime folder.
 
 A *place* is where a launcher starts nodes: a value of `on`, such as "slurm".
 """
@@ -16,6 +17,7 @@ import hashlib
 import json
 import logging
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -25,18 +27,21 @@ from collections.abc import Callable, Mapping, Sequence, Set
 from functools import partial
 from typing import NamedTuple, TypeVar
 
+import msgspec
+
 from rustray.clusters import processes, registry
-from rustray.clusters.autoscaler import Autoscaler, LaunchedNode, SlotDemand
+from rustray.clusters.autoscaler import Autoscaler, SlotDemand
 from rustray.clusters.connection import Contact, reach
 from rustray.clusters.kubernetes import Kubernetes
 from rustray.clusters.launchers import ClusterAccess, Launcher, LaunchTarget, Slurm, Ssh
 from rustray.clusters.registry import Process
 from rustray.errors import ClusterStartError, OptionError, RustRayError
+from rustray.model.launches import Launch, LaunchedNode
 from rustray.model.rows import NodeRow
 from rustray.system.files import write_private
 from rustray.system.processes import set_process_title
 from rustray.text import counted
-from rustray.wire.messages.queries import ListNodes, ListWaiting
+from rustray.wire.messages.queries import ListNodes, ListWaiting, ReportLaunches
 from rustray.wire.security import (
     CA_FILE,
     CERTIFICATE_FILE,
@@ -62,13 +67,6 @@ class _Wanted(NamedTuple):
     minimum: int
     maximum: int
     arguments: list[str]
-
-
-class _PlaceState(NamedTuple):
-    """The nodes of a place, and the last problem of its launcher. `state.json` has one for each place."""
-
-    nodes: Sequence[LaunchedNode]
-    problem: str = ""
 
 
 def scale(
@@ -110,6 +108,8 @@ def scale(
         try:
             if missing > 0:
                 launcher.start(missing, present)
+            elif maximum and arguments != previous:
+                launcher.check()
             launcher.stop(outdated, drain=False)
             nodes = launcher.nodes(_joined(contact, launcher.kind))
         except BaseException:
@@ -118,9 +118,9 @@ def scale(
             raise
         settings[on] = _Wanted(minimum, maximum, arguments)
         _write(folder, "settings.json", settings)
-        _write(folder, "state.json", {**_read_states(folder), on: _PlaceState(nodes)})
         _start_process(name, folder, group)
         on_failure.pop_all()
+        _report(folder, contact, {**_read_states(folder), on: Launch(on, nodes)})
 
 
 def _replaced(hosts: Set[str], others: Mapping[str, Set[str]], settings: Mapping[str, _Wanted]) -> list[str]:
@@ -193,24 +193,33 @@ def _check_reachable(name: str, head: Process, target: LaunchTarget) -> None:
 
 def _joined(contact: Contact, kind: str) -> dict[str, NodeRow]:
     """Return the rows of the query "nodes" for the nodes that this kind of launcher has started, by their id."""
-    rows = ((row["labels"].get(registry.LABEL, ""), row) for row in contact.query(ListNodes()))
-    return {label.removeprefix(f"{kind}-"): row for label, row in rows if label.startswith(f"{kind}-")}
+    joined: dict[str, NodeRow] = {}
+    for row in contact.query(ListNodes()):
+        prefix, _dash, node_id = row["labels"].get(registry.LABEL, "").partition("-")
+        if prefix == kind:
+            # The machines of one Slurm job have the same id. The job is idle only if all of them are.
+            if node_id in joined:
+                row["leases"] += joined[node_id]["leases"]
+            joined[node_id] = row
+    return joined
 
 
 # -- files that other programs read ------------------------------------------------------------------------
 
 
-def state_lines(name: str, group: Sequence[Process]) -> list[str]:
-    """Return a line for each reason why nodes have not joined the cluster, and for each problem of a launcher."""
-    lines = []
-    for on, state in _read_states(_folder(_id(name, group))).items():
-        waiting: dict[str, list[str]] = {}
-        for node in state.nodes:
-            if node.leases is None:
-                waiting.setdefault(node.reason, []).append(node.id)
-        lines += [f"{on}: {', '.join(ids)}: {reason}" for reason, ids in waiting.items()]
-        lines += [f"{on}: {state.problem}"] if state.problem else []
-    return lines
+def is_in_use(name: str, group: Sequence[Process]) -> bool:
+    """Return whether a launcher has been set up for this cluster."""
+    return os.path.exists(_folder(_id(name, group)))
+
+
+def options(name: str, group: Sequence[Process]) -> list[str]:
+    """Return the options with which each place was set up, as a user writes them."""
+    settings = _read_wanted(_folder(_id(name, group)))
+    return [options_text(on, wanted.maximum, wanted.arguments) for on, wanted in settings.items()]
+
+
+def options_text(on: str, maximum: int, arguments: Sequence[str]) -> str:
+    return f"--on {on} --max {maximum} -- {shlex.join(arguments)}".removesuffix(" -- ")
 
 
 def _folder(cluster_id: str) -> str:
@@ -218,27 +227,30 @@ def _folder(cluster_id: str) -> str:
 
 
 def _read_wanted(folder: str) -> dict[str, _Wanted]:
-    return _read(folder, "settings.json", _Wanted)
+    return _read(folder, "settings.json", dict[str, _Wanted])
 
 
-def _read_states(folder: str) -> dict[str, _PlaceState]:
-    return _read(
-        folder,
-        "state.json",
-        lambda nodes, problem: _PlaceState([LaunchedNode(*node) for node in nodes], problem),
-    )
+def _read_states(folder: str) -> dict[str, Launch]:
+    return _read(folder, "state.json", dict[str, Launch])
 
 
-def _read(folder: str, file: str, make: Callable[..., T]) -> dict[str, T]:
+def _read(folder: str, file: str, kind: type[dict[str, T]]) -> dict[str, T]:
     try:
         with open(os.path.join(folder, file)) as source:
-            return {on: make(*fields) for on, fields in json.load(source).items()}
-    except (OSError, ValueError):
+            return msgspec.json.decode(source.read(), type=kind)
+    except (OSError, msgspec.DecodeError):
         return {}
 
 
-def _write(folder: str, file: str, content: Mapping[str, _Wanted | _PlaceState]) -> None:
+def _write(folder: str, file: str, content: Mapping[str, _Wanted | Launch]) -> None:
     write_private(os.path.join(folder, file), json.dumps(content))
+
+
+def _report(folder: str, contact: Contact, states: Mapping[str, Launch]) -> None:
+    """Report the launchers to the head. The file is for stopping the nodes later, when there is no head."""
+    _write(folder, "state.json", states)
+    wanted = _read_wanted(folder)
+    contact.query(ReportLaunches([states[on] for on in wanted if wanted[on].maximum and on in states]))
 
 
 def _locked(name: str) -> contextlib.AbstractContextManager[None]:
@@ -356,11 +368,7 @@ class LauncherProcess:
         waiting = [SlotDemand(row["wanted"] - row["held"], row["request"]) for row in rows]
         for place in self._places.values():
             place.step(partial(_joined, self._contact, place.launcher.kind), waiting)
-        _write(
-            self._folder,
-            "state.json",
-            {on: _PlaceState(place.nodes, place.problem) for on, place in self._places.items()},
-        )
+        _report(self._folder, self._contact, {on: place.state(on) for on, place in self._places.items()})
         return any(place.nodes or place.autoscaler.maximum for place in self._places.values())
 
 
@@ -378,7 +386,8 @@ class _ScaledPlace:
 
     def __init__(self) -> None:
         self.autoscaler = Autoscaler(0, 0)
-        self.nodes: Sequence[LaunchedNode] = ()
+        self.nodes: list[LaunchedNode] = []
+        self._size: dict[str, float] = {}
         self._arguments: Sequence[str] | None = None
         self.problem = ""
 
@@ -388,6 +397,7 @@ class _ScaledPlace:
             self.launcher = create(settings.arguments)
             # The next nodes may have another size, and `scale` has stopped the nodes that had not joined.
             self.autoscaler = Autoscaler(0, 0)
+            self._size = {}
         self.autoscaler.minimum, self.autoscaler.maximum = settings.minimum, settings.maximum
 
     def step(self, joined: Callable[[], Mapping[str, NodeRow]], waiting: Sequence[SlotDemand]) -> None:
@@ -412,6 +422,17 @@ class _ScaledPlace:
         except RustRayError as error:
             self._report(str(error))
             self.autoscaler.on_failure(now)
+
+    def state(self, on: str) -> Launch:
+        """Return the report for the head, and remember the size of the jobs."""
+        # The hosts of ssh differ. And a job that has not joined may get more than it has requested.
+        if self.launcher.kind != "slurm" or any(node.leases is None for node in self.nodes):
+            return Launch(on, self.nodes, self.problem)
+        for node in self.nodes:
+            self._size |= {
+                name: max(amount, self._size.get(name, 0.0)) for name, amount in node.resources.items()
+            }
+        return Launch(on, self.nodes, self.problem, self._size)
 
     def _report(self, problem: str) -> None:
         log.warning("%s", problem)

@@ -22,13 +22,15 @@ import tomllib
 from collections.abc import Callable, Collection, Mapping, Sequence, Set
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
+from datetime import datetime
 from typing import Any, TypeVar
 
-from rustray.clusters.autoscaler import LaunchedNode
 from rustray.clusters.registry import LABEL
 from rustray.errors import ClusterStartError, OptionError
+from rustray.model.launches import LaunchedNode
 from rustray.model.option_checks import unknown_name
 from rustray.model.rows import NodeRow
+from rustray.system.batch_jobs import TIMES_VARIABLE
 from rustray.wire.security import TOKEN_VARIABLE, is_loopback, join_address, reachable_host, split_address
 
 T = TypeVar("T")
@@ -41,6 +43,12 @@ COMMAND_TIMEOUT_S = 20.0
 SSH_TIMEOUT_S = 60.0  # includes the start of the node
 DRAIN_SIGNAL_S = 90
 """A Slurm job drains its node this many seconds before its time limit."""
+SRUN = (
+    "srun --nodes=$SLURM_JOB_NUM_NODES --ntasks=$SLURM_JOB_NUM_NODES --ntasks-per-node=1 --whole --overlap "
+    "--cpu-bind=none --kill-on-bad-exit=0 --wait=0 --mpi=none --export=ALL"
+)
+"""A shell command that runs its arguments once on each machine of a job, with all of the job's CPUs there. Other steps
+of the job can run at the same time, and the end of one node does not end the others. srun passes USR1 on."""
 
 
 @dataclass(frozen=True)
@@ -143,6 +151,9 @@ class Launcher:
         """Return what the launcher runs for each node."""
         raise NotImplementedError
 
+    def check(self) -> None:
+        """Raise ClusterStartError if nodes could not be started with these arguments."""
+
     def start(self, count: int, present: Collection[str]) -> None:
         """Start nodes. `present` has the ids of existing nodes. After an error, some of the new nodes may be running.
 
@@ -220,7 +231,6 @@ def run(command: Sequence[str], timeout: float = COMMAND_TIMEOUT_S, data: bytes 
 # -- Slurm -------------------------------------------------------------------------------------------------
 
 REASONS = {
-    "None": "waiting for Slurm's next scheduling round",
     "Resources": "waiting for free machines",
     "Priority": "waiting behind jobs with a higher priority",
     "Dependency": "waiting for another job",
@@ -241,18 +251,14 @@ REASONS = {
 """What the reasons in `squeue` mean."""
 
 
-def reason_text(state: str, reason: str, start: str) -> str:
-    """Return why a Slurm job has not started, from the columns of `squeue`."""
-    if state != "PENDING":
-        return "starting"
+def reason_text(reason: str) -> str:
+    """Return why a Slurm job is pending, in words and as `squeue` prints it. "" if it was only just submitted."""
     name = reason.partition(",")[0].strip("() ")
     if name in REASONS:
-        text = REASONS[name]
-    elif "Limit" in name or name.startswith(("Assoc", "QOS")):
-        text = f"you have reached a limit of your account or partition ({name})"
-    else:
-        text = reason
-    return f"{text}; expected start {start.replace('T', ' ')}" if start[:1].isdigit() else text
+        return f"{REASONS[name]} ({name})"
+    if "Limit" in name or name.startswith(("Assoc", "QOS")):
+        return f"you have reached a limit of your account or partition ({name})"
+    return "" if name == "None" else reason
 
 
 def _last_line(path: str) -> str:
@@ -266,7 +272,7 @@ def _last_line(path: str) -> str:
 
 
 class Slurm(Launcher):
-    """Submits one job for each node."""
+    """Submits jobs. Each job runs a node on each of its machines."""
 
     kind = "slurm"
 
@@ -277,7 +283,6 @@ class Slurm(Launcher):
     def script(self) -> str:
         options = [
             f"--job-name={self._name}",
-            "--ntasks=1",
             f"--signal=B:USR1@{DRAIN_SIGNAL_S}",
             f"--output={self._membership.folder}/slurm-%j.log",
             *self._target.arguments,
@@ -289,7 +294,16 @@ class Slurm(Launcher):
         lines += [
             f"# Slurm sends USR1 {DRAIN_SIGNAL_S} s before the time limit. Then the node finishes its tasks."
         ]
-        return "\n".join([*lines, *filter(None, [self._target.setup]), f"exec {start} --block", ""])
+        lines += [
+            *filter(None, [self._target.setup]),
+            f"export {TIMES_VARIABLE}=$(SLURM_TIME_FORMAT=%s squeue --noheader --jobs=$SLURM_JOB_ID --format='%S %e')",
+            f'[ "$SLURM_JOB_NUM_NODES" = 1 ] || on_each_machine="{SRUN}"',
+            f"exec $on_each_machine {start} --block",
+        ]
+        return "\n".join(lines) + "\n"
+
+    def check(self) -> None:
+        run(["sbatch", "--test-only"], data=self.script().encode())
 
     def start(self, count: int, present: Collection[str]) -> None:
         for _ in range(count):
@@ -299,14 +313,18 @@ class Slurm(Launcher):
         states = "--states=PENDING,CONFIGURING,RUNNING"
         command = ["squeue", "--noheader", f"--user={os.getuid()}", f"--name={self._name}", states]
         nodes = []
-        for line in run([*command, "--format=%i|%T|%C|%S|%r"]).splitlines():
-            job, state, cpus, start, reason = line.strip().split("|", 4)
+        for line in run([*command, "--format=%i|%T|%C|%D|%S|%r"]).splitlines():
+            job, state, cpus, count, start, reason = line.strip().split("|", 5)
+            machines = int(count.partition("-")[0])  # a pending job may have a range, such as "2-4"
+            node = LaunchedNode(job, {"CPU": float(int(cpus) // machines)})
             if job in joined:
-                nodes.append(joined_node(job, joined[job]))
+                node = joined_node(job, joined[job])
+            elif state == "PENDING":
+                expected = datetime.fromisoformat(start).timestamp() if start[:1].isdigit() else 0.0
+                node = node._replace(state="pending", reason=reason_text(reason), start=expected)
             else:
-                size = {"CPU": float(cpus)} if cpus.isdigit() else {}
-                texts = reason_text(state, reason, start), _last_line(self.output.replace("*", job))
-                nodes.append(LaunchedNode(job, size, reason=": ".join(filter(None, texts))))
+                node = node._replace(reason=_last_line(self.output.replace("*", job)))
+            nodes.append(node._replace(machines=machines))
         return sorted(nodes, key=lambda node: int(node.id))
 
     def explain_failure(self) -> list[str]:

@@ -92,6 +92,7 @@ class HeadSettings:
     insecure: bool = False  # accept connections without TLS from other machines
     storage: str = ""  # the folder for the state. A relative path is inside the session folder.
     lifeline: bool = False  # stop when the starting program ends or closes the standard input
+    stops_nodes: bool = False  # when this head stops, it stops all nodes
     cluster: str = ""  # the cluster's name
     idle_s: float = (
         0.0  # a single head stops the cluster after this idle time (`head.idle_stop`); 0 for never

@@ -3,6 +3,7 @@
 `get` prints a warning
 
 - after half a second if no node has the required resources,
+- again whenever Slurm has a new reason why that node has not started,
 - after 3 seconds if the cluster has no leading head, or a gateway waits for ssh,
 - after 10 seconds if other jobs or actors hold the required resources.
 
@@ -29,6 +30,8 @@ HELD_S = 10.0
 INFEASIBLE_S = 0.5
 HEAD_LOST_S = 3.0
 """Longer than the election of a new leader takes."""
+LAUNCH_S = 2.0
+"""Seconds between two queries about a task that waits for the node of a launcher."""
 
 Write = Callable[[str], None]
 
@@ -59,6 +62,8 @@ class WaitWarnings:
         """For each class or actor, the time when its tasks were first seen without a worker."""
         self._queries: set[tuple[bytes, Hashable, float]] = set()
         """The queries that were sent to the head: class or actor, place, and the seconds of waiting."""
+        self._ask_again: dict[bytes, float] = {}
+        """When to repeat the query about each class or actor that waits for a launcher."""
         self._warned: set[tuple[object, Hashable]] = set()
         """The subjects of the warnings in the present place."""
         self._last_place: Hashable = None
@@ -83,12 +88,15 @@ class WaitWarnings:
         if (stuck and session.head.lost_since is not None) or session.head.link_problem:
             self.on_head_wait(now, self._waiting_since)
             return
+        for key in [key for key, due in self._ask_again.items() if due <= now]:
+            del self._ask_again[key]
+            self._queries.discard((key, place, INFEASIBLE_S))
         for after_s in (INFEASIBLE_S, HELD_S):
             for key, since in self._stuck_since.items():
                 query = (key, place, after_s)
                 if now - max(since, self._waiting_since) >= after_s and query not in self._queries:
                     self._queries.add(query)
-                    self._ask(key, stuck[key], after_s)
+                    self._ask(key, stuck[key], after_s, now)
                     return
 
     def on_head_wait(self, now: float, since: float) -> None:
@@ -99,22 +107,35 @@ class WaitWarnings:
             )
             self._warn((head.lost_since, head.link_problem), head.link_problem or text)
 
-    def _ask(self, key: bytes, task: Task, after_s: float) -> None:
+    def _ask(self, key: bytes, task: Task, after_s: float, now: float) -> None:
         """Ask the head why a task has not started, without waiting for the answer."""
         session = self._session
         with session.objects.lock:
             details = session.describer.of_task(task)
         session.requests.query_soon(
-            CompleteDescription(details), lambda full: self._on_answer(key, full, after_s)
+            CompleteDescription(details), lambda full: self._on_answer(key, full, after_s, now)
         )
 
-    def _on_answer(self, key: bytes, details: Description, after_s: float) -> None:
+    def _on_answer(self, key: bytes, details: Description, after_s: float, now: float) -> None:
+        # A job that starts normally gets one line. Its number and its expected start may change without a new line.
+        news: set[object] = set()
+        for launch in details.get("lease", {}).get("launches", ()):
+            self._ask_again[key] = now + LAUNCH_S
+            news.add(launch.problem)
+            news |= {
+                (node.reason, not node.start)
+                for node in launch.nodes
+                if node.state == "pending" and node.reason
+            }
         cannot_start = details.get("delayed") or details.get("lease", {}).get("state") == "infeasible"
         if cannot_start or after_s == HELD_S and needs_warning(details, self._session.info.get("job", 0)):
             waited = "" if cannot_start else f"get() has been waiting for {after_s:g} s. "
             # A cell or task prints one such warning. Other callers print one per class, actor or reason of a delay.
             subject = (details.get("delayed") or key) if self._place() is None else "tasks"
-            self._warn(subject, f"{waited}{text_of(details).rstrip('.')}. See rustray.explain(ref)")
+            self._warn(
+                (subject, frozenset(news)),
+                f"{waited}{text_of(details).rstrip('.')}. See rustray.explain(ref)",
+            )
 
     def _warn(self, subject: object, text: str) -> None:
         place = self._place()

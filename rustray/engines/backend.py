@@ -268,6 +268,8 @@ class EngineBackend:
                 return queries.ClusterResources(dict(total), dict(available))
             case queries.IsMissing():
                 return False
+            case queries.ListLaunches():
+                return []
             case queries.GetIdleState():
                 return queries.IdleState(0.0, 0.0, [])
             case queries.FindActor():

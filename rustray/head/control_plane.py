@@ -19,6 +19,7 @@ from rustray.head.commits import Commits, Done, Log, NodeLinks, Responder, Share
 from rustray.head.durable_stores import DurableStores
 from rustray.head.idle_stop import IdleStop
 from rustray.head.jobs import FunctionEstimates, Jobs, TaskClasses
+from rustray.head.launches import Launches
 from rustray.head.leases import Leases
 from rustray.head.metrics import History, NodeMetrics
 from rustray.head.nodes import NodeMembership
@@ -30,7 +31,7 @@ from rustray.scheduler import events
 from rustray.scheduler.core import Scheduler
 from rustray.wire.boundary import ErrorBoundary
 from rustray.wire.messages import Dispatcher, Message, client_node, node_head
-from rustray.wire.messages.queries import GetIdleState, SetIdleLimit
+from rustray.wire.messages.queries import GetIdleState, ListLaunches, ReportLaunches, SetIdleLimit
 
 
 class Head:
@@ -89,7 +90,8 @@ class Head:
         members = self.members = NodeMembership(
             shared, metrics, jobs, leases, actors, starts, accepts_connections, disconnect
         )
-        remote = self._remote = RemoteQueries(shared, classes, actors, run_times, metrics.events)
+        launches = Launches(shared, leases)
+        remote = self._remote = RemoteQueries(shared, classes, actors, run_times, metrics.events, launches)
         named = self._named_objects = NamedObjectPlacement(shared)
         durable = self._durable = DurableStores(shared)
         self._versions = VersionQueries(shared, named, durable)
@@ -100,6 +102,8 @@ class Head:
         self.idle_stop = IdleStop(shared, idle_s)
         self.queries.handlers.on(GetIdleState, lambda _query, answer: answer(self.idle_stop.state()))
         self.queries.handlers.on(SetIdleLimit, self.idle_stop.on_limit)
+        self.queries.handlers.on(ReportLaunches, launches.on_report)
+        self.queries.handlers.on(ListLaunches, lambda _query, answer: answer(launches.current()))
 
         on = self.handlers.on
         on(client_node.Ask, self.queries.on_ask)

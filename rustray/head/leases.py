@@ -183,15 +183,19 @@ class Leases(Part):
         """No node can ever run tasks of this class."""
         if self._may_grow and not self._is_bound(action.key):
             return  # a suitable node may join; the client prints a warning after a while
-        is_actor = action.key in self._actors.specs
-        if not self._all_joined or is_actor and self._starts.may_be_alive(action.key):
+        if not self.refuse(action.key, action.client, infeasible_text(action)):
             self._postponed[action.key, action.client] = action
-            return
-        text = infeasible_text(action)
+
+    def refuse(self, key: bytes, client: ClientNumber, text: str) -> bool:
+        """Fail the waiting tasks of a class, or an actor. Return False if it is too early to decide this."""
+        is_actor = key in self._actors.specs
+        if not self._all_joined or is_actor and self._starts.may_be_alive(key):
+            return False
         if is_actor:
-            self._actors.on_infeasible(action.key, text)
+            self._actors.on_infeasible(key, text)
         else:
-            self._nodes.to_client(action.client, ClassInfeasible(action.key, text))
+            self._nodes.to_client(client, ClassInfeasible(key, text))
+        return True
 
     def _is_bound(self, key: bytes) -> bool:
         """Return whether the class needs a certain node or placement group that cannot be replaced."""

@@ -15,6 +15,7 @@ from rustray.head.actor_starts import HEAD_CLIENT
 from rustray.head.actors import ActorRegistry
 from rustray.head.commits import ConnectedNode, Log, Part, Responder, Shared, refusal
 from rustray.head.jobs import FunctionEstimates, TaskClasses
+from rustray.head.launches import Launches
 from rustray.head.metrics import NodeMetrics
 from rustray.head.records import Result
 from rustray.metrics.errors import ErrorLog
@@ -93,7 +94,6 @@ class Queries(Part):
         on(queries.ListEstimates, lambda _, answer: answer(run_times.functions()))
         on(queries.ExpectedRunTimes, lambda query, answer: answer(run_times.expected(query.classes)))
         on(queries.ListWaiting, lambda _, answer: answer(status.waiting()))
-        on(queries.ExplainClass, lambda query, answer: answer(status.explain(query.key, query.client)))
         on(queries.ListLevels, lambda _, answer: answer(status.queues()))
         on(queries.CountTasks, lambda _, answer: answer(self.tasks()))
         on(queries.ClusterSamples, lambda query, answer: answer(metrics.samples.since(query.since)))
@@ -296,9 +296,11 @@ class RemoteQueries(Part):
         actors: ActorRegistry,
         run_times: FunctionEstimates,
         events: TaskEvents,
+        launches: Launches,
     ) -> None:
         super().__init__(shared)
         self._events = events
+        self._launches = launches
         self._errors = ErrorLog()
         self._profile: ProfileRow | None = None
         self._classes = classes
@@ -325,6 +327,9 @@ class RemoteQueries(Part):
         handlers.on(queries.ListErrors, lambda _, answer: answer(self._errors.groups(self._now())))
         handlers.on(
             queries.CompleteDescription, lambda query, answer: answer(self.complete(query.description))
+        )
+        handlers.on(
+            queries.ExplainClass, lambda query, answer: answer(self._of_lease(query.key, query.client))
         )
         handlers.on(queries.ExplainTask, self._explain_task)
 
@@ -499,6 +504,8 @@ class RemoteQueries(Part):
         lease = self._status.explain(key, client)
         if lease.get("missing"):
             lease["holders"] = self._status.holders(key, lease["missing"])[:HOLDERS_SHOWN]
+        if launches := self._launches.current():
+            lease["launches"] = launches
         return lease
 
 

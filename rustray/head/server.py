@@ -27,7 +27,7 @@ from rustray.system.files import write_private
 from rustray.wire.builds import build_of
 from rustray.wire.messages import Invalid, Message
 from rustray.wire.messages.directions import NodeToHead
-from rustray.wire.messages.node_head import Join, JoinRefused
+from rustray.wire.messages.node_head import Join, JoinRefused, StopNode
 from rustray.wire.probes import accepts_connections
 from rustray.wire.security import (
     Security,
@@ -229,6 +229,9 @@ class HeadProcess(Daemon[HeadSettings]):
 
     async def end(self) -> None:
         """Stop. If this is the only head, delete its log, unless the head has failed or `storage` is set."""
+        if self.settings.stops_nodes and self._connections is not None:
+            self._connections.head.nodes.to_all(StopNode())
+            await asyncio.sleep(0)  # the connections send their messages in the next turn of the loop
         self._stop_leading()
         if self._channels is not None:
             await self._channels.stop()

@@ -6,6 +6,7 @@ A receiver drops the keys that are not declared here.
 from typing import TypedDict
 
 from rustray.model.ids import ClientNumber
+from rustray.model.launches import Launch
 from rustray.model.rows import DemandOwner
 
 _OfClass = TypedDict("_OfClass", {"class": str}, total=False)
@@ -39,6 +40,7 @@ class DemandFacts(_OfClass, total=False):
     predicted_start: float | None  # in seconds
     ahead: int
     first_ahead: list[DemandAhead]
+    launches: list[Launch]  # only if the cluster has launchers
 
 
 class Estimate(TypedDict, total=False):

@@ -21,10 +21,11 @@ from rustray.node.neighbours import Neighbours
 from rustray.node.relays import Relays
 from rustray.node.warm_workers import suits
 from rustray.node.worker_pool import WorkerPool
+from rustray.system import batch_jobs
 from rustray.system.processes import has_file_lock
 from rustray.wire.messages import client_node, node_head
 from rustray.wire.messages.directions import NodeToClient, NodeToHead
-from rustray.wire.messages.specs import ClassSpec
+from rustray.wire.messages.specs import ClassSpec, JobTime
 from rustray.wire.page import LeasePage, new_page
 
 log = logging.getLogger(__name__)
@@ -64,6 +65,8 @@ class WorkerLeases:
     """The leases of each client of another node."""
     _retries: dict[int, asyncio.TimerHandle] = field(default_factory=dict, init=False)
     """Leases whose workers are to be suspended when they have unlocked their files."""
+    _job_times: tuple[int, int] | None = field(default_factory=batch_jobs.times, init=False)
+    _started: float = field(default_factory=time.monotonic, init=False)
 
     @property
     def are_active(self) -> bool:
@@ -81,7 +84,15 @@ class WorkerLeases:
         else:
             self.of_remote_clients.setdefault(client, set()).add(number)
         serve = client_node.Serve(number, client, cls.spec["resources"], cls.spec.get("group"))
-        self.open_lease_channel(worker, serve, client_node.NewLease(key, number, worker.client))
+        self.open_lease_channel(
+            worker, serve, client_node.NewLease(key, number, worker.client, self._job_time())
+        )
+
+    def _job_time(self) -> JobTime | None:
+        if self._job_times is None:
+            return None
+        start, end = self._job_times
+        return JobTime(end - start, time.monotonic() - self._started, end - time.time())
 
     def refuse_grant(self, grant: node_head.Grant, text: str) -> None:
         """A grant failed, and the next grant would fail too. Return the lease and notify the client."""

@@ -22,6 +22,7 @@ from rustray.console import cells
 from rustray.errors import ClusterStartError, OptionError, RustRayError, VersionMismatchError
 from rustray.integrations.ipykernel import is_restarting, kernel_shell
 from rustray.notebook import ssh
+from rustray.system import batch_jobs
 from rustray.text import counted, short_duration
 from rustray.wire.builds import changed_files
 
@@ -58,6 +59,8 @@ def init(
     try:
         if chosen or name:
             _connect(chosen or name, notebook or None)
+        elif not (has_options or has_previous) and batch_jobs.own_machines() > 1:
+            connect_process(namespace=notebook or None)
         elif notebook:
             is_previous = init_again(notebook, num_cpus, grace_s(), is_restarting, new)
         else:

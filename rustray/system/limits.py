@@ -12,6 +12,8 @@ from collections.abc import Callable, Iterator
 from functools import cache
 from pathlib import Path
 
+from rustray.system import batch_jobs
+
 ROOT = Path("/")
 
 
@@ -19,15 +21,14 @@ def usable_cpus(root: Path = ROOT) -> int:
     """Return the number of CPUs that this process may use, at least 1. `root` contains `proc` and `sys`.
 
     This is the smallest of three limits: the process's CPU affinity, the CPU quotas of its control groups (Docker,
-    Kubernetes), and the CPUs that Slurm has allocated on this machine.
+    Kubernetes), and the CPUs that a batch system has allocated on this machine.
     """
     counts = [len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1]
     for folder in _limited_groups("cpu", root):
         quota = _quota(folder)
         if quota is not None:
             counts.append(math.ceil(quota))
-    if "SLURM_JOB_ID" in os.environ:
-        counts.append(_number(os.environ.get("SLURM_CPUS_ON_NODE", "")) or counts[0])
+    counts.append(batch_jobs.cpus() or counts[0])
     return max(1, min(counts))
 
 

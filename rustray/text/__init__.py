@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from rustray.model.descriptions import DemandFacts, Description, Holder
+from rustray.model.launches import Launch
 
 
 def duration(seconds: float) -> str:
@@ -174,7 +175,7 @@ def _task_text(state: str, facts: Description) -> str:
         case "waiting for a process":
             return f"is waiting, because {delayed_text(facts)}"
         case "infeasible":
-            return f"cannot start: {infeasible_text(facts['lease'])}"
+            return _cannot_start(facts["lease"])
         case "queued" if "max_concurrency" in facts:
             return f"is waiting for earlier tasks, because it has max_concurrency={facts['max_concurrency']}"
         case "queued" if "leases" in facts:
@@ -201,7 +202,7 @@ def _actor_text(facts: Description) -> str:
     if state == "unknown":
         return "is unknown to the cluster, or was only just created"
     if lease.get("state") == "infeasible":
-        return f"cannot start: {infeasible_text(lease)}"
+        return _cannot_start(lease)
     if facts.get("delayed"):
         return f"is waiting, because {delayed_text(facts)}"
     starts = "is restarting" if state == "RESTARTING" else "is starting"
@@ -228,7 +229,24 @@ def demand_text(lease: DemandFacts) -> str:
         text += ". A worker is being freed for it"
     elif holders and all(row["pinned"] for row in holders):
         text += ". Actors keep their resources until they end"
-    return text
+    return ". Starting on ".join([text, *launch_lines(lease.get("launches", ()))])
+
+
+def launch_lines(launches: Iterable[Launch]) -> list[str]:
+    """Return a line for each reason why nodes have not joined the cluster, and for each problem of a launcher."""
+    lines = []
+    for on, nodes, problem, _size in launches:
+        waiting: dict[str, list[str]] = {}
+        for node in nodes:
+            if node.leases is None:
+                text = ", ".join(filter(None, [amounts(node.resources), node.state, node.reason]))
+                if node.start:
+                    text += f"; expected start {clock(node.start)}"
+                waiting.setdefault(text, []).append(node.id)
+        lines += [f"{on}: job {', '.join(ids)}: {text}" for text, ids in waiting.items()]
+        if problem:
+            lines.append(f"{on}: {problem.rstrip('.')}")
+    return lines
 
 
 def holder_text(row: Holder) -> str:
@@ -242,9 +260,25 @@ def delayed_text(facts: Description) -> str:
     return f"node {facts['node']} cannot start a worker process: {reason}. The node keeps trying"
 
 
+def _cannot_start(lease: DemandFacts) -> str:
+    return f"cannot start{' yet' * ('launches' in lease)}: {infeasible_text(lease)}"
+
+
 def infeasible_text(lease: DemandFacts) -> str:
     """Return why no node can run a task, such as "it asks for 100 CPU, and the closest node has 2 CPU. ..."."""
     why = lease.get("reason") or ""
+    launches = lease.get("launches", ())
+    lines = launch_lines(launches) or [
+        f"{launch.on}: a node is being requested"
+        for launch in launches
+        if all(node.draining for node in launch.nodes)
+    ]
+    if lines:
+        have = lease.get("have", {})
+        asked = amounts({name: lack + have.get(name, 0.0) for name, lack in lease.get("missing", {}).items()})
+        return ". Starting on ".join(
+            [f"it waits for a node{asked and f' with {asked}'}{why and f' ({why})'}", *lines]
+        )
     if lease.get("missing"):
         why = shortage_text(lease["missing"], lease.get("have", {}), why)
     return f"{why or 'no node can run it'}. It starts when a suitable node joins the cluster"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import subprocess
+import sys
 import time
 from pathlib import Path
 
@@ -11,7 +12,7 @@ import pytest
 
 import rustray
 from rustray.clusters import Cluster
-from rustray.errors import ClusterStartError
+from rustray.errors import ClusterStartError, InfeasibleError, WorkerCrashedError
 from tests.support import eventually, rustray_command, tick, ticks
 
 pytestmark = pytest.mark.usefixtures("slurm")
@@ -60,6 +61,8 @@ def test_the_script_and_the_arguments_contain_no_token(cluster: Cluster, tmp_pat
 def test_an_error_of_sbatch_is_shown(cluster: Cluster) -> None:
     with pytest.raises(ClusterStartError, match="invalid partition"):
         cluster.scale(1, on="slurm", arguments=["--partition=missing"])
+    with pytest.raises(ClusterStartError, match="invalid partition"):
+        cluster.scale(0, on="slurm", max_nodes=2, arguments=["--partition=missing"])
     assert jobs() == []
 
 
@@ -106,6 +109,74 @@ def test_nodes_finish_their_tasks_before_the_time_limit(cluster: Cluster, tmp_pa
     while len(set(ran)) < 3:  # until the first job has ended
         ran += rustray.get([count.remote(len(ran) + more) for more in range(40)])
     assert {ticks(tmp_path / str(number)) for number in range(len(ran))} == {1}
+
+
+@pytest.mark.timeout(600)
+def test_a_task_that_is_longer_than_a_job_fails_after_one_job(cluster: Cluster, tmp_path: Path) -> None:
+    cluster.scale(0, on="slurm", max_nodes=1, arguments=["--time=2", "--signal=B:USR1@1"])
+    rustray.init("work")
+
+    @rustray.remote
+    def endless() -> None:
+        tick(tmp_path / "starts")
+        time.sleep(3600)
+
+    with pytest.raises(WorkerCrashedError, match="time limit of its Slurm job, which is 2 min.*--time"):
+        rustray.get(endless.remote())
+    assert ticks(tmp_path / "starts") == 1
+
+
+def test_a_task_that_is_larger_than_a_job_names_the_option(cluster: Cluster) -> None:
+    cluster.scale(0, on="slurm", max_nodes=1)
+    rustray.init("work")
+    with pytest.raises(
+        InfeasibleError, match="asks for 2 CPU, and the jobs on slurm have 1 CPU.*--cpus-per-task"
+    ):
+        rustray.get(rustray.remote(num_cpus=2)(lambda: 1).remote())
+    assert rustray.get(rustray.remote(lambda: 1).remote()) == 1
+
+
+@pytest.mark.parametrize("size", ["--cpus-per-task=2", "--ntasks=4"])
+def test_a_job_with_two_machines_has_a_node_on_each(cluster: Cluster, size: str) -> None:
+    cluster.scale(1, on="slurm", arguments=["--nodes=2", size])
+    rustray.init("work")
+    eventually(lambda: cpus() == 4)
+    assert jobs() == ["RUNNING"]
+    cluster.scale(0, on="slurm")  # the signal that drains the job must reach both nodes
+    eventually(lambda: not jobs())
+
+
+def run_in_job(tmp_path: Path, command: str, source: str) -> str:
+    """Run a command in a job with two machines, and return its output. PROGRAM stands for a program."""
+    (tmp_path / "program.py").write_text(f"import os, subprocess, sys, rustray\n{source}")
+    command = command.replace("PROGRAM", f"{sys.executable} program.py")
+    options = ["--wait", "--nodes=2", "--output=output", f"--export=ALL,HOME={tmp_path}"]
+    subprocess.run(["sbatch", *options, "--wrap", command], cwd=tmp_path, check=False)
+    return (tmp_path / "output").read_text()
+
+
+def test_only_a_program_that_has_the_whole_job_uses_all_machines(tmp_path: Path) -> None:
+    source = """
+with rustray.init(*sys.argv[1:]):
+    print("nodes:", len(rustray.nodes()), flush=True)
+    if sys.argv[1:]:
+        rustray.get(rustray.remote(lambda: subprocess.check_call([sys.executable, "program.py"])).remote())
+"""
+    output = run_in_job(tmp_path, "srun PROGRAM && PROGRAM local && echo finished", source)
+    assert output.count("nodes: 1") >= 3 and "finished" in output and "machines" not in output, output
+
+
+def test_the_nodes_of_a_job_end_with_a_killed_program(tmp_path: Path) -> None:
+    source = "rustray.init()\nos.kill(os.getpid(), 9)"
+    wait = "while squeue --noheader --steps --format=%i | grep -qv batch; do sleep 0.5; done"
+    output = run_in_job(tmp_path, f"PROGRAM; {wait}", source)
+    assert "RustRay uses the 2 machines of this job, with 2 CPUs." in output
+    assert not list((tmp_path / ".rustray").iterdir())
+
+
+def test_a_failed_command_in_a_job_raises(tmp_path: Path) -> None:
+    output = run_in_job(tmp_path, "RUSTRAY_JOB_COMMAND='srun --nodes=3' PROGRAM", "rustray.init()")
+    assert "ClusterStartError: srun has started only 0 of 2 nodes" in output and "srun: error" in output
 
 
 def test_nodes_are_started_while_tasks_wait(cluster: Cluster) -> None:

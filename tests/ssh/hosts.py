@@ -110,6 +110,8 @@ class Hosts:
         return path
 
     def start_slurm(self) -> None:
+        if "slurmctld" in self.processes("login", "root"):
+            return
         for host, daemon in (("login", "slurmctld"), ("c1", "slurmd"), ("c2", "slurmd")):
             self("run", f"root@{host}", daemon)
         eventually(lambda: self("run", "login", "sinfo -h -t idle -o %D", status=None) == "2\n", pause=0.2)

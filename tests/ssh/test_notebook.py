@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import subprocess
 from collections.abc import Iterator
 
 import pytest
@@ -172,3 +173,63 @@ def test_slurm_behind_a_login_node(hosts: Hosts) -> None:
         eventually(lambda: not hosts("run", "login", "squeue -h"), pause=0.5)
     finally:
         notebook.close()
+
+
+def test_the_answers_of_slurm_reach_the_laptop(hosts: Hosts) -> None:
+    require("slurmctld", "slurmd", "sbatch")
+    hosts.start_slurm()
+    notebook = open_notebook(hosts, "queue")
+    init = "%rustray init ssh://login --on slurm -- "
+    try:
+        refused = notebook.run(f"{init}--partition=typo")
+        assert "invalid partition specified: typo" in str(refused)
+        notebook.ok(f"{init}--begin=now+1hour")
+        notebook.ok("import rustray\nref = rustray.remote(lambda: 1).remote()")
+        reason = "pending, its start time is in the future (BeginTime); expected start"
+        eventually(lambda: reason in notebook.ok("print(rustray.explain(ref))"), pause=0.5)
+        assert reason in notebook.ok("print(rustray.status())")
+        assert reason in notebook.ok("print(rustray.clusters.find().launches)")  # as in the sidebar
+        assert reason in hosts("run", "laptop", f"{RUSTRAY} status")
+
+        other = "import rustray; rustray.init('ssh://login?on=slurm&argument=--time=5')"
+        printed = hosts("run", "laptop", f'cd queue && {PYTHON} -c "{other}"', status=1)
+        assert "running with other options: --on slurm --max 1 -- --begin=now+1hour." in printed
+
+        # A cell prints the reason. Then the job may start.
+        release = "scontrol update job=$(squeue -h -o %i) StartTime=now"
+        cell = notebook.start("%%remote\n1 + 1")
+        notebook.read_text(reason)
+        hosts("run", "root@login", release)
+        assert notebook.finish(cell).value == "2"
+        notebook.ok("%rustray stop")
+        eventually(lambda: not hosts("run", "login", "squeue -h"), pause=0.5)
+    finally:
+        notebook.close()
+
+
+IN_JOB = """
+import rustray, socket
+from rustray.util.scheduling_strategies import NodeAffinitySchedulingStrategy as On
+import helper
+rustray.init()
+scaled = rustray.remote(lambda: helper.scaled(1))
+refs = [scaled.options(scheduling_strategy=On(node["NodeID"], soft=False)).remote() for node in rustray.nodes()]
+print(sorted(rustray.get(refs)))
+"""
+
+
+@pytest.mark.parametrize(
+    "start", ["sbatch --wait --nodes=2 --output=output --wrap", "salloc --nodes=2 >output 2>&1 sh -c"]
+)
+def test_a_program_in_a_job_uses_both_machines(hosts: Hosts, start: str) -> None:
+    require("slurmctld", "slurmd", "sbatch")
+    hosts.start_slurm()
+    folder = hosts.home("login") / "job"
+    for name, text in (("program.py", IN_JOB), ("helper.py", HELPER), ("factor.txt", "10")):
+        hosts.write(folder / name, text)
+    if not (folder.parent / "env").exists():
+        subprocess.run(["cp", "-a", hosts.home("laptop") / "env", folder.parent], check=True)
+    hosts("run", "login", f"cd job && {start} '{PYTHON} program.py'", status=None)
+    lines = [line for line in (folder / "output").read_text().splitlines() if not line.startswith("salloc:")]
+    assert lines == ["RustRay uses the 2 machines of this job, with 2 CPUs.", "[('c1', 10), ('c2', 10)]"]
+    eventually(lambda: "rustray" not in hosts.processes("c1") + hosts.processes("c2"), pause=0.2)

@@ -74,11 +74,13 @@ class HeldLog(LocalLog):
 class Bench:
     """A head with nodes and a driver."""
 
-    def __init__(self, **nodes: dict[str, float]) -> None:
+    def __init__(self, may_grow: bool = False, **nodes: dict[str, float]) -> None:
         self.now = 100.0
         self.log = HeldLog()
         self.wakes: list[float] = []
-        self.head = Head(lambda: self.now, lambda: self.now, self.log, wake_at=self.wakes.append)
+        self.head = Head(
+            lambda: self.now, lambda: self.now, self.log, may_grow=may_grow, wake_at=self.wakes.append
+        )
         self._received: dict[str, list[Any]] = {}
         self._next = 0
         for name, resources in (nodes or {"n1": {"CPU": 2.0, "memory": GIB}}).items():

@@ -17,7 +17,7 @@ import sys
 from functools import partial
 
 import rustray.clusters
-from rustray.clusters import cluster, processes, registry
+from rustray.clusters import cluster, launcher_process, processes, registry
 from rustray.clusters.launchers import LaunchTarget
 from rustray.clusters.registry import Process
 from rustray.clusters.ssh.bootstrap import ROOT, Message, send
@@ -63,16 +63,23 @@ def find_or_start(request: Message) -> Process:
         f"start-{name}", registry.CHANGE_TIMEOUT_S, "Another program is starting the cluster"
     ):
         head = _running_head(name) or _start(name, on, num_cpus, request["idle_s"])
-    is_local = split_address(head.address)[0] == "127.0.0.1"
-    if (on and is_local) or num_cpus not in (None, head.node["resources"]["CPU"]):
-        raise ClusterStartError(
-            f"the cluster is running with other options. To change them, stop it first: %rustray stop {address}"
-        )
+        is_local = split_address(head.address)[0] == "127.0.0.1"
+        # All programs share the jobs of the cluster, so they cannot have different options for them.
+        present = launcher_process.options(name, [head])
+        wanted = launcher_process.options_text(on, request["max"], request["arguments"])
+        has_other_jobs = on and (is_local or present not in ([], [wanted]))
+        if has_other_jobs or num_cpus not in (None, head.node["resources"]["CPU"]):
+            raise ClusterStartError(
+                f"the cluster is running with other options{''.join(f': {text}' for text in present)}. Give the same "
+                f"options, or none. To change them, stop it first: %rustray stop {address}"
+            )
+        if on:
+            rustray.clusters.find(name).scale(
+                0, on=on, max_nodes=request["max"], arguments=request["arguments"]
+            )
     if request["idle_s"] is not None:
         with rustray.clusters.contact(name) as contact:
             contact.query(SetIdleLimit(request["idle_s"]))
-    if on:
-        rustray.clusters.find(name).scale(0, on=on, max_nodes=request["max"], arguments=request["arguments"])
     if any(other != name and other.startswith(name.rpartition("-")[0]) for other in registry.clusters()):
         send(
             note="a cluster with another build of RustRay is still running. Only that build can attach its cells. It "

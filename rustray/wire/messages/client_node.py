@@ -30,6 +30,7 @@ from rustray.wire.messages.specs import (
     ClassSpec,
     InGroup,
     JobSpec,
+    JobTime,
     Location,
     Payload,
     Position,
@@ -169,6 +170,7 @@ class NewLease(NodeToClient):
     key: bytes
     lease: LeaseNumber
     worker: ClientNumber
+    job_time: JobTime | None = None
 
 
 class Revoke(HeadToNode, NodeToClient):

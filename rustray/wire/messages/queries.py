@@ -24,6 +24,7 @@ from rustray.model.descriptions import DemandFacts, Description
 from rustray.model.durable import VersionInfo
 from rustray.model.ids import ClientNumber, JobNumber, NodeNumber
 from rustray.model.inspection import Inspection
+from rustray.model.launches import Launch
 from rustray.model.rows import (
     ActorRow,
     ClusterSample,
@@ -554,6 +555,16 @@ class SetIdleLimit(HeadQuery[None]):
     """Stop the cluster after this idle time, or never if it is 0. The limit ends with the head's process."""
 
     limit_s: Number
+
+
+class ReportLaunches(HeadQuery[None]):
+    """The state of all launchers that have nodes or may start some."""
+
+    launches: list[Launch]
+
+
+class ListLaunches(HeadQuery[list[Launch]]):
+    """What the launchers have reported last."""
 
 
 class ListHeads(HeadQuery[list[HeadRow]]):

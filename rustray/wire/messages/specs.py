@@ -45,6 +45,14 @@ class Position(NamedTuple):
     frames: list[Frame]
 
 
+class JobTime(NamedTuple):
+    """The time limit of a node's Slurm job, in seconds. The clocks of machines differ, so all times are relative."""
+
+    limit_s: float
+    age_s: float  # since the start of the node
+    left_s: float
+
+
 class Environment(TypedDict):
     """What the workers of a job get from its driver: see `node.environments`.
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from types import SimpleNamespace
 
 import pytest
 
+from rustray.client import losses
 from rustray.client.leases import MAX_FAILED_SETUPS, MAX_FALSE_STARTS
 from rustray.client.records import ERROR, PENDING, VALUE
 from rustray.errors import (
@@ -14,6 +16,7 @@ from rustray.errors import (
     WorkerCrashedError,
     WorkerExitedError,
 )
+from rustray.wire.messages.specs import JobTime
 from rustray.wire.messages.tasks import TaskAnswer, TasksDone
 from tests.support.leases import Bench, error_of, numbers, prefetched
 
@@ -157,3 +160,22 @@ def test_all_tasks_of_a_lost_node_may_have_started(bench: Bench) -> None:
     # The oldest task counts as the running one, so it loses a retry.
     assert [entry.task.retries for entry in repeatable] == [0, 1, 1]
     assert bench.worker().received() == numbers(repeatable)
+
+
+@pytest.mark.parametrize(
+    ("age_s", "held_s", "run_s", "kind", "is_named", "retries"),
+    [
+        (5, 3600, 3600, "signal", True, 0),
+        (5, 3600, 3600, losses.NODE, True, 0),
+        (5, 3600, 3000, "signal", True, 3),  # earlier tasks have used a part of the job
+        (600, 3000, 3000, "signal", True, 3),
+        (5, 1000, 1000, "signal", False, 3),
+        (5, 3600, 3600, losses.OUT_OF_MEMORY, False, 3),
+    ],
+)
+def test_only_a_task_that_had_a_whole_job_loses_its_retries(
+    age_s: float, held_s: float, run_s: float, kind: str, is_named: bool, retries: int
+) -> None:
+    task = SimpleNamespace(retries=3)
+    text = losses.of_job_time(task, JobTime(3600, age_s, 3600 - age_s), held_s, run_s, kind)
+    assert ("time limit of its Slurm job, which is 1 h" in text, task.retries) == (is_named, retries)

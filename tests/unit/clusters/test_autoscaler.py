@@ -39,6 +39,10 @@ def test_the_minimum_is_started_at_once() -> None:
     assert Autoscaler(3, 5).step(0.0, [pending("a")], []) == ScalingPlan(start=2)
 
 
+def test_a_job_with_several_machines_serves_more_tasks() -> None:
+    assert late_step(Autoscaler(0, 9), [LaunchedNode("a", CPUS, 8, machines=2)], tasks(16)).start == 2
+
+
 def test_the_first_node_shows_the_size_of_the_others() -> None:
     scaler = Autoscaler(0, 9)
     assert scaler.step(0.0, [], tasks(40)) == ScalingPlan()

@@ -10,8 +10,10 @@ import pytest
 
 from rustray.clusters import launcher_process
 from rustray.clusters.autoscaler import LaunchedNode
-from rustray.clusters.launcher_process import LauncherProcess, scale, state_lines
+from rustray.clusters.launcher_process import LauncherProcess, scale
 from rustray.errors import ClusterStartError
+from rustray.text import launch_lines
+from rustray.wire.messages.queries import ReportLaunches
 from tests.support.registry import register
 
 pytestmark = pytest.mark.usefixtures("runtime_folder")
@@ -38,7 +40,7 @@ class Queue:
     def nodes(self, _joined: object) -> list[LaunchedNode]:
         if self.is_down:
             raise ClusterStartError("squeue failed")
-        return [LaunchedNode(job, {"CPU": 1.0}, reason="waiting") for job in self.jobs]
+        return [LaunchedNode(job, {"CPU": 1.0}, state="pending") for job in self.jobs]
 
     def close(self) -> None:
         pass
@@ -50,10 +52,14 @@ class Queue:
 def test_the_launcher_process_continues_from_the_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    lines: list[str] = []
+
     class Contact(contextlib.nullcontext[object]):
         alive = True
 
-        def query(self, *_query: object) -> list[object]:
+        def query(self, query: object) -> list[object]:
+            if isinstance(query, ReportLaunches):
+                lines[:] = launch_lines(query.launches)
             return []
 
     queue, group, processes = Queue(), [register("head", heads=["h:1"])], []
@@ -65,12 +71,12 @@ def test_the_launcher_process_continues_from_the_files(
     )
     scale("work", group, "slurm", 1, 1, ["--partition=gpu"])
     scale("work", group, "slurm", 2, 2, [])
-    assert state_lines("work", group) == ["slurm: 0, 1: waiting"]
+    assert lines == ["slurm: job 0, 1: 1 CPU, pending"]
 
     queue.arguments = ()
     assert processes[0]._step() and queue.arguments == ["--partition=gpu"]
     queue.is_down = True
     processes[0]._step()
-    assert state_lines("work", group) == ["slurm: 0, 1: waiting", "slurm: squeue failed"]
+    assert lines == ["slurm: job 0, 1: 1 CPU, pending", "slurm: squeue failed"]
     processes[0]._stop_nodes()
     assert queue.jobs == []

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from rustray.clusters import launchers
-from rustray.clusters.launchers import ClusterAccess, LaunchTarget, Slurm, Ssh, reason_text, run
+from rustray.clusters.launchers import SRUN, ClusterAccess, LaunchTarget, Slurm, Ssh, reason_text, run
 from rustray.errors import ClusterStartError, OptionError
 
 MEMBERSHIP = ClusterAccess("work-1234", ["head:6380"], "/home/me/.rustray/work-1234", tls=True)
@@ -35,36 +35,38 @@ def test_job_script() -> None:
     )
     assert (
         script.script()
-        == """\
+        == f"""\
 #!/bin/bash
 #SBATCH --job-name=rustray-work-1234-gpu
-#SBATCH --ntasks=1
 #SBATCH --signal=B:USR1@90
 #SBATCH --output=/home/me/.rustray/work-1234/slurm-%j.log
 #SBATCH '--comment=two words'
 # Slurm sends USR1 90 s before the time limit. Then the node finishes its tasks.
 module load python
-exec /env/bin/python -m rustray start --address head:6380 --token-file /home/me/.rustray/work-1234/token \
+export RUSTRAY_JOB_TIMES=$(SLURM_TIME_FORMAT=%s squeue --noheader --jobs=$SLURM_JOB_ID --format='%S %e')
+[ "$SLURM_JOB_NUM_NODES" = 1 ] || on_each_machine="{SRUN}"
+exec $on_each_machine /env/bin/python -m rustray start --address head:6380 \
+--token-file /home/me/.rustray/work-1234/token \
 --tls-dir /home/me/.rustray/work-1234/tls --labels launched=slurm-$SLURM_JOB_ID --block
 """
     )
 
 
 @pytest.mark.parametrize(
-    ("row", "text"),
+    ("reason", "text"),
     [
+        ("Resources", "waiting for free machines (Resources)"),
         (
-            ("PENDING", "Resources", "2030-01-02T03:04:05"),
-            "free machines; expected start 2030-01-02 03:04:05",
+            "(ReqNodeNotAvail, UnavailableNodes:n1)",
+            "the requested machines are not available (ReqNodeNotAvail)",
         ),
-        (("PENDING", "(ReqNodeNotAvail, UnavailableNodes:n1)", "N/A"), "machines are not available"),
-        (("PENDING", "AssocGrpCpuLimit", "N/A"), "limit of your account"),
-        (("PENDING", "SomethingNew", "N/A"), "SomethingNew"),
-        (("CONFIGURING", "None", "N/A"), "starting"),
+        ("AssocGrpCpuLimit", "you have reached a limit of your account or partition (AssocGrpCpuLimit)"),
+        ("SomethingNew", "SomethingNew"),
+        ("None", ""),
     ],
 )
-def test_reasons_of_slurm_in_words(row: tuple[str, str, str], text: str) -> None:
-    assert text in reason_text(*row)
+def test_reasons_of_slurm_in_words(reason: str, text: str) -> None:
+    assert reason_text(reason) == text
 
 
 def test_ssh_needs_valid_hosts() -> None:
@@ -98,11 +100,11 @@ def test_programs_that_hang_or_fail_are_errors() -> None:
 def test_failed_jobs_are_explained_with_the_address_in_their_network(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    answers = {"sinfo": "10.1.0.7\n", "squeue": "8|RUNNING|1|N/A|None\n"}
+    answers = {"sinfo": "10.1.0.7\n", "squeue": "8|RUNNING|1|1|N/A|None\n"}
     monkeypatch.setattr(launchers, "run", lambda command: answers[command[0]])
     monkeypatch.setattr(launchers, "reachable_host", {"10.1.0.7:9": "10.1.0.1"}.get)
     (tmp_path / "slurm-8.log").write_text("loading\nNo head answers at 198.51.100.1:6380.\n")
     slurm = Slurm(LaunchTarget("slurm"), ClusterAccess("id", ["198.51.100.1:6380"], str(tmp_path), True))
-    assert slurm.nodes({})[0].reason == "starting: No head answers at 198.51.100.1:6380."
+    assert slurm.nodes({})[0].reason == "No head answers at 198.51.100.1:6380."
     printed, advice, _log = slurm.explain_failure()
     assert "No head answers" in printed and advice.endswith("--host 10.1.0.1")

@@ -8,7 +8,15 @@ from typing import Any
 
 import pytest
 
-from rustray.console.wait_warnings import HEAD_LOST_S, HELD_S, INFEASIBLE_S, WaitWarnings, needs_warning
+from rustray.console.wait_warnings import (
+    HEAD_LOST_S,
+    HELD_S,
+    INFEASIBLE_S,
+    LAUNCH_S,
+    WaitWarnings,
+    needs_warning,
+)
+from rustray.model.launches import Launch, LaunchedNode
 from rustray.wire.messages.client_node import Answer, Ask
 from tests.support.explained_facts import COUNTER, JOB, LEASE, OTHERS, WAITING, WAITING_CALL
 from tests.support.head import DRIVER
@@ -61,6 +69,24 @@ def test_one_warning_names_what_no_node_has(waiting: Bench) -> None:
     assert lines == [
         "rustray: f() cannot start: it asks for 1 GPU, and the closest node has 0 GPU. It starts when a suitable "
         "node joins the cluster. See rustray.explain(ref).\n"
+    ]
+
+
+def test_each_new_answer_of_slurm_gets_one_warning(waiting: Bench) -> None:
+    lines: list[str] = []
+    warnings = WaitWarnings(waiting.session, lines.append)
+    warnings.tick(0.0)
+    held = LaunchedNode("2", state="pending", reason="held")
+    launches = [
+        Launch("slurm", nodes) for nodes in ([], [LaunchedNode("1")], [held], [held._replace(id="3")])
+    ]
+    for number, launch in enumerate([*launches, Launch("slurm", [], "no account")], 1):
+        warnings.tick(number * LAUNCH_S)
+        answer(waiting, state="infeasible", launches=[launch])
+    assert [line.partition("slurm: ")[2].partition(".")[0] for line in lines] == [
+        "a node is being requested",
+        "job 2: pending, held",
+        "no account",
     ]
 
 
