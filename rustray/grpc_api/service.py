@@ -105,9 +105,16 @@ class GrpcServer:
     `path` is the socket of the node. For `on_channel` see `ChannelServer`. The methods of rustray.proto follow below.
     """
 
-    def __init__(self, path: str, security: Security, on_channel: Callable[[Channel, Message], None]) -> None:
+    def __init__(
+        self,
+        path: str,
+        security: Security,
+        on_channel: Callable[[Channel, Message], None],
+        is_behind_ssh: bool = False,
+    ) -> None:
         self._path = path
         self._channels = ChannelServer(security, on_channel)
+        self._channels.is_behind_ssh = is_behind_ssh
         self._channels.add_service(pb.DESCRIPTOR.services_by_name["RustRay"], self)
         self._sessions = ClientSessions()
         self._threads = ThreadPoolExecutor(THREADS, "rustray-grpc")

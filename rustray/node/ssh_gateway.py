@@ -65,7 +65,7 @@ class SshGateway(NodeProcess):
         access = await asyncio.to_thread(asking)
         settings.heads, self._address = access["heads"], access["address"]
         self._security = Security(access["token"], *(pem.encode() for pem in access["tls"]))
-        self._grpc = GrpcServer(settings.socket, self._security, self._on_channel)
+        self._grpc = GrpcServer(settings.socket, self._security, self._on_channel, is_behind_ssh=True)
         self._own_address = await self._grpc.start("127.0.0.1", 0)
         self._keeper = self.loop.create_task(self._keep_link(access))
 

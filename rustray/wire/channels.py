@@ -5,6 +5,7 @@
   for the next batch. A batch of many small messages costs about as much as a single message.
 - Channels between the same two processes share one TCP connection. A *bulk* channel has a connection of its own, so
   large objects do not delay urgent messages.
+- Between two machines, batches may be compressed (`wire.compression`). Each end offers this when the channel opens.
 
 This module imports grpc, which starts threads. Only heads and nodes import it, after they have forked their zygote.
 """
@@ -16,6 +17,7 @@ import errno
 import logging
 import re
 import socket
+import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, NamedTuple
@@ -24,13 +26,14 @@ import grpc
 import grpc.aio
 
 from rustray.errors import ClusterStartError, RustRayError
+from rustray.wire import compression
 from rustray.wire.builds import BUILD, version_mismatch
 from rustray.wire.frames import ConnectionClosed, FrameReader, encode_parts
 from rustray.wire.messages import Message
 from rustray.wire.messages.directions import NodeToNode
 from rustray.wire.messages.node_node import ObjectChunk
 from rustray.wire.probes import accepts_connections
-from rustray.wire.security import TLS_NAME, Security, join_address, split_address
+from rustray.wire.security import TLS_NAME, Security, is_own_host, join_address, split_address
 
 if TYPE_CHECKING:
     from google.protobuf.descriptor import ServiceDescriptor
@@ -65,12 +68,14 @@ class Channel:
         It is not called after `close`.
     on_drained: called after each batch if the backlog is below LOW_WATER.
     backlog: bytes that wait for gRPC. gRPC accepts only slightly more bytes than the other end can buffer.
+    sent: bytes that gRPC has taken, after compression.
     closed: whether the channel discards new messages.
     feeds: the channel on which the received messages are sent on. This channel reads only as fast as that one writes.
     """
 
-    def __init__(self, peer: str, accepts: type[Message]) -> None:
+    def __init__(self, peer: str, accepts: type[Message], link: str = "") -> None:
         self.peer = peer
+        self._compression = compression.Compression(is_slow=link == _SSH) if link else None
         self._accepts = accepts
         self.backlog = 0
         self.sent = 0
@@ -148,6 +153,8 @@ class Channel:
         incomplete: ObjectChunk | None = None  # the next batch is its data
         while (batch := await read()) is not grpc.aio.EOF:
             try:
+                if self._compression is not None:
+                    batch = self._compression.unpack(batch, MAX_MESSAGE_BYTES)
                 if incomplete is not None:
                     messages, incomplete = list[Message]([ObjectChunk(incomplete.number, batch)]), None
                 else:
@@ -175,9 +182,13 @@ class Channel:
                 await self._wake.wait()
                 continue
             batch = _next_batch(self._queue)
-            await write(batch)
+            packed = batch if self._compression is None else self._compression.pack(batch)
+            started = time.monotonic()
+            await write(packed)
+            if self._compression is not None:
+                self._compression.on_written(len(packed), time.monotonic() - started)
             self.backlog -= len(batch)
-            self.sent += len(batch)
+            self.sent += len(packed)
             if self.backlog < LOW_WATER and not self.closed:
                 self.on_drained()
         return ""
@@ -260,6 +271,10 @@ BUSY_DIAL_S = 30.0
 _METHOD = "/rustray.v1.Links/Open"
 _VERSION_KEY = "rustray-protocol"
 _REASON_KEY = "rustray-reason-bin"
+_LINK_KEY = "rustray-link"
+"""The kind of link: `_SSH`, `_NETWORK`, or "" for no compression. The client proposes it, and the server decides."""
+_SSH = "ssh"
+_NETWORK = "network"
 
 _COMMON = [
     ("grpc.max_receive_message_length", MAX_MESSAGE_BYTES),
@@ -325,7 +340,7 @@ async def dial(
     timeout: seconds within which the server must accept the channel.
     bulk: use a separate TCP connection.
     accepts: the direction of the server's messages.
-    via: a target of gRPC that forwards connections to `address`, such as "unix:PATH".
+    via: a target of gRPC that forwards connections to `address`, such as "unix:PATH", through ssh.
     """
     split_address(address)
     options: list[tuple[str, int | str]] = [*_CLIENT_OPTIONS, ("grpc.use_local_subchannel_pool", int(bulk))]
@@ -336,8 +351,13 @@ async def dial(
         connection = grpc.aio.secure_channel(
             via or address, _client_credentials(security.ca), options=options
         )
+    link = _SSH if via else _NETWORK
     call = connection.stream_stream(_METHOD)(
-        metadata=(("authorization", security.authorization), (_VERSION_KEY, BUILD))
+        metadata=(
+            ("authorization", security.authorization),
+            (_VERSION_KEY, BUILD),
+            (_LINK_KEY, link if compression.IS_AVAILABLE else ""),
+        )
     )
     try:
         async with asyncio.timeout(timeout):
@@ -350,7 +370,7 @@ async def dial(
     except BaseException:
         await _hang_up(call, connection)
         raise
-    channel = Channel(address, accepts)
+    channel = Channel(address, accepts, str(accepted[_LINK_KEY]))
     if hello is not None:
         channel.send(hello)
 
@@ -478,6 +498,8 @@ class ChannelServer:
         self._security = security
         self._accepts = accepts
         self._on_channel = on_channel
+        self.is_behind_ssh = False
+        """Whether all connections arrive through ssh. They look like connections from this machine."""
         self._channels: dict[Channel, asyncio.Event] = {}
         """Open calls. The event is set when gRPC has ended the call."""
         self.server = grpc.aio.server(
@@ -535,11 +557,18 @@ class ChannelServer:
         await self.server.stop(None)
 
     async def _open(self, _requests: object, context: grpc.aio.ServicerContext) -> None:
-        build = dict(context.invocation_metadata()).get(_VERSION_KEY)
+        metadata = dict(context.invocation_metadata())
+        build = metadata.get(_VERSION_KEY)
         if reason := version_mismatch((build, None), "node", pickles=False):
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, reason)
-        await context.send_initial_metadata(((_VERSION_KEY, BUILD),))
-        channel = Channel(_address_of(context.peer()), self._accepts)
+        peer = _address_of(context.peer())
+        link = metadata.get(_LINK_KEY, "") if compression.IS_AVAILABLE else ""
+        if link == _NETWORK and self.is_behind_ssh:
+            link = _SSH
+        elif link == _NETWORK and is_own_host(split_address(peer)[0]):
+            link = ""
+        await context.send_initial_metadata(((_VERSION_KEY, BUILD), (_LINK_KEY, link)))
+        channel = Channel(peer, self._accepts, link)
         timer = asyncio.get_running_loop().call_later(
             HELLO_S, channel.close, "the first message did not arrive"
         )

@@ -13,6 +13,7 @@ from rustray.runtime_env import versions
 
 REQUIREMENTS = (
     "PySyncObj==0.3.17",
+    "backports.zstd>=1.0.0; python_version < '3.14'",
     "cloudpickle>=3.1.1,<3.2",
     "cryptography>=41.0.0",
     "grpcio>=1.62.0",
