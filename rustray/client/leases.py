@@ -30,10 +30,8 @@ from rustray.client.records import (
     REVOKED,
     SENT,
     STALLED,
-    WAITING,
     LeaseState,
     Task,
-    failed_argument,
 )
 from rustray.client.task_queue import SchedulingClass, first_of
 from rustray.client.tasks import Tasks
@@ -53,7 +51,6 @@ from rustray.wire.messages.specs import ClassSpec, JobTime, Position
 from rustray.wire.messages.tasks import (
     CancelTask,
     ItemsTaken,
-    Pickled,
     Printed,
     ReturnTasks,
     RunTasks,
@@ -98,7 +95,6 @@ class ClientLease:
     is_withdrawn: bool = False  # whether the worker starts no further task
     in_flight: dict[int, Task] = field(default_factory=dict)  # sent tasks without a result, in order
     idle_since: float = field(init=False)
-    granted: float = field(init=False)  # 0 after the first answer
     oldest: int = 0  # the first task in `in_flight` at the last tick
     oldest_since: float = 0.0  # the time at which a tick first saw this task
     job_time: JobTime | None = None  # as it was at `received`
@@ -106,9 +102,9 @@ class ClientLease:
 
     def __post_init__(self) -> None:
         self.node = node_of(self.worker)
-        self.idle_since = self.granted = self.received = time.monotonic()
+        self.idle_since = self.received = time.monotonic()
 
-    def send(self, tasks: Iterable[Task]) -> None:
+    def send(self, tasks: Sequence[Task]) -> None:
         """Send tasks to the worker. The code of the function is sent before the first tasks."""
         in_flight, target = self.in_flight, self.target
         if not in_flight:
@@ -118,10 +114,6 @@ class ClientLease:
             task.move(SENT, self)
             in_flight[task.number] = task
             batch.append(task.call())
-            if task.dependants:
-                target.followers.on_sent(task, self)
-        if not batch:
-            return
         if self.has_function:
             self.connection.send([RunTasks(batch, self.project.packed)])
         else:
@@ -409,12 +401,8 @@ class LeaseManager:
         if not answered:
             return
         target, tasks = lease.target, self.tasks
-        first, answer = answered[0]
-        target.followers.is_useful = type(answer.outcome) in (bytes, Pickled)
+        first, _answer = answered[0]
         target.metrics.answered(first, len(done.answers), done.seconds, now)
-        busy = len(target.leases) - target.idle + (not lease.in_flight)
-        tasks.runs.on_done(first, answered[-1][0], done, now, busy, lease.granted)
-        lease.granted = 0.0
         for task, _answer in answered:
             if task.cancelled or lease.is_withdrawn:
                 break  # its run time is not typical, or is unknown
@@ -424,20 +412,12 @@ class LeaseManager:
         if not lease.in_flight and self._reactor.alarm == NEVER:
             self._reactor.alarm = now + OFFER_AFTER_S
         for task, answer in answered:
-            if task.missing:
-                self._requeue(target, [task])  # a follower whose answer has overtaken the earlier answers
-            else:
-                tasks.take_answer(task, answer, lease.worker)
+            tasks.take_answer(task, answer, lease.worker)
 
     def _requeue(self, target: SchedulingClass, tasks: Sequence[Task]) -> None:
         for task in reversed(tasks):
             if task.cancelled:
                 self.tasks.fail(task, losses.cancelled(task))
-            elif task.missing:
-                task.move(WAITING)
-                self.tasks.arguments.waiting[task.number] = task
-            elif task.is_follower and (error := failed_argument(task.deps)) is not None:
-                self.tasks.fail(task, error)
             else:
                 task.move(QUEUED)
                 target.queue.appendleft(task)
@@ -459,7 +439,6 @@ class LeaseManager:
         lease.state = CLOSED
         del self._leases[lease.id]
         target.leases.remove(lease)
-        target.followers.candidates.pop(lease, None)
         if not lease.in_flight:
             target.idle -= 1
         target.unused_since = time.monotonic()

@@ -19,13 +19,14 @@ from rustray.clusters import certificates, discovery, processes, registry
 from rustray.clusters.connection import reach
 from rustray.clusters.launchers import SRUN, ClusterAccess, LaunchTarget
 from rustray.errors import ClusterStartError
+from rustray.model.rows import NodeRow
 from rustray.system import batch_jobs
 from rustray.wire.messages.queries import ListNodes
 
 COMMAND_VARIABLE = "RUSTRAY_JOB_COMMAND"
 """A command that runs its arguments once on each machine of the job, such as "mpirun --pernode"."""
 JOIN_TIMEOUT_S = 180.0  # many machines may load Python from one shared disk
-POLL_S = 0.2
+POLL_S = 0.5
 
 
 def start(machines: int) -> JobCluster | None:
@@ -77,23 +78,23 @@ class JobCluster:
                     start_new_session=True,
                 )
             stack.callback(self._command.terminate)
-            # The shell of `salloc` may be on a login node, which then gets no node.
-            gateway = discovery.start_gateway(head.address)
-            stack.callback(gateway.stop)
-            with reach(gateway.socket) as contact:
-                deadline = time.monotonic() + JOIN_TIMEOUT_S
-                while len(nodes := contact.query(ListNodes())) < machines:
-                    if self._command.poll() is not None or time.monotonic() > deadline:
-                        raise ClusterStartError(
-                            f"{command.split()[0]} has started only {len(nodes)} of {machines} nodes in this job. All "
-                            "machines need this Python and your home folder. To use only this machine, call "
-                            f"init('local'). The output:\n{self._log.read_text(errors='replace')[-2000:]}"
-                        )
-                    time.sleep(POLL_S)
-            self.socket = discovery.find_node(head.address) or gateway.socket
-            self._gateway = gateway
-            if self.socket != gateway.socket:
-                gateway.stop()
+            deadline = time.monotonic() + JOIN_TIMEOUT_S
+            nodes: list[NodeRow] = []
+            while len(nodes) < machines:
+                time.sleep(POLL_S)
+                if self._command.poll() is not None or time.monotonic() > deadline:
+                    raise ClusterStartError(
+                        f"{command.split()[0]} has started only {len(nodes)} of {machines} nodes in this job. All "
+                        "machines need this Python and your home folder. To use only this machine, call "
+                        f"init('local'). The output:\n{self._log.read_text(errors='replace')[-2000:]}"
+                    )
+                # The node of this machine refuses connections while it starts.
+                with contextlib.suppress(ClusterStartError), reach(head.address) as contact:
+                    nodes = contact.query(ListNodes())
+            # The shell of `salloc` may be on a login node, which gets no node.
+            path = discovery.find_node(head.address)
+            self._gateway = None if path else discovery.start_gateway(head.address)
+            self.socket = self._gateway.socket if self._gateway else str(path)
             stack.pop_all()
         cpus = sum(row["resources"].get("CPU", 0.0) for row in nodes)
         processes.show_progress(f"RustRay uses the {machines} machines of this job, with {cpus:g} CPUs.")
@@ -102,7 +103,8 @@ class JobCluster:
         return " ".join(self._log.read_text(errors="replace").splitlines()[-1:])
 
     def stop(self) -> None:
-        self._gateway.stop()
+        if self._gateway is not None:
+            self._gateway.stop()
         self._head.stop()
         try:
             self._command.wait(processes.STOP_TIMEOUT_S)
