@@ -21,7 +21,7 @@ from rustray.cli.common import add_address, connected, reachable
 from rustray.clusters import registry
 from rustray.clusters.registry import CONNECTION_FILE, Process
 from rustray.dashboard import prometheus
-from rustray.errors import OptionError, RustRayError
+from rustray.errors import OptionError
 from rustray.head.commands import NODE_LEFT
 from rustray.metrics.task_events import chrome_trace
 from rustray.model import ids
