@@ -13,7 +13,8 @@ import pytest
 import rustray
 from rustray.clusters import Cluster
 from rustray.errors import ClusterStartError, InfeasibleError, WorkerCrashedError
-from tests.support import eventually, rustray_command, tick, ticks
+from rustray.wire.messages.queries import ListNodes
+from tests.support import Gate, eventually, rustray_command, tick, ticks
 
 pytestmark = pytest.mark.usefixtures("slurm")
 
@@ -137,12 +138,21 @@ def test_a_task_that_is_larger_than_a_job_names_the_option(cluster: Cluster) -> 
 
 
 @pytest.mark.parametrize("size", ["--cpus-per-task=2", "--ntasks=4"])
-def test_a_job_with_two_machines_has_a_node_on_each(cluster: Cluster, size: str) -> None:
+def test_a_job_with_two_machines_has_a_node_on_each(cluster: Cluster, size: str, tmp_path: Path) -> None:
     cluster.scale(1, on="slurm", arguments=["--nodes=2", size])
     rustray.init("work")
     eventually(lambda: cpus() == 4)
     assert jobs() == ["RUNNING"]
-    cluster.scale(0, on="slurm")  # the signal that drains the job must reach both nodes
+
+    gate = Gate(tmp_path / "gate")
+    work = rustray.remote(max_retries=0)(lambda: (tick(tmp_path / "starts"), gate.wait()))
+    refs = [work.remote() for _ in range(4)]
+    eventually(lambda: ticks(tmp_path / "starts") == 4)
+    cluster.scale(0, on="slurm")
+    with cluster.contact() as contact:  # the signal that drains the job must reach both nodes
+        eventually(lambda: sum(row["draining"] for row in contact.query(ListNodes())) == 2)
+    gate.open()
+    rustray.get(refs)
     eventually(lambda: not jobs())
 
 
