@@ -48,7 +48,16 @@ SRUN = (
     "--cpu-bind=none --kill-on-bad-exit=0 --wait=0 --mpi=none --export=ALL"
 )
 """A shell command that runs its arguments once on each machine of a job, with all of the job's CPUs there. Other steps
-of the job can run at the same time, and the end of one node does not end the others. srun passes USR1 on."""
+of the job can run at the same time, and the end of one node does not end the others."""
+_ON_EACH_MACHINE = f"""\
+# srun would pass USR1 to all processes, and kill the workers. So the signal travels as a line of input.
+coproc {SRUN} \\
+    sh -c 'exec 3<&0; (read line <&3 && kill -USR1 $$) >/dev/null 2>&1 & exec "$@"' sh "$@" >&2
+step=$!
+trap 'echo >&"${{COPROC[1]}}"' USR1
+while kill -0 $step 2>/dev/null; do wait $step; done
+"""
+"""The end of the script of a job with several machines. "$@" is the command of a node."""
 
 
 @dataclass(frozen=True)
@@ -297,10 +306,11 @@ class Slurm(Launcher):
         lines += [
             *filter(None, [self._target.setup]),
             f"export {TIMES_VARIABLE}=$(SLURM_TIME_FORMAT=%s squeue --noheader --jobs=$SLURM_JOB_ID --format='%S %e')",
-            f'[ "$SLURM_JOB_NUM_NODES" = 1 ] || on_each_machine="{SRUN}"',
-            f"exec $on_each_machine {start} --block",
+            f"set -- {start} --block",
+            '[ "$SLURM_JOB_NUM_NODES" -gt 1 ] || exec "$@"',
+            _ON_EACH_MACHINE,
         ]
-        return "\n".join(lines) + "\n"
+        return "\n".join(lines)
 
     def check(self) -> None:
         run(["sbatch", "--test-only"], data=self.script().encode())

@@ -145,9 +145,9 @@ def test_a_job_with_two_machines_has_a_node_on_each(cluster: Cluster, size: str,
     assert jobs() == ["RUNNING"]
 
     gate = Gate(tmp_path / "gate")
-    work = rustray.remote(max_retries=0)(lambda: (tick(tmp_path / "starts"), gate.wait()))
+    work = rustray.remote(max_retries=0)(lambda: gate.wait())
     refs = [work.remote() for _ in range(4)]
-    eventually(lambda: ticks(tmp_path / "starts") == 4)
+    gate.wait_for_waiters(4)
     cluster.scale(0, on="slurm")
     with cluster.contact() as contact:  # the signal that drains the job must reach both nodes
         eventually(lambda: sum(row["draining"] for row in contact.query(ListNodes())) == 2)

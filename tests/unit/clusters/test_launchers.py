@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from rustray.clusters import launchers
-from rustray.clusters.launchers import SRUN, ClusterAccess, LaunchTarget, Slurm, Ssh, reason_text, run
+from rustray.clusters.launchers import ClusterAccess, LaunchTarget, Slurm, Ssh, reason_text, run
 from rustray.errors import ClusterStartError, OptionError
 
 MEMBERSHIP = ClusterAccess("work-1234", ["head:6380"], "/home/me/.rustray/work-1234", tls=True)
@@ -34,8 +34,8 @@ def test_job_script() -> None:
         MEMBERSHIP,
     )
     assert (
-        script.script()
-        == f"""\
+        script.script().partition("# srun")[0]
+        == """\
 #!/bin/bash
 #SBATCH --job-name=rustray-work-1234-gpu
 #SBATCH --signal=B:USR1@90
@@ -44,10 +44,10 @@ def test_job_script() -> None:
 # Slurm sends USR1 90 s before the time limit. Then the node finishes its tasks.
 module load python
 export RUSTRAY_JOB_TIMES=$(SLURM_TIME_FORMAT=%s squeue --noheader --jobs=$SLURM_JOB_ID --format='%S %e')
-[ "$SLURM_JOB_NUM_NODES" = 1 ] || on_each_machine="{SRUN}"
-exec $on_each_machine /env/bin/python -m rustray start --address head:6380 \
+set -- /env/bin/python -m rustray start --address head:6380 \
 --token-file /home/me/.rustray/work-1234/token \
 --tls-dir /home/me/.rustray/work-1234/tls --labels launched=slurm-$SLURM_JOB_ID --block
+[ "$SLURM_JOB_NUM_NODES" -gt 1 ] || exec "$@"
 """
     )
 
