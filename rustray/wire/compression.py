@@ -1,6 +1,6 @@
 """Compresses the batches of a channel between two machines with Zstandard, if this saves time.
 
-It saves time if the link is slower than the compression, and if a sample of the batch shrinks. Both are only guesses,
+It saves time if the link is much slower than the compression, and if a sample of the batch shrinks. Both are only guesses,
 but a wrong guess costs only time.
 
 A compressed batch is one frame of Zstandard, and the receiver knows it by the first four bytes. Other batches travel as
@@ -32,8 +32,9 @@ SAMPLES = 4
 SAMPLE_BYTES = 8 << 10
 MAX_RATIO = 0.85
 """A sample must shrink to this share. Random floats shrink to 0.94, which is not worth the time."""
-FAST_BYTES_PER_S = 150e6
-"""A faster link delivers the bytes sooner than one core can compress them. Gigabit Ethernet is slower."""
+FAST_BYTES_PER_S = 40e6
+"""Faster links are not compressed. One core compresses about 250 MB/s, so they would gain little. And a fast link
+between busy machines may deliver only 60 MB/s. There, compression would take the CPU time that is already short."""
 MEMORY_BYTES = 16 << 20
 """The speed of a link is measured over about this many bytes. It is more than the buffers of gRPC and TCP take."""
 
