@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import socket
-import time
 from collections import deque
 from collections.abc import Callable, Container, Sequence
 from enum import Enum
 
-from rustray.client import losses
+from rustray.client import clock, losses
 from rustray.client.actor_target import ActorTarget, KeepAlive
 from rustray.client.borrowing import Sharing
 from rustray.client.functions import Method, call_name, group_of
@@ -352,7 +351,7 @@ class ActorChannel:
         in_flight, tasks = self.in_flight, self._actors.tasks
         first = in_flight.get(done.answers[0].number)
         if first is not None and not self.concurrent:  # the start of concurrent calls is unknown
-            self.metrics_of(first).answered(first, len(done.answers), done.seconds, time.monotonic())
+            self.metrics_of(first).answered(first, len(done.answers), done.seconds, clock.now())
         for answer in done.answers:
             task = in_flight.pop(answer.number, None)
             if task is not None:  # otherwise the answer is repeated, or no longer needed

@@ -21,7 +21,7 @@ from rustray.errors import SessionError
 from rustray.wire.frames import Connection
 from rustray.wire.messages.client_node import Abandon, Allocate, Allocated, ObjectInBlock, Want
 from rustray.wire.messages.directions import ClientToNode
-from tests.support import eventually
+from tests.support import WAIT_S, eventually
 
 
 class Bench:
@@ -85,13 +85,13 @@ def test_request_after_the_end_of_the_session_gets_an_empty_reply(bench: Bench) 
     eventually(lambda: session.ended is not None)
     _number, reply = session.requests.begin()
     assert reply.ready and reply.response is None
-    assert not session.reactor.wait(Reply(), 30), "waits end at once"
+    assert not session.reactor.wait(Reply()), "waits end at once"
 
 
 def test_waits_end_with_the_session(bench: Bench) -> None:
     outcomes: list[bool] = []
     threads = [
-        threading.Thread(target=lambda: outcomes.append(bench.session.reactor.wait(Reply(), 30)))
+        threading.Thread(target=lambda: outcomes.append(bench.session.reactor.wait(Reply())))
         for _ in range(3)
     ]
     for thread in threads:
@@ -99,7 +99,7 @@ def test_waits_end_with_the_session(bench: Bench) -> None:
     eventually(lambda: bench.session.reactor.is_waited_for)
     bench.node.close()
     for thread in threads:
-        thread.join(10)
+        thread.join(WAIT_S)
     assert outcomes == [False] * 3
 
 
@@ -112,17 +112,18 @@ def test_scheduling_class_is_closed_if_the_session_has_ended(bench: Bench) -> No
     assert ref._entry.state == ERROR
 
 
-def test_failing_tick_function_is_reported_once_and_removed(
+def test_failing_tick_function_is_reported_once_and_stays(
     bench: Bench, capsys: pytest.CaptureFixture[str]
 ) -> None:
     ticks: list[int] = []
 
     def broken() -> None:
+        ticks.append(0)
         raise BrokenPipeError("the terminal is closed")
 
     bench.session.on_tick += [broken, lambda: ticks.append(1)]
-    eventually(lambda: len(ticks) > 2)
-    assert broken not in bench.session.on_tick and bench.session.ended is None
+    eventually(lambda: len(ticks) >= 6)
+    assert ticks[:6] == [0, 1] * 3 and bench.session.ended is None
     assert capsys.readouterr().err.count("BrokenPipeError: the terminal is closed") == 1
 
 
@@ -150,7 +151,7 @@ def test_interrupted_wait_removes_its_waiter(bench: Bench) -> None:
 
     with pytest.raises(KeyboardInterrupt):
         threading.Thread(target=interrupt).start()
-        bench.session.reader.wait([ref], 1, 30)
+        bench.session.reader.wait([ref], 1, None)
     assert not entry.waiters
 
 
@@ -168,5 +169,5 @@ def test_block_that_was_released_during_the_wait_is_requested_again(bench: Bench
         bench.node.send([ObjectInBlock(second.id, (1, 0, 10))])
 
     threading.Thread(target=answer).start()
-    bench.session.reader.wait_for([ref._entry for ref in refs], 20)
+    bench.session.reader.wait_for([ref._entry for ref in refs], None)
     assert second.reading

@@ -13,6 +13,7 @@ from rustray.wire.channels import ChannelUnavailable, dial
 from rustray.wire.frames import encode_parts
 from rustray.wire.messages import Message
 from rustray.wire.messages.node_head import Ack
+from tests.support import close_pipes
 from tests.support.channel_ends import HELLO, SECURITY, TIMEOUT_S, End, Server, pair, run, until
 from tests.support.channel_processes import DIALLER, other_process, start
 
@@ -49,7 +50,7 @@ def test_end_of_the_server_is_reported_once(caplog: pytest.LogCaptureFixture) ->
         process, address = other_process()
         end = End(await dial(address, HELLO, SECURITY, TIMEOUT_S))
         process.kill()
-        process.wait()
+        close_pipes(process)
         await until(lambda: end.closed)
         for _again in range(10):
             end.channel.send(Ack(0))
@@ -67,7 +68,7 @@ def test_end_of_the_dialling_process_is_reported_once(caplog: pytest.LogCaptureF
             process = start(DIALLER, server.address)
             await until(lambda: server.ends)
             process.kill()
-            process.wait()
+            close_pipes(process)
             await until(lambda: server.ends[0].closed)
             await asyncio.sleep(0.05)  # there is no event to wait for
             assert len(server.ends[0].closed) == 1 and server.ends[0].closed[0]
