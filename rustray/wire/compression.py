@@ -1,7 +1,7 @@
 """Compresses the batches of a channel between two machines with Zstandard, if this saves time.
 
-It saves time if the link is much slower than the compression, and if a sample of the batch shrinks. Both are only guesses,
-but a wrong guess costs only time.
+It saves time if the link is much slower than the compression, and if a sample of the batch shrinks. Both are only
+guesses, but a wrong guess costs only time.
 
 A compressed batch is one frame of Zstandard, and the receiver knows it by the first four bytes. Other batches travel as
 they are, without a header, because adding one would copy them. If such a batch happens to begin with the same four
@@ -37,30 +37,35 @@ FAST_BYTES_PER_S = 40e6
 between busy machines may deliver only 60 MB/s. There, compression would take the CPU time that is already short."""
 MEMORY_BYTES = 16 << 20
 """The speed of a link is measured over about this many bytes. It is more than the buffers of gRPC and TCP take."""
+LATE_S = 0.1
+"""A link is slow once it is this far behind a fast link."""
+SLOW_BYTES = 64 << 20
+"""A slow link is measured again after it has carried this many bytes. Compressed batches cannot show its speed, because
+they hardly fill it."""
 
 
 class Compression:
-    """One end of a channel. If the link `is_slow`, as ssh always is, its speed does not count."""
+    """One end of a channel. If the link `is_slow`, as ssh always is, it is never measured."""
 
     def __init__(self, is_slow: bool) -> None:
-        self._is_slow = is_slow
+        self._slow_bytes = math.inf if is_slow else 0.0
         self._late_s = 0.0
         """How much longer the recent batches took than on a fast link. It is negative on a faster link."""
 
     def pack(self, batch: bytes) -> bytes:
-        if (
-            batch.startswith(MAGIC)
-            or len(batch) >= MIN_BYTES
-            and (self._is_slow or self._late_s > 0)
-            and _shrinks(batch)
-        ):
+        if batch.startswith(MAGIC) or len(batch) >= MIN_BYTES and self._slow_bytes > 0 and _shrinks(batch):
             return zstd.compress(batch, LEVEL)
         return batch
 
     def on_written(self, size: int, seconds: float) -> None:
         """The link has taken `size` bytes after this time. For small batches, the time says nothing about its speed."""
-        if size >= MIN_BYTES:
+        if self._slow_bytes > 0:
+            self._slow_bytes -= size
+        elif size >= MIN_BYTES:
             self._late_s = self._late_s * math.exp(-size / MEMORY_BYTES) + seconds - size / FAST_BYTES_PER_S
+            if self._late_s > LATE_S:
+                self._slow_bytes = SLOW_BYTES
+                self._late_s = 0.0
 
     def unpack(self, batch: bytes, limit: int) -> bytes:
         """Raises InvalidFrame if the batch is damaged, or expands to more than `limit` bytes."""

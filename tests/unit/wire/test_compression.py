@@ -8,7 +8,7 @@ import pytest
 
 from rustray.wire import channels, compression
 from rustray.wire.channels import MAX_MESSAGE_BYTES, dial
-from rustray.wire.compression import MAGIC, Compression, zstd
+from rustray.wire.compression import MAGIC, SLOW_BYTES, Compression, zstd
 from rustray.wire.frames import InvalidFrame
 from rustray.wire.messages.node_node import ObjectChunk
 from tests.support.channel_ends import HELLO, SECURITY, TIMEOUT_S, End, Server, run, until
@@ -34,10 +34,14 @@ def test_each_batch_arrives_unchanged(batch: bytes, is_slow: bool) -> None:
 
 def test_compression_follows_the_speed_of_the_link() -> None:
     link = Compression(is_slow=False)
-    for bytes_per_s, is_compressed in ((1e9, False), (12e6, True), (1e9, False)):
-        for _ in range(30):
-            link.on_written(4 << 20, (4 << 20) / bytes_per_s)
-        assert (link.pack(REPEATED) is not REPEATED) is is_compressed
+    size = 4 << 20
+    link.on_written(size, size / 1e9)
+    assert link.pack(REPEATED) is REPEATED
+    link.on_written(size, size / 10e6)
+    for _ in range(SLOW_BYTES // size):  # compressed batches leave at once, also on a slow link
+        assert link.pack(REPEATED) is not REPEATED
+        link.on_written(size, 0.0)
+    assert link.pack(REPEATED) is REPEATED
 
 
 def test_a_receiver_limits_the_expanded_size() -> None:
@@ -57,7 +61,7 @@ def test_both_directions_are_compressed_between_machines(
     link: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     if "ssh" not in link:
-        monkeypatch.setattr(compression, "FAST_BYTES_PER_S", float("inf"))  # each link is slow
+        monkeypatch.setattr(compression, "LATE_S", -1.0)  # each link is slow
     if link in ("network", "no library"):
         monkeypatch.setattr(channels, "is_own_host", lambda _host: False)
     monkeypatch.setattr(compression, "IS_AVAILABLE", link != "no library")
