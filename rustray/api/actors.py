@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import inspect
 import pickle
-from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterator, Mapping
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -34,6 +34,7 @@ from rustray.model import ids
 from rustray.model.generic import T_co
 from rustray.model.options import ActorOptions, MethodOptions, NumReturns
 from rustray.serialization.annotations import lazy_signature
+from rustray.serialization.snapshot import Taken
 from rustray.wire.messages.client_node import ActorArguments, ActorFailed, ActorUnreferenced, CreateActor
 from rustray.wire.messages.queries import FoundActor
 from rustray.wire.messages.specs import ActorSpec, HandleSpec, MethodSpec
@@ -127,12 +128,10 @@ class ActorClass(Generic[T_co]):
 
     _cls: type
     _options: ActorOptions
-    _code_refs: Sequence[object]
-    """Keeps large code in the store, so that later actors of this class use the same copy."""
 
     def __init__(self, cls: type, options: ActorOptions) -> None:
         names = {name: getattr(cls, name) for name in ("__name__", "__qualname__", "__doc__", "__module__")}
-        self.__dict__.update(names, __wrapped__=cls, _cls=cls, _options=options, _code_refs=())
+        self.__dict__.update(names, __wrapped__=cls, _cls=cls, _options=options)
 
     def __setattr__(self, name: str, value: object) -> None:
         setattr(self._cls, name, value)
@@ -189,10 +188,9 @@ class ActorClass(Generic[T_co]):
         session = auto_init()
         session.check_open()
         self._check_arguments(args, kwargs)
-        code = session.code.pack(self._cls, f"actor class {self.__name__}", stacklevel=2)
-        self.__dict__["_code_refs"] = code.refs
+        code = session.code.pack(self._cls, f"actor class {self.__name__}")
         signature = self._cls.__init__  # type: ignore[misc]
-        return create_actor(session, self.facts(), code, self._options, args, kwargs, signature)
+        return create_actor(session, self.facts(), code.packed, self._options, args, kwargs, signature, code)
 
     def _check_arguments(self, args: tuple[object, ...], kwargs: dict[str, object]) -> None:
         try:
@@ -246,8 +244,9 @@ def create_actor(
     args: tuple[object, ...],
     kwargs: dict[str, object],
     signature: Callable[..., object],
+    taken: Taken | None = None,
 ) -> ActorHandle:
-    """Create an actor from its pickled class: see `ActorClass.remote`. Errors name the parameters of `signature`."""
+    """Create an actor from its pickled class: see `ActorClass.remote`. `Arguments.pack` describes the last two."""
     actor = ids.make_object_id(session.client, session.link.next_number(), 0)
     env, env_key = class_environment(session, options.runtime_env, is_internal=ids.is_internal_code(cls.name))
     if session.project.before_submit is not None and not ids.is_internal_code(cls.name):
@@ -266,7 +265,7 @@ def create_actor(
         "resources": options.resource_request(),
         "runtime_env": env,
         "env_key": env_key,
-        "import_key": import_key(place, code.pickle),
+        "import_key": import_key(place),
         "surroundings": place,
         "project": session.project.packed,
         "code": code.pickle,
@@ -274,8 +273,8 @@ def create_actor(
         **placement_fields(session, options),  # type: ignore[typeddict-item]
     }
     arguments = (
-        session.tasks.arguments.pack(args, kwargs, signature, cls.name)
-        if args or kwargs
+        session.tasks.arguments.pack(args, kwargs, signature, cls.name, taken)
+        if args or kwargs or taken and taken.generators
         else PackedArguments()
     )
     captured = session.sharing.share(code.refs) if code.refs else ()
@@ -342,7 +341,9 @@ def _check_group(actor: str, method: str, group: str, groups: Collection[str]) -
 
 def _constructor_call(arguments: PackedArguments) -> bytes:
     """Return the arguments as the actor's worker reads them. Nodes and heads only pass these bytes on."""
-    return pickle.dumps(with_dependencies(Call(0, "__init__", arguments.args), arguments.deps))
+    return pickle.dumps(
+        with_dependencies(Call(0, "__init__", arguments.args, context=arguments.context), arguments.deps)
+    )
 
 
 def _complete_later(session: Session, actor: bytes, arguments: PackedArguments, missing: list[Entry]) -> None:

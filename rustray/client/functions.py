@@ -1,40 +1,21 @@
-"""The functions and actor classes of a program: their code, their signatures, and the methods that callers know.
-
-Code is sent in messages, or stored once as an object if it is large.
-"""
+"""The functions and actor classes of a program: their code, their signatures, and the methods that callers know."""
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import inspect
 import math
-import os
 import pickle
-import sys
-import warnings
 from collections.abc import Callable
-from importlib.machinery import PathFinder
-from types import CodeType, FunctionType, ModuleType
-from typing import Any, NamedTuple, Protocol
-from weakref import WeakSet
-
-import cloudpickle
+from types import CodeType, FunctionType
+from typing import Any, NamedTuple
 
 from rustray import serialization
 from rustray.client.objects import ObjectRef
 from rustray.client.records import RetryOn, num_returns_of
-from rustray.client.surroundings import UNCHANGED, Changes, note_change, working_directory
-from rustray.errors import SerializationError
-from rustray.integrations.logging import LoggerSettings, read_loggers, use_loggers
+from rustray.client.surroundings import UNCHANGED, Changes
 from rustray.model.options import MethodOptions
 from rustray.serialization.annotations import lazy_signature
-from rustray.system.files import module_path
-
-STORED_BYTES = 1 << 20
-"""Code of this size or more is stored as an object. In a message, it would delay later messages."""
-WARN_BYTES = 10 << 20
-"""Bytes of code above which a warning is shown (Ray's limit)."""
 
 
 class Code(NamedTuple):
@@ -63,14 +44,14 @@ class LimitedCalls:
 
     def __init__(self, function: Callable[..., object], limit: int) -> None:
         functools.update_wrapper(self, function)
-        self._function = function
+        self.function = function
         self._left = limit
 
     def __call__(self, *args: object, **kwargs: object) -> Any:
         self._left -= 1
         value, error = None, None
         try:
-            value = self._function(*args, **kwargs)
+            value = self.function(*args, **kwargs)
         except Exception as raised:
             error = raised
         if self._left <= 0:
@@ -78,166 +59,6 @@ class LimitedCalls:
         if error is not None:
             raise error
         return value
-
-
-class StoredCode:
-    """A function or class that is stored as an object. Unpickling it returns the function or class itself."""
-
-    def __init__(self, ref: ObjectRef) -> None:
-        self._ref = ref
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return load_stored, (self._ref,)
-
-
-def load_stored(ref: ObjectRef) -> Any:
-    """Return the value of a stored object. Pickles contain a call of this function in place of large data."""
-    return ref._table.read(ref._entry)
-
-
-def _load_with_loggers(settings: LoggerSettings, code: bytes) -> Any:
-    loaded = serialization.deserialize(code)
-    use_loggers(settings)  # last, because some libraries create their loggers when they are imported
-    return loaded
-
-
-class _WithLoggers(NamedTuple):
-    """The pickle of a function or class. A worker that loads it gets the program's settings of `logging`."""
-
-    settings: LoggerSettings
-    code: bytes
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return _load_with_loggers, tuple(self)
-
-
-class Expiring(Protocol):
-    """An owner of pickled code, such as a remote function."""
-
-    def expire_code(self) -> None:
-        """Pickle the code again before its next use."""
-
-
-ModuleEdits = tuple[list[str], list[tuple[str, int]]]
-"""The new folders for modules, and a list of the edited modules with the time of the last edit."""
-
-
-class ModuleChanges:
-    """The changes in the program's modules since the start of the session.
-
-    Workers that have imported a module keep its old code. So code that is pickled after a change needs new workers.
-    With `by_value`, the code of each module is pickled, because the workers have no access to its file.
-    """
-
-    def __init__(self, by_value: bool = False) -> None:
-        self._by_value = by_value
-        self._path = set(module_path())
-        self._before: dict[str, tuple[Any, list[CodeType]]] = {}
-        """The specification and the code of each module of the program when it was first seen."""
-        self._first_folder = working_directory()
-        self._later_folders: list[str] = []
-        """The later working directories from which the program has imported modules."""
-        self._checked = 0, ""
-        self._registered: list[ModuleType] = []
-        """The modules whose code is pickled because of this session."""
-        self.check_new()
-
-    def close(self) -> None:
-        """Let the next session decide again which code is pickled. Modules that the user has registered stay."""
-        while self._registered:
-            with contextlib.suppress(ValueError):  # the user has unregistered the module
-                cloudpickle.unregister_pickle_by_value(self._registered.pop())
-
-    def check_new(self) -> None:
-        """Look for new modules. If workers cannot import a module, its code is pickled."""
-        if _import_state() != self._checked:
-            self._checked = _import_state()
-            self.edited()
-
-    def new_folders(self) -> list[str]:
-        # A relative path keeps the meaning that it had at its first import, also in another working directory.
-        added = [path for path in module_path() if path and path not in self._path]
-        folders = [getattr(sys.path_importer_cache.get(path), "path", path) for path in added]
-        return [*(os.path.abspath(path) for path in folders if os.path.exists(path)), *self._later_folders]
-
-    def edited(self) -> list[tuple[str, int]]:
-        """List the modules that were reloaded or that %autoreload has changed, with the time of the last edit."""
-        edited, folder = [], working_directory()
-        for name, module in sys.modules.copy().items():
-            attributes = getattr(module, "__dict__", {})
-            spec = attributes.get("__spec__")  # `importlib.reload` replaces it
-            path = getattr(spec, "origin", None)
-            if not path or is_installed(name, path) or not os.path.exists(path):
-                continue
-            current = spec, code_of(name, attributes)
-            if name != "__main__" and name not in cloudpickle.list_registry_pickle_by_value():
-                is_missing = name not in self._before and (self._by_value or not _is_importable(name, path))
-                if is_missing or self._is_hidden(name, path, folder):
-                    cloudpickle.register_pickle_by_value(module)
-                    self._registered.append(module)
-            before = self._before.setdefault(name, current)
-            if before[0] is not spec or before[1] != current[1]:
-                edited.append((name, os.stat(path).st_mtime_ns))
-        return sorted(edited)
-
-    def _is_hidden(self, name: str, file: str, folder: str) -> bool:
-        """Return whether workers would import a module of the same name from another working directory.
-
-        In a notebook, `import` searches the working directory, which is `folder` now.
-        """
-        if "" not in sys.path:
-            return False
-        root, searched = root_of(name, file), self._later_folders
-        if root == folder != self._first_folder and root not in searched:
-            searched.append(root)
-        if root != self._first_folder and root not in searched:
-            return False
-        others = (
-            PathFinder.find_spec(name.partition(".")[0], [other]) for other in {*searched, folder} - {root}
-        )
-        return any(spec is not None and spec.origin is not None for spec in others)
-
-
-def _import_state() -> tuple[int, str]:
-    """Return a value that changes when the program imports a module or changes its working directory."""
-    return len(sys.modules), working_directory()
-
-
-def root_of(name: str, file: str) -> str:
-    """Return the folder in which `import` has found a module, or its outermost package."""
-    levels = name.count(".") + 1 + os.path.basename(file).startswith("__init__.")
-    return file.rsplit(os.sep, levels)[0]
-
-
-def _is_importable(name: str, file: str) -> bool:
-    """Return whether a new process finds this file by the name of its module. pytest may load tests in another way."""
-    folders = spec = None
-    for end in [at for at, letter in enumerate(name + ".") if letter == "."]:
-        finders = (getattr(finder, "find_spec", None) for finder in sys.meta_path)
-        specs = (find(name[:end], folders) for find in finders if find is not None)
-        spec = next(filter(None, specs), None)
-        if spec is None:
-            return False
-        folders = spec.submodule_search_locations
-    return spec is not None and spec.origin == file
-
-
-_PACKAGE = os.path.dirname(os.path.dirname(__file__))
-_INSTALLED = (sys.prefix, sys.base_prefix, os.path.dirname(os.__file__), _PACKAGE)
-"""The folders of modules that a program does not edit."""
-
-
-def is_installed(name: str, file: str) -> bool:
-    """Return whether pip or Python has installed this module."""
-    return file.startswith(_INSTALLED) or has_packages(root_of(name, file))
-
-
-@functools.cache
-def has_packages(folder: str) -> bool:
-    """Return whether pip has installed packages in this folder, for example with --user or --target."""
-    with contextlib.suppress(OSError):
-        return any(entry.endswith(".dist-info") for entry in os.listdir(folder))
-    return False
 
 
 def code_of(module: str, attributes: dict[str, Any]) -> list[CodeType]:
@@ -249,91 +70,6 @@ def code_of(module: str, attributes: dict[str, Any]) -> list[CodeType]:
             members = list(vars(value).values()) if isinstance(value, type) else [value]
             code += [member.__code__ for member in members if type(member) is FunctionType]
     return code
-
-
-class CodePacker:
-    """Pickles the functions and actor classes of one session. `by_value` is described at `ModuleChanges`."""
-
-    def __init__(self, store: Callable[[serialization.Packed], ObjectRef], by_value: bool = False) -> None:
-        self._by_value = by_value
-        self._store = store
-        self._packed: WeakSet[Expiring] = WeakSet()
-        self._modules: ModuleChanges | None = None
-        self._edits: tuple[tuple[int, str], list[tuple[str, int]]] | None = None
-        """The `_import_state`, and the modules that were edited then. None after a reload or a new cell."""
-        self._path = list(sys.path)
-        self.update_packages: Callable[[], int] | None = None
-        """Installs the program's new packages for the workers, if they follow it. Returns the number of updates."""
-
-    def watch_modules(self) -> Callable[[], None]:
-        """Notice when the program edits its modules or adds folders for them. Return a function that stops this."""
-        modules = self._modules = ModuleChanges(self._by_value)
-        finder: Any = self
-        sys.meta_path.insert(0, finder)
-
-        def stop() -> None:
-            sys.meta_path.remove(finder)
-            modules.close()
-
-        return stop
-
-    def find_spec(self, _name: str, _path: object = None, target: object = None) -> None:
-        """Return None, but notice a reload, or an import after a change of `sys.path`.
-
-        Only `importlib.reload` passes `target`.
-        """
-        if target is not None or sys.path != self._path:
-            self._path = list(sys.path)
-            self.expire()
-
-    def module_changes(self) -> ModuleEdits:
-        if self._modules is None or self._by_value:
-            return [], []
-        if self._edits is None or self._edits[0] != _import_state():
-            updates = 0 if self.update_packages is None else self.update_packages()
-            self._edits = _import_state(), self._modules.edited() + [("(packages)", updates)] * bool(updates)
-        return self._modules.new_folders(), self._edits[1]
-
-    def on_expiry(self, owner: Expiring) -> None:
-        """Call `owner.expire_code()` once when the program may have changed what its functions refer to."""
-        self._packed.add(owner)
-
-    def expire(self) -> None:
-        """Pickle functions again before their next task, because a new cell or a reload may change what they use."""
-        self._edits = None
-        note_change()
-        packed, self._packed = self._packed, WeakSet()
-        for owner in packed:
-            owner.expire_code()
-
-    def pack(self, value: object, name: str, stacklevel: int) -> serialization.Packed:
-        """Pickle a function or class. `name` describes it in messages, for example "function f".
-
-        Raises SerializationError if a captured value cannot be pickled, or if the pickle is too large.
-        """
-        if self._modules is not None:
-            self._modules.check_new()
-        code = serialization.serialize_code(value, name)
-        size = len(code.pickle)
-        if size < STORED_BYTES:
-            return self._with_loggers(code)
-        if size > WARN_BYTES:
-            warnings.warn(
-                f"The {name} captures {size >> 20} MiB. Each worker that uses it loads a copy. Store large values once "
-                "with put(), and pass the refs as arguments.",
-                stacklevel=stacklevel + 1,
-            )
-        return self._with_loggers(serialization.serialize_code(StoredCode(self._store(code)), name))
-
-    def _with_loggers(self, code: serialization.Packed) -> serialization.Packed:
-        settings = read_loggers()
-        if not settings:
-            return code
-        try:
-            packed = serialization.serialize_code(_WithLoggers(settings, code.pickle), "settings of logging")
-        except SerializationError:  # the formatter refers to something that cannot be pickled
-            return code
-        return packed._replace(refs=code.refs)
 
 
 def signature_of(function: Callable[..., object]) -> tuple[inspect.Signature | None, float, float]:

@@ -326,7 +326,9 @@ def _copy(task: Task, number: int) -> Task:
         limit=task.limit,
         state=WAITING,
     )
-    copy.args, copy.weight = task.args, task.weight
+    copy.args = task.args
+    copy.context = task.context
+    copy.weight = task.weight
     return copy
 
 

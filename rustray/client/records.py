@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import threading
 from collections import OrderedDict
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum
@@ -85,6 +85,8 @@ class Entry:
     waiters: list[Callable[[], object]] | None = None
     size: int = 0  # bytes of a result that was created on another node
     repeat: Callable[[], object] | None = None  # only after a failure: see `Tasks.repeat`
+    definitions: Collection[object] = ()
+    """The code of own modules that the value may contain. A task that reads the value needs its variables."""
 
     @property
     def ready(self) -> bool:
@@ -196,6 +198,7 @@ class Task:
     observer: int = 0  # see `Call.observer`
     state: TaskState = QUEUED
     args: Plain | Value | None = None
+    context: bytes = b""  # see `Call.context`
     deps: tuple[tuple[Place, Entry], ...] = ()
     """The objects that must be ready before the task starts. They are the last of its `pins`."""
     pins: tuple[Entry, ...] = ()  # entries that the task keeps alive until it has ended
@@ -242,6 +245,8 @@ class Task:
             call.timeout = self.timeout
         if self.observer:
             call.observer = self.observer
+        if self.context:
+            call.context = self.context
         return with_dependencies(call, self.deps) if self.deps else call
 
 

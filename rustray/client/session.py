@@ -19,12 +19,12 @@ from rustray.client.actors import Actors
 from rustray.client.backend import Backend
 from rustray.client.borrowing import Sharing
 from rustray.client.describe import TaskDescriber
-from rustray.client.functions import CodePacker
 from rustray.client.node_link import ClientInfo, HeadContact, NodeLink, Requests, UserWaits
 from rustray.client.objects import ObjectRef, ObjectTable
 from rustray.client.reactor import Reactor
 from rustray.client.records import OutputReceiver, Target, WorkerHooks
 from rustray.client.repeated_parts import RepeatedParts
+from rustray.client.snapshots import Snapshots
 from rustray.client.surroundings import Surroundings
 from rustray.client.tasks import Tasks
 from rustray.client.values import Reader, Writer
@@ -84,14 +84,16 @@ class Session:
         sharing = self.sharing = Sharing(link.send, objects)
         self.store = backend.open_store(self)
         self.writer = Writer(link, objects, sharing, self.store, reactor.shield)
-        self.code = CodePacker(self.writer.put_code, by_value=not backend.is_native)
+        parts = RepeatedParts(objects, self.writer, backend.is_native)
+        self.code = Snapshots(parts, are_copied=not backend.is_native)
 
         tasks = self.tasks = Tasks(
             link,
             requests,
             objects,
             sharing,
-            RepeatedParts(objects, self.writer, backend.is_native),
+            parts,
+            self.code,
             waits,
             reactor.visit,
             hooks.running,

@@ -8,6 +8,8 @@ import os
 import sys
 import tokenize
 from collections.abc import Iterable, Iterator
+from importlib.machinery import ModuleSpec
+from importlib.util import decode_source
 from itertools import islice
 from types import ModuleType
 from typing import NamedTuple
@@ -47,6 +49,12 @@ def remember_new() -> None:
         for name in names - _seen:
             _remember(name)
         _seen.update(names)
+
+
+def remember(spec: ModuleSpec, text: bytes) -> None:
+    """Record the source that an import has just run. The file may have another text."""
+    _seen.add(spec.name)
+    _imported[spec.origin or ""] = _Imported(spec.name, spec, -1, decode_source(text).splitlines(True))
 
 
 def _remember(name: str) -> None:

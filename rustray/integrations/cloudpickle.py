@@ -6,7 +6,7 @@ The caches of cloudpickle are shared with other libraries, such as Dask and jobl
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, MutableMapping
-from types import CellType, CodeType
+from types import CellType, CodeType, FunctionType
 from typing import Any, TypeVar
 
 from cloudpickle import cloudpickle
@@ -60,6 +60,12 @@ def reduce_code(code: CodeType) -> Reduced:
     """Reduce code with its file name, which tracebacks need. cloudpickle 3.1.3 replaces the name."""
     make, arguments = cloudpickle._code_reduce(code)
     return make, (*arguments[:_FILE_NAME], code.co_filename, *arguments[_FILE_NAME + 1 :])
+
+
+def reduce_function(pickler: Any, function: FunctionType) -> tuple[Any, ...]:
+    """Reduce a function with its code, even if it can be imported."""
+    reduced: tuple[Any, ...] = pickler._dynamic_function_reduce(function)
+    return reduced
 
 
 def function_slots(reduced: tuple[Any, ...]) -> dict[str, Any]:

@@ -1,10 +1,22 @@
-"""Numba: an error for compiled classes that workers cannot import."""
+"""Numba: compiled functions and classes that workers cannot import."""
 
 from __future__ import annotations
 
-from rustray.integrations import class_not_sendable
+from typing import Any
+
+from rustray.integrations import Reduced, class_not_sendable
 
 
 def check_class(cls: type) -> None:
     if type(cls).__module__ == "numba.experimental.jitclass.base":
         raise class_not_sendable(cls, "a jitclass of Numba")
+
+
+def reduce_dispatcher(function: Any, content: bytes) -> Reduced:
+    """Reduce a compiled function. `content` is a hash of its code and its variables.
+
+    A receiver reuses the function with the same uuid, although it was compiled with older values of the variables.
+    """
+    reduced = function.__reduce__()
+    reduced[1][0].states["uuid"] += content.hex()
+    return reduced

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import base64
-import contextlib
 import os
 import pickle
 import sys
 import threading
 import traceback
 from array import array
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from time import perf_counter
+from types import CodeType
 from typing import Any
 
 from rustray.client.objects import ObjectRef
@@ -22,13 +22,13 @@ from rustray.client.session import current
 from rustray.errors.error_packing import pack_error, pack_system_error
 from rustray.errors.task_error import Frame, user_stack
 from rustray.integrations import Settings
-from rustray.integrations.cell_settings import use_settings
 from rustray.integrations.modules import imported
-from rustray.maps.plan import batch_seconds
+from rustray.integrations.random_numbers import global_seeder
+from rustray.integrations.settings.cell_settings import use_settings
+from rustray.maps.plan import BATCH_S
+from rustray.maps.random_numbers import Seeded
 from rustray.maps.records import STALL, Item, Outcome, Point, Stall, decode, encode, items_text
-from rustray.maps.sent_variables import Sent
-from rustray.maps.shared import FUNCTION, Build, SharedCopy
-from rustray.maps.streams import global_seeder
+from rustray.maps.shared import Build, SharedCopy
 from rustray.serialization.hooks import opened_files
 from rustray.text.code import place_of
 from rustray.worker.channel import running
@@ -39,8 +39,6 @@ from rustray.worker.time_limits import frame_of
 STALL_S = 0.2
 """An element that runs for this many seconds is reported."""
 REPORT_EVERY_S = 1.0
-QUICK_CHECK_S = 0.02
-"""The thread that reports a stall also serves the worker's sockets, so it only does a quick search for changes."""
 TINY_S, GROUP = 2e-6, 256
 """Reading the clock takes longer than a tiny call. If the first `GROUP` elements of a batch take less than `TINY_S`
 seconds on average, later ones are timed in groups of this size."""
@@ -50,9 +48,9 @@ _PLOTS = "rustray.integrations.matplotlib_backend"
 class FunctionCaller:
     """The `Build` for a function. With `spreads`, an input is a tuple of arguments. Arguments may be refs or points."""
 
-    def __init__(self, spreads: bool, variables: dict[str, Any]) -> None:
+    def __init__(self, spreads: bool, function: Callable[..., object]) -> None:
         self._spreads = spreads
-        self.function: Callable[..., object] = variables[FUNCTION]
+        self.function = function
 
     def __call__(self, given: Any) -> object:
         if not self._spreads:
@@ -78,79 +76,55 @@ class BatchRunner:
 
     id: str
     name: str
-    shared: Sent
+    shared: Seeded
     build: Build
-    settings: Mapping[str, Settings]
+    cell: CodeType | None
+    settings: dict[str, Settings]
     seed: int | None
     with_torch: bool
     _copies: dict[int, SharedCopy] = field(default_factory=dict)  # by thread, because Dask has several
 
     def __call__(
-        self, indices: Sequence[int], items: Sequence[object], is_plain: bool, is_fresh: bool
+        self, indices: Sequence[int], items: Sequence[object], is_plain: bool, added: Seeded | None
     ) -> tuple[Outcome, None]:
-        """Run elements until the time of the batch is over. `is_fresh`: each element needs its own copy."""
-        task, thread, files = running.get(), threading.get_ident(), opened_files.count
+        """Run elements until the time of the batch is over. `added` has the variables for the code in the items."""
+        task = running.get()
         assert task is not None
         if task.clock is not None:
             task.clock.stop()  # the limit is for each element
+        files = opened_files.count
+        copy = self._copies.pop(threading.get_ident(), None)
+        if copy is None or not copy.copy.enter():
+            copy = SharedCopy(self.shared, self.build, self.cell)
+        copy.add(added)
+        run = _Run(self.name, task, copy.drawn)
         with use_settings(self.settings):
-            copy = None if is_fresh else self._copies.pop(thread, None)
-            is_new = copy is None
-            if copy is None:
-                copy = SharedCopy(self.shared, self.build)
-                is_fresh = is_fresh or not copy.watch()
-            else:
-                copy.restore_classes()
-            # Copies of arrays in shared memory cost much less than their digests.
-            is_cheap = not is_new and 4 * len(items) * copy.load_s < copy.check_s
-            call = self._caller(task, copy, indices, is_plain, is_fresh or is_cheap, is_new)
-            watched = None if is_fresh or is_cheap else copy
-            run = _Run(self.name, task, watched)
-            # The first use of a copy is checked at once. So usually no element has to run twice.
-            error = run.run(call, items[:1] if is_new and watched else items)
-        outcome = run.outcome
-        if watched is not None:
-            outcome.changed, outcome.check_s = watched.changes(), watched.check_s
-        if not (is_fresh or outcome.changed) and opened_files.count == files:
-            self._copies[thread] = copy
+            error = run.run(self._caller(task, copy, indices, is_plain), items)
+        run.outcome.changed = copy.change()
+        # An idle worker must not keep files open.
+        if opened_files.count == files:
+            self._copies[threading.get_ident()] = copy
         if error is not None:
-            raise PartialFailure(error, {0: outcome})
-        return outcome, None
+            raise PartialFailure(error, {0: run.outcome})
+        return run.outcome, None
 
     def _caller(
-        self,
-        task: Running,
-        copy: SharedCopy,
-        indices: Sequence[int],
-        is_plain: bool,
-        is_fresh: bool,
-        is_new: bool,
+        self, task: Running, copy: SharedCopy, indices: Sequence[int], is_plain: bool
     ) -> Callable[[Any], object]:
         """Return the function for the items, in their order. If nothing else must be done, it is the user's."""
-        if (
-            is_plain
-            and self.seed is None
-            and not (is_fresh or copy.streams or task.clock or _PLOTS in sys.modules)
-        ):
+        if is_plain and self.seed is None and not (copy.streams or task.clock or _PLOTS in sys.modules):
             return copy.call.for_plain if isinstance(copy.call, FunctionCaller) else copy.call
         seed_globals = None if self.seed is None else global_seeder(self.seed, self.with_torch)
         remaining = iter(indices)
 
         def call(item: object) -> object:
             index = next(remaining)
-            is_unused = is_new and index == indices[0]
-            own = SharedCopy(self.shared, self.build) if is_fresh and not is_unused else copy
             value = decode(item)
-            if value is not item:  # methods that arrive with an input have their own copies of the variables
-                own.restore_classes()
-            for _generator, prepare in own.streams:
-                prepare(index)
             if seed_globals is not None:
                 seed_globals(index)
+            run = copy.call if task.clock is None else partial(task.clock.run_element, index, copy.call)
             try:
-                return (
-                    own.call(value) if task.clock is None else task.clock.run_element(index, own.call, value)
-                )
+                return copy.run_with_streams(index, run, value) if copy.streams else run(value)
             finally:
                 if plots := imported(_PLOTS):  # the next element must not draw into the same figure
                     plots.show_open(task)
@@ -161,13 +135,16 @@ class BatchRunner:
 class _Run:
     """The elements of one batch. Another thread calls `_tick`, and reports an element that takes long."""
 
-    def __init__(self, name: str, task: Running, watched: SharedCopy | None) -> None:
-        self._name, self._task, self._watched = name, task, watched
+    def __init__(self, name: str, task: Running, drawn: set[int]) -> None:
+        self._name = name
+        self._task = task
         self._thread = threading.get_ident()
         self._lock = threading.Lock()  # no report is being prepared after the end of `run`
-        self._deadline = perf_counter() + 2 * batch_seconds(watched.check_s if watched else 0.0)
-        self._seen, self._due, self._has_reported = 0, perf_counter() + STALL_S, False
-        self.outcome = Outcome()
+        self._deadline = perf_counter() + 2 * BATCH_S
+        self._seen = 0
+        self._due = perf_counter() + STALL_S
+        self._has_reported = False
+        self.outcome = Outcome(drawn=drawn)
 
     def run(self, call: Callable[[Any], object], items: Sequence[object]) -> BaseException | None:
         """Fill `outcome`. Return the error that ends the task, if there is one."""
@@ -228,6 +205,7 @@ class _Run:
     def _pack(self, error: Exception) -> bytes:
         clock = self._task.clock
         if clock is not None and clock.error is error:
+            self._deadline = 0.0  # an interrupted worker runs no further element
             return pack_system_error(clock.error)
         current().project.explain(error)
         return pack_error(error, self._name, pid=os.getpid(), keep=partial(kept_failures.add, self._task))
@@ -255,13 +233,10 @@ class _Run:
             self._task.channel.flush()
 
     def _finished(self, count: int) -> Outcome | None:
-        """Return the first elements, if they are valid and need nothing from the object store."""
-        outcome, watched = self.outcome, self._watched
+        """Return the first elements, if they need nothing from the object store."""
+        outcome = self.outcome
         values = outcome.values[:count]
         if any(type(value) is Item and (value.refs or value.size >= INLINE_LIMIT) for value in values):
             return None
-        with contextlib.suppress(RuntimeError):  # the running element changes a dict
-            if watched is None or watched.check_s < QUICK_CHECK_S and not watched.changes():
-                seconds = outcome.seconds + array("d", [0.0]) * GROUP  # the last group has no time yet
-                return Outcome(values, seconds[:count], dict(outcome.errors))
-        return None
+        seconds = outcome.seconds + array("d", [0.0]) * GROUP  # the last group has no time yet
+        return Outcome(values, seconds[:count], dict(outcome.errors), drawn=outcome.drawn.copy())

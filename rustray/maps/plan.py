@@ -3,10 +3,9 @@
 1. A batch has about `BATCH_S` of work. Its worker ends it early if the elements are slower, and the rest waits again.
 2. If one element takes long, the elements behind it go to other workers at once.
 3. If a batch is lost with its worker, it runs again in parts. So an element is only blamed for a crash if it ran alone.
-4. If elements may have seen each other's changes of a shared variable, they run again, each with a fresh copy.
-5. If the first elements all fail in the same way, the map gives up.
+4. If the first elements all fail in the same way, the map gives up.
 
-Each element is waiting, in exactly one batch, or ended.
+Each element is waiting, in exactly one batch, or ended. It runs again only if its batch was lost.
 """
 
 from __future__ import annotations
@@ -18,20 +17,14 @@ from typing import Generic, TypeVar
 
 BATCH_S = 0.05
 """A task costs 0.1 ms on RustRay's clusters and 5 ms on engines. A crash repeats at most twice this much work."""
-CHECKS = 4
-"""A batch takes at least this many times as long as the search for changed variables at its end."""
 SMALLEST_S = 0.002
-"""The last elements are not divided into batches with less work than this, or than one search for changes."""
+"""The last elements are not divided into batches with less work than this."""
 MAX_BATCH = 65_536
 PARTS = 256
 """A lost batch is divided into this many parts, so two divisions find the element."""
 FIRST_ELEMENTS = 10
 
 C = TypeVar("C")
-
-
-def batch_seconds(check_s: float) -> float:
-    return max(BATCH_S, CHECKS * check_s)
 
 
 @dataclass(eq=False)
@@ -61,8 +54,6 @@ class Plan(Generic[C]):
     Attributes
     ----------
     waiting: the number of elements that are in no batch.
-    batch_s: the longest time that a batch was planned to take, in seconds.
-    changed: the shared variables that elements have changed. If there are any, each element needs a fresh copy.
     """
 
     def __init__(self, may_batch: bool, may_give_up: bool) -> None:
@@ -73,8 +64,6 @@ class Plan(Generic[C]):
         self._first_errors: dict[int, object] = {}
         self.batches: set[Batch[C]] = set()
         self.waiting = 0
-        self.batch_s = BATCH_S
-        self.changed: dict[str, None] = {}
 
     def add(self, chunk: C, count: int) -> None:
         if count:
@@ -113,19 +102,14 @@ class Plan(Generic[C]):
             batch.start = position
         return range(start, batch.start)
 
-    def on_outcome(
-        self, batch: Batch[C], finished: int, seconds: float, check_s: float, changed: tuple[str, ...]
-    ) -> range:
-        """The worker has run the first `finished` elements in `seconds`. `changed` are shared variables."""
+    def on_outcome(self, batch: Batch[C], finished: int, seconds: float) -> range:
+        """The worker has run the first `finished` elements in `seconds`."""
         self.batches.remove(batch)
-        self.changed |= dict.fromkeys(changed)
-        stop = batch.start if changed and finished > 1 else max(batch.start, batch.first + finished)
-        self._return(batch, stop, batch.largest)
-        self.batch_s = max(self.batch_s, batch_seconds(check_s))
+        self._return(batch, max(batch.start, batch.first + finished), batch.largest)
         if finished and not self._may_give_up:
             rate = finished / max(seconds, 1e-9)
-            self._size = max(1, min(self._largest, int(batch_seconds(check_s) * rate)))
-            self._smallest = int(max(SMALLEST_S, check_s) * rate)
+            self._size = max(1, min(self._largest, int(BATCH_S * rate)))
+            self._smallest = int(SMALLEST_S * rate)
         return range(batch.start, batch.stop)
 
     def on_lost(self, batch: Batch[C], overdue: int | None = None) -> range:

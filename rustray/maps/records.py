@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from rustray.cache.results import FunctionCache, Key
     from rustray.client.cancellation import Stopped
     from rustray.client.surroundings import Changes
+    from rustray.maps.random_numbers import Seeded
     from rustray.model.options import TaskOptions
 
 MAX_TEXT = 1000
@@ -103,6 +104,7 @@ class Layout(NamedTuple):
     outputs: only for a cell, "value" and the variables of `-o`. An element gives a tuple of these, or () to be skipped.
     may_skip: whether the cell contains `continue`.
     keeps_errors: the option errors="keep".
+    expected: see `Inputs.expected`.
     """
 
     name: str
@@ -111,6 +113,7 @@ class Layout(NamedTuple):
     outputs: tuple[str, ...] = ()
     may_skip: bool = False
     keeps_errors: bool = False
+    expected: int | None = None
 
 
 @dataclass(frozen=True)
@@ -145,8 +148,8 @@ class Outcome:
     values: the encoded value of each element, or None if it has failed.
     errors: the packed errors, by position.
     has_raised: whether the last element has ended the task with its error, such as a time limit or an interrupt.
-    changed: the shared variables that the elements have changed.
-    check_s: the seconds that the search for such changes takes.
+    changed: the name of a shared variable that the elements have changed, or "".
+    drawn: see `random_numbers.Splitter.drawn`.
     is_plain: whether it is known that no value needs `decode`.
     """
 
@@ -154,8 +157,8 @@ class Outcome:
     seconds: array[float] = field(default_factory=lambda: array("d"))
     errors: dict[int, bytes] = field(default_factory=dict)
     has_raised: bool = False
-    changed: tuple[str, ...] = ()
-    check_s: float = 0.0
+    changed: str = ""
+    drawn: set[int] = field(default_factory=set)
     is_plain: bool = False
 
 
@@ -201,6 +204,7 @@ class Chunk:
     known: the elements that have a value already.
     indices, items, keys: the other elements, their encoded inputs, and their keys in the cache.
     is_plain: whether no item needs `decode`.
+    added: the variables for the code of own modules in the items.
     """
 
     labels: Sequence[object]
@@ -209,6 +213,7 @@ class Chunk:
     items: Sequence[object]
     keys: Sequence[Key | None]
     is_plain: bool
+    added: Seeded | None = None
 
 
 class Status(Enum):

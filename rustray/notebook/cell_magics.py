@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import contextlib
 import functools
 import inspect
 import re
@@ -23,12 +22,12 @@ from rustray.api import core
 from rustray.api.debug import cell_repeats
 from rustray.api.functions import changed_surroundings, class_environment
 from rustray.api.profile import profile
-from rustray.client.session import Session
-from rustray.errors import ActorAlreadyExistsError, ActorDiedError, OptionError, SerializationError, TaskError
-from rustray.integrations.cell_settings import read_settings
-from rustray.maps.sent_variables import PickledValue, Sent, begin_cell, pickled
+from rustray.errors import ActorAlreadyExistsError, ActorDiedError, OptionError, TaskError
+from rustray.integrations.settings.cell_settings import read_settings
+from rustray.maps.sent_variables import PickledValue
 from rustray.model.option_checks import suggestion, unknown_name
 from rustray.model.options import TaskOptions
+from rustray.notebook.carried_variables import element_variables
 from rustray.notebook.cell_card import FAILED, SENDING, CellCard, CellState
 from rustray.notebook.cell_client import cell_client
 from rustray.notebook.cell_run import CellRun, named_cells
@@ -44,8 +43,10 @@ from rustray.notebook.map_cell import (
     run_map,
 )
 from rustray.notebook.map_owner import keeper
-from rustray.notebook.worker_cell import GLOBALS_NAME
+from rustray.notebook.worker_cell import GLOBALS_NAME, compiled
+from rustray.serialization import serialize_code
 from rustray.serialization.global_names import names_in_text
+from rustray.serialization.pickler import can_be_pickled
 from rustray.text.command_line import Parser, parse_line
 
 if TYPE_CHECKING:
@@ -281,13 +282,10 @@ def remote_cell_magic(shell: InteractiveShell, options: CellOptions, body: str) 
     name = options.get("name", wanted[0] if loops and wanted else f"cell_{number}")
     cell_repeats[name] = functools.partial(_repeat, shell, options.copy(), body)
     if loops:
+        own = element_variables(code.source, {name for loop in loops for name in loop.names})
+        code = replace(code, reads=tuple(name for name in code.reads if name not in own))
         session = notebook_session()
-        variables, mentioned = _variables_of(shell, code)
-        pickle = functools.partial(_pickled_variables, session, shell, variables, mentioned, True)
-        cell = MappedSource(
-            code, file, wanted, name, {**mentioned, **variables}, pickle, _library_settings(session)
-        )
-        del variables, mentioned, pickle  # the traceback of a failed cell keeps this frame
+        cell = MappedSource(code, file, wanted, name, _variables_of(shell, code), _library_settings(), own)
         value = run_map(shell, session, cell, options)
     else:
         value = _run(shell, code, file, wanted, {**options, "name": name})
@@ -372,8 +370,7 @@ def _run(
     name = options.pop("name")
     # Before the variables are pickled, because this finds the modules that workers cannot import.
     environment = class_environment(session, None, is_detached=True)
-    begin_cell(session, keeper(session))
-    variables, mentioned = _variables_of(shell, code)
+    variables = _variables_of(shell, code)
     card = CellCard(CellState(uuid.uuid4().hex, name, status=SENDING))
     is_large = sum(map(_size, variables.values())) >= LARGE_BYTES
     if is_large:
@@ -385,11 +382,13 @@ def _run(
             source=code.source,
             file=file,
             wanted=wanted,
-            names=_pickled_variables(session, shell, variables, mentioned, False),
+            names=session.code.take(
+                variables, "variables of the cell", cell=compiled(code.source, file), keep=keeper(session)
+            ).packed,
             options=dict(options),
             timeout=timeout,
             background=background,
-            settings=_library_settings(session),
+            settings=_library_settings(),
             environment=environment,
             surroundings=changed_surroundings(session),
             observer=session.tasks.observer,
@@ -397,7 +396,7 @@ def _run(
     except BaseException:  # a value that cannot be pickled, or the stop button
         card.update(replace(card.state, status=FAILED, ended=time.time()))
         raise
-    del variables, mentioned  # the traceback of a failed cell keeps this frame
+    del variables  # the traceback of a failed cell keeps this frame
     # If this run fails, the value of an earlier run must not remain under this name.
     named_cells(shell.user_ns).pop(name, None)
     card.update(CellState(request.cell, name))
@@ -416,32 +415,15 @@ def _run(
     return value
 
 
-def _variables_of(shell: InteractiveShell, code: CellCode) -> tuple[dict[str, object], dict[str, object]]:
-    """Return the variables that a cell reads, and the variables that only its texts mention."""
+def _variables_of(shell: InteractiveShell, code: CellCode) -> dict[str, object]:
+    """Return the variables that a cell reads. A variable that only its texts mention must allow a pickle."""
     variables = captured(code.reads, shell)
     texts = [value for value in variables.values() if type(value) is str]
-    names = code.mentions.union(*map(names_in_text, texts)) - code.binds
-    return variables, captured(sorted(names), shell)
-
-
-def _pickled_variables(
-    session: Session,
-    shell: InteractiveShell,
-    variables: dict[str, object],
-    mentioned: dict[str, object],
-    shared: bool,
-) -> Sent:
-    """Pickle the variables of a cell. The `mentioned` variables are left out if they cannot be pickled."""
-    name = "variables of the cell"
-    try:
-        return pickled(session, with_globals({**mentioned, **variables}, shell), name, shared)
-    except SerializationError:
-        sent = {}
-        for variable_name, value in mentioned.items():
-            with contextlib.suppress(SerializationError):
-                pickled(session, value, name)
-                sent[variable_name] = value
-        return pickled(session, with_globals({**sent, **variables}, shell), name, shared)
+    names = code.mentions.union(*map(names_in_text, texts)) - code.binds - variables.keys()
+    mentioned = {
+        name: value for name, value in captured(sorted(names), shell).items() if can_be_pickled(value)
+    }
+    return with_globals(mentioned | variables, shell)
 
 
 def with_globals(variables: dict[str, object], shell: InteractiveShell) -> dict[str, object]:
@@ -456,15 +438,8 @@ def _nothing() -> None:
     pass
 
 
-def _library_settings(session: Session) -> PickledValue | None:
-    settings = read_settings()
-    if not settings:
-        return None
-    try:
-        sent = pickled(session, settings, "settings")
-    except SerializationError:  # for example a colour map of the user
-        return None
-    return sent if isinstance(sent, PickledValue) else None
+def _library_settings() -> PickledValue:
+    return PickledValue(serialize_code(read_settings(), "settings").pickle)
 
 
 def captured(reads: Iterable[str], shell: InteractiveShell) -> dict[str, object]:

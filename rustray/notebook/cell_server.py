@@ -129,7 +129,7 @@ class CellServer:
         if request.cell in self._refused:
             raise TaskCancelledError(f"{request.name} was stopped before it started.")
         # Until this call ends, only the kernel holds the variables. They must survive its restart.
-        self._session.sharing.hold_now(refs_in([request.names]))
+        self._session.sharing.hold_now(request.names.refs)
         self._remove_old()
         # A new context has no running call, so the task does not end with the kernel's call.
         cell = self._cells[request.cell] = contextvars.Context().run(
@@ -167,6 +167,7 @@ class CellServer:
             self._session.sharing.hold_now(
                 refs_in([*known, *([] if chunk.is_plain else chunk.items), *chunk.labels])
             )
+            self._session.sharing.hold_now(chunk.added.packed.refs if chunk.added else ())
         if isinstance(job := self._job(cell), MapJob):
             job.add(chunk)
 

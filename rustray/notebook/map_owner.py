@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING
 
 from rustray.api import core
 from rustray.client.cancellation import Stopped
+from rustray.client.repeated_parts import Keep
 from rustray.client.session import Session
 from rustray.console.cells import CellOutput
 from rustray.maps.card import MapCard
 from rustray.maps.records import Chunk, MapRequest, Report, Status, decode
 from rustray.maps.results import MapResults
 from rustray.maps.run import Follower, Owner
-from rustray.maps.sent_variables import Keep
 from rustray.maps.state import MapState
 from rustray.notebook.cell_client import CellClient, cell_client, result_of
 

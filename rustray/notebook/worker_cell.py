@@ -15,10 +15,12 @@ from typing import Any
 from rustray.client.inputs import input_text
 from rustray.errors import OptionError
 from rustray.errors.frames import ENDED_GLOBALS
-from rustray.integrations.cell_settings import use_settings
 from rustray.integrations.modules import imported
+from rustray.integrations.settings.cell_settings import use_settings
 from rustray.maps.records import encode
 from rustray.maps.sent_variables import PickledValue
+from rustray.serialization import Packed
+from rustray.serialization.snapshot import Copy
 from rustray.worker.channel import running
 from rustray.worker.executor import PartialFailure
 from rustray.worker.process_state import after_task
@@ -28,6 +30,11 @@ ELEMENTS_NAME = "__cell_elements__"
 FINISHED_NAME = "__cell_finished__"
 GLOBALS_NAME = "__cell_globals__"
 """The variable with a function. The cell uses the global variables of this function."""
+CARRIED = (
+    "The cell reads `{0}` before it assigns it, but elements run in parallel and cannot pass a variable on. Make each "
+    "element's part the value of the cell, and combine the parts afterwards, for example with sum(). For a value of "
+    "one element, assign `{0}` first or use another name. To load it once in each worker, write `if {0} is None:`."
+)
 SAME = "same-results"
 """The kind of a task's output that lists, for each result, the first result that is the same object."""
 
@@ -36,7 +43,7 @@ def task(
     source: str,
     file: str,
     wanted: Sequence[str],
-    names: PickledValue | dict[str, object],
+    names: Packed,
     settings: PickledValue | None = None,
     waited_for: bool = True,
 ) -> object:
@@ -44,7 +51,7 @@ def task(
 
     If a notebook waits for the cell, the value does not contain parts of figures, see `show_figures`.
     """
-    variables = names.open() if isinstance(names, PickledValue) else names
+    variables = Copy(names.pickle).value
     if (own_task := running.get()) is not None:
         own_task.input = input_text(
             (), {name: value for name, value in variables.items() if _is_data(name, value)}
@@ -54,7 +61,7 @@ def task(
     # cell assigns. Functions in the result need the assigned values until the result is pickled.
     before = space.copy()
     after_task.append(lambda: space.update(before))
-    own = space.keys() | _names_in_functions(_compiled(source, file))
+    own = space.keys() | _names_in_functions(compiled(source, file))
     space.update(variables)
     space.pop(GLOBALS_NAME, None)
     value = None
@@ -91,18 +98,32 @@ def _is_data(name: str, value: object) -> bool:
 
 
 class MappedCell:
-    """The `maps.shared.Build` of a cell with `--map`. Each element begins with the same variables."""
+    """The `maps.shared.Build` of a cell with `--map`. The elements of a worker share the notebook's variables.
+
+    Each element begins without the variables in `own`, so none can read the value of another (`carried_variables`).
+    """
 
     def __init__(
-        self, source: str, file: str, wanted: Sequence[str], target: str, variables: dict[str, Any]
+        self,
+        source: str,
+        file: str,
+        wanted: Sequence[str],
+        target: str,
+        own: frozenset[str],
+        variables: dict[str, Any],
     ) -> None:
         self._file, self._wanted = file, wanted
-        self._code = _compiled(source, file, target)
+        self._code = compiled(source, file, target)
         self._space: dict[str, object] = variables[GLOBALS_NAME].__globals__
         self._space |= variables
         del self._space[GLOBALS_NAME]
         _prepare(source, file, self._space)
-        self._before = self._space.copy()
+        self._own = own | {VALUE_NAME, ELEMENTS_NAME, FINISHED_NAME}
+        self._drop_own()  # functions of the notebook bring the global variables that they read
+
+    def _drop_own(self) -> None:
+        for name in self._own:
+            self._space.pop(name, None)
 
     def __call__(self, element: object) -> object:
         """Return the encoded tuple of the value and the wanted variables, or () after `continue`."""
@@ -120,11 +141,12 @@ class MappedCell:
                 row.append(space[name] if name in space else _wanted(self._wanted, space)[name])
             return encode(tuple(row), "the result of the cell")
         except Exception as error:
+            if type(error) is NameError and error.name in self._own:
+                error.args = (f"{error}. {CARRIED.format(error.name)}",)
             vars(error)[ENDED_GLOBALS] = space, space.copy()
             raise
         finally:
-            space.clear()
-            space.update(self._before)
+            self._drop_own()
 
 
 def _names_in_functions(code: CodeType) -> set[str]:
@@ -140,7 +162,7 @@ def run(
 
     Return the value of the last expression (None if the cell does not end with an expression), and {wanted: value}.
     """
-    code = _compiled(source, file)
+    code = compiled(source, file)
     _prepare(source, file, names)
     _execute(code, names)
     return names.get(VALUE_NAME), _wanted(wanted, names)
@@ -211,7 +233,7 @@ def cell_tree(source: str, file: str, target: str = "") -> ast.Module:
 
 
 @functools.lru_cache(maxsize=8)
-def _compiled(source: str, file: str, target: str = "") -> CodeType:
+def compiled(source: str, file: str, target: str = "") -> CodeType:
     # As in a notebook, `await` is allowed outside functions.
     flags = ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
     code: CodeType = compile(cell_tree(source, file, target), file, "exec", flags, dont_inherit=True)

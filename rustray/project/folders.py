@@ -13,12 +13,12 @@ from typing import NamedTuple
 
 import cloudpickle
 
-from rustray.client.functions import is_installed, root_of
 from rustray.client.surroundings import working_directory
 from rustray.project.files import Stamp, is_inside, projects_folder, stamp_of
 from rustray.runtime_env import PreparedEnv, versions
 from rustray.runtime_env.files import MAX_BYTES
 from rustray.runtime_env.listing import CODE, IGNORE_FILE, walk
+from rustray.serialization.modules import is_installed, root_of
 from rustray.system.files import module_path
 from rustray.wire.builds import FOLDER as RUSTRAY
 

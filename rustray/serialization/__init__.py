@@ -110,22 +110,9 @@ def _serialize(
     return Packed(data, [buffer.raw() for buffer in buffers or ()], refs)
 
 
-MAX_CODE = 95 << 20
-"""The largest function or class, with the values that it captures, in bytes. Ray has the same limit."""
-
-
 def serialize_code(value: object, name: str) -> Packed:
-    """Pickle a function or class with the values that it captures, without buffers. `name` is its name in errors.
-
-    Raises SerializationError if a captured value cannot be pickled, or the pickle is too large.
-    """
-    data, _buffers, refs = _serialize(_by_value_dumps or preload(), value, name, None)
-    if len(data) > MAX_CODE:
-        raise SerializationError(
-            f"The {name} captures {len(data) >> 20} MiB, and the limit is {MAX_CODE >> 20} MiB. "
-            "Store large values with put(), and pass the refs as arguments."
-        )
-    return Packed(data, (), refs)
+    """Do the same as `serialize`, but put the buffers into the pickle."""
+    return _serialize(_by_value_dumps or preload(), value, name, None)
 
 
 def serialize_call(

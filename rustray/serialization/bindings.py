@@ -1,190 +1,297 @@
-"""Notices when a program changes what a pickled function uses, so that the function is pickled again.
+"""Finds the variables that code can read: those of its functions, classes and modules, and of the code that they use.
 
-Each `f.remote()` runs this check, so it only compares identities: about 40 ns for each variable or entry. It covers:
+The search does not look into data. Picklers do that, and pass the code that they meet to `Bindings.add`.
 
-- the global variables and the closure of the function, and of the functions and classes that are sent with it;
-- the entries of small dicts and lists, and the attributes of small objects, classes and modules, which often are
-  settings.
-
-It does not notice changes inside other values, such as arrays. docs/functions.md has the rules for users.
+A module counts only with the attributes that the code names, as in `config.RATE`. If the code uses the module in any
+other way, all its variables count.
 """
 
 from __future__ import annotations
 
-import builtins
 import contextlib
-import functools
-from collections import deque
-from collections.abc import Callable, Iterable, Mapping
-from types import CellType, FunctionType, MemberDescriptorType, MethodType, ModuleType
-from typing import Any, Protocol
+import sys
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from functools import partial
+from itertools import filterfalse
+from types import CellType, CodeType, FunctionType, ModuleType
+from typing import Any, NamedTuple
 
+from rustray.integrations import class_name
 from rustray.integrations.cloudpickle import travels_by_name
+from rustray.serialization import modules
 from rustray.serialization.classes import travels_by_value
-from rustray.serialization.global_names import global_names
+from rustray.serialization.global_names import attribute_chains, code_names, global_names, imported_modules
+from rustray.serialization.modules import OwnModule, Path
 
-SMALL = 20
-"""The most entries that a dict, list, object or class may have. The entries of larger ones are not watched."""
-MAX_ENTRIES = 100
-"""The most watched entries of all dicts, lists, objects and classes together. The nearest ones come first."""
-
-_NAMESPACES = frozenset({"Namespace", "SimpleNamespace"})
-_UNSET = object()
-
-
-class _Container(Protocol):
-    def __getitem__(self, key: Any, /) -> object: ...
-    def __len__(self) -> int: ...
+ATOMS = frozenset({int, float, complex, str, bytes, bool, type(None), type(Ellipsis), range})
+_SLOTS = "__code__", "__defaults__", "__kwdefaults__"
+_ORDINARY = frozenset({"_", "__all__", "__getattr__", "__version__"})
+_REMOTE = frozenset({"rustray.api.functions.RemoteFunction", "rustray.api.actors.ActorClass"})
+_SEARCHES = frozenset({"eval", "exec", "globals"})
+_IMPORTS = frozenset({"__import__", "import_module"})
 
 
-class _RawEntries:
-    """Reads the entries of an object without running its own methods. Those of a `defaultdict` would add entries."""
-
-    def __init__(self, read: Callable[[Any], object], size: Callable[[], int]) -> None:
-        self._read, self._size = read, size
-
-    def __getitem__(self, key: object) -> object:
-        return self._read(key)
-
-    def __len__(self) -> int:
-        return self._size()
+class ABSENT:
+    """The value of a variable that does not exist."""
 
 
-def _read_slot(owner: object, slot: MemberDescriptorType) -> object:
-    try:
-        return slot.__get__(owner)
-    except AttributeError:
-        return _UNSET
+def is_internal(name: str) -> bool:
+    """Return whether Python or a library keeps its own records under this name, such as `__spec__` or `_abc_impl`."""
+    return name == "_abc_impl" or name[:1] == name[-1:] == "_" and name not in _ORDINARY
+
+
+class Address(NamedTuple):
+    """Where another process finds a variable: under `key` in the definition at `path` of an own module."""
+
+    module: str
+    path: Path
+    key: str | int
+
+    def variable(self) -> Variable:
+        return Variable(modules.definition(self.module, self.path), self.key)
+
+
+@dataclass(slots=True, eq=False)
+class Variable:
+    """A name in a module, a class, a function or a dict of global variables. A number is a cell of a function.
+
+    Attributes
+    ----------
+    value: the value at the time of the search.
+    address: None unless the import of an own module has created the owner.
+    is_sent: whether a snapshot sets it in the worker's module. Other variables travel inside their owner.
+    """
+
+    owner: Any
+    key: str | int
+    value: Any = ABSENT
+    address: Address | None = None
+    is_sent: bool = False
+
+    @property
+    def name(self) -> str:
+        if isinstance(self.key, int):
+            return str(self.owner.__code__.co_freevars[self.key])
+        return self.key if isinstance(self.owner, dict) else f"{self.owner.__name__}.{self.key}"
+
+    def reader(self) -> Callable[[], Any]:
+        """Return a fast function that gives the present value."""
+        if isinstance(self.key, int):
+            return partial(_content, self.owner.__closure__[self.key])
+        if self.key == "__bases__" or type(self.owner) is FunctionType and self.key in _SLOTS:
+            return partial(getattr, self.owner, self.key)
+        return partial(namespace_of(self.owner).get, self.key, ABSENT)
+
+    def write(self, value: Any) -> None:
+        old = self.reader()()
+        if old is value or self.key in ("__bases__", "__code__") and old == value:
+            return
+        owner, key = self.owner, self.key
+        if isinstance(key, int):
+            owner, key = owner.__closure__[key], "cell_contents"
+        if isinstance(owner, dict | ModuleType):
+            namespace_of(owner)[key] = value
+            if value is ABSENT:
+                del namespace_of(owner)[key]
+        elif value is ABSENT:
+            delattr(owner, key)
+        else:
+            setattr(owner, key, value)
+
+
+def namespace_of(owner: Any) -> Any:
+    return owner if isinstance(owner, dict) else vars(owner)
+
+
+def _content(cell: CellType) -> object:
+    with contextlib.suppress(ValueError):
+        return cell.cell_contents
+    return ABSENT
+
+
+def is_code(value: object) -> bool:
+    """Return whether `Bindings.add` covers a value, so that a pickler need not look into it."""
+    kind = type(value)
+    if kind is FunctionType:
+        return value.__code__ is not modules.DISPATCHER  # type: ignore[attr-defined]
+    if kind in (classmethod, staticmethod, property) or class_name(kind) in _REMOTE:
+        return True
+    return issubclass(kind, type | ModuleType) or modules.home_of(value) is not None
 
 
 class Bindings:
-    """The objects that the names in a function refer to now. It keeps these objects alive."""
+    """The result of the search.
 
-    def __init__(self, function: object) -> None:
-        self._entries: list[tuple[_Container, object, object]] = []
-        """Container, key and value."""
-        self._sizes: list[tuple[_Container, int]] = []
-        self._cells: list[tuple[CellType, object]] = []
-        self._room = MAX_ENTRIES
-        self._variables: set[tuple[int, str]] = set()
-        seen, waiting = {}, deque([function])
-        while waiting:
-            value = waiting.popleft()
-            if id(value) not in seen:
-                seen[id(value)] = value
-                waiting += self._watch(value)
+    Attributes
+    ----------
+    variables: in the order in which they were found.
+    namespaces: the classes, functions and modules of which all variables count, also those that are added later.
+    modules: the own modules that a worker needs. submodules: the names of the installed ones that the code names.
+    code: all that was passed to `add`, and the code that it uses, by id.
+    """
 
-    def __bool__(self) -> bool:
-        """Return whether there is anything to check."""
-        return bool(self._entries or self._sizes or self._cells)
+    def __init__(self) -> None:
+        self.variables: list[Variable] = []
+        self.namespaces: list[Any] = []
+        self.modules: dict[OwnModule, None] = {}
+        self.submodules: dict[str, None] = {}
+        self.code: dict[int, Any] = {}
+        self._found: dict[tuple[int, str | int], Variable] = {}
+        self._waiting: list[object] = []
 
-    def changed(self) -> bool:
-        try:
-            for container, key, value in self._entries:
-                if container[key] is not value:
-                    return True
-            for cell, value in self._cells:
-                if cell.cell_contents is not value:
-                    return True
-        except (LookupError, ValueError):  # it was deleted
-            return True
-        for container, size in self._sizes:
-            if len(container) != size:
-                return True
-        return False
+    def add(self, value: object) -> None:
+        """Add a function, a class, a module, or a wrapper of such code. Other values are ignored."""
+        self._waiting.append(value)
+        while self._waiting:
+            value = self._waiting.pop()
+            if type(value) not in ATOMS and id(value) not in self.code and is_code(value):
+                self.code[id(value)] = value
+                self._visit(value)
 
-    def _watch(self, value: Any) -> Iterable[object]:
-        """Watch the parts of a value. Return the parts that are sent with it."""
-        kind = type(value)
-        if kind is FunctionType:
-            return () if travels_by_name(value) else self._watch_function(value)
-        if issubclass(kind, type):
-            return (*value.__bases__, *self._watch_namespace(value)) if travels_by_value(value) else ()
-        if kind is ModuleType:
-            return () if travels_by_name(value) else self._watch_namespace(value)
-        if kind is dict:
-            return self._watch_entries(value, value)
-        if kind is list:
-            return self._watch_entries(value, dict(enumerate(value))) if len(value) <= SMALL else ()
-        if kind is tuple:
-            return value if len(value) <= SMALL else ()
-        if kind is functools.partial:
-            return value.func, value.args, value.keywords, *value.keywords.values()
-        if kind is MethodType:
-            return value.__func__, value.__self__
-        if kind is classmethod or kind is staticmethod:
-            return (value.__func__,)
-        if kind is property:
-            return value.fget, value.fset, value.fdel
-        if kind is functools.cached_property:
-            return (value.func,)
-        try:
-            attributes = object.__getattribute__(value, "__dict__")  # without running the user's code
-        except AttributeError:
-            attributes = {}
-        items = self._watch_subclass(value)
-        if travels_by_value(kind) or kind.__name__ in _NAMESPACES or hasattr(kind, "__dataclass_fields__"):
-            return kind, attributes, *items, *self._watch_slots(value)
-        # A remote function, an actor class, or the result of a decorator such as `functools.cache` or `numpy.vectorize`
-        functions = [part for part in list(attributes.values()) if type(part) is FunctionType]
-        return attributes.get("__wrapped__"), *items, *functions
+    def add_cell(self, code: CodeType, variables: dict[str, object]) -> None:
+        """Add the variables of a cell, and all that its code uses."""
+        self._visit_code(code, variables, variables.keys(), None)
+        self.add(None)
 
-    def _watch_subclass(self, value: Any) -> list[object]:
-        """Watch the entries if the class of the value is derived from dict, list or tuple."""
-        kind = type(value)
-        if issubclass(kind, dict) and dict.__len__(value) <= SMALL:
-            reader = _RawEntries(lambda key: dict.get(value, key, _UNSET), lambda: dict.__len__(value))
-            return self._watch_entries(reader, dict(dict.items(value)))
-        if issubclass(kind, list) and list.__len__(value) <= SMALL:
-            reader = _RawEntries(lambda at: list.__getitem__(value, at), lambda: list.__len__(value))
-            return self._watch_entries(reader, dict(enumerate(list.__iter__(value))))
-        if issubclass(kind, tuple) and tuple.__len__(value) <= SMALL:
-            return list(tuple.__iter__(value))
-        return []
+    def _visit(self, value: Any) -> None:
+        home = modules.home_of(value)
+        if home is not None and not home[0].is_copied:
+            own, path = home
+            self.modules[own] = None
+            if path:  # other pickles find the definition by this name
+                self._follow(own.module, path[0])
+        if issubclass(type(value), ModuleType):
+            if home is not None or not travels_by_name(value):
+                self._visit_namespace(value)
+            elif _is_folder(value):
+                self._waiting += vars(value).values()
+        elif issubclass(type(value), type):
+            if home is not None or travels_by_value(value):
+                self._waiting += type(value), *value.__bases__
+                self._follow(value, "__bases__")
+                self._visit_namespace(value)
+        elif type(value) is not FunctionType:
+            self._waiting += [part for _name, part in modules.wrapped_by(value)]
+        elif home is not None and modules.with_variables(value.__globals__) is None:
+            # A library has made this function, so its closure has the library's state.
+            self._waiting += [*map(_content, value.__closure__ or ()), *vars(value).values()]
+        elif home is not None or not travels_by_name(value):
+            self._visit_function(value)
 
-    def _watch_slots(self, value: object) -> list[object]:
-        slots = {
-            slot: _read_slot(value, slot)
-            for cls in type(value).__mro__
-            if "__slots__" in vars(cls)
-            for slot in vars(cls).values()
-            if type(slot) is MemberDescriptorType and slot.__objclass__ is cls
-        }
-        reader = _RawEntries(functools.partial(_read_slot, value), slots.__len__)
-        return self._watch_entries(reader, slots) if slots else []
+    def _visit_namespace(self, owner: Any) -> None:
+        self.namespaces.append(owner)
+        present = vars(owner).copy()
+        for name, value in present.items():
+            if not is_internal(name) or is_code(value) and not name.startswith("__annotate"):
+                self._follow(owner, name)
+        if (home := modules.home_of(owner)) is not None:
+            # The worker's import creates the names that the program has deleted.
+            own, path = home
+            for name in own.imported.get(path, {}).keys() - present.keys():
+                self._follow(owner, name)
 
-    def _watch_function(self, function: FunctionType) -> list[object]:
-        parts: list[object] = [function.__defaults__, *(function.__kwdefaults__ or {}).values()]
-        variables, names = function.__globals__, global_names(function)
-        for name in (*names.used, *names.mentioned):
-            if name in variables and (id(variables), name) not in self._variables:
-                self._variables.add((id(variables), name))
-                self._entries.append((variables, name, variables[name]))
-                parts.append(variables[name])
-        if any(name not in variables and name not in vars(builtins) for name in names.used):
-            self._sizes.append((variables, len(variables)))  # the program may define the name later
-        for cell in function.__closure__ or ():
-            with contextlib.suppress(ValueError):  # the variable has no value yet
-                self._cells.append((cell, cell.cell_contents))
-                parts.append(cell.cell_contents)
-        if function.__dict__:
-            parts.append(function.__dict__)
-        return parts
+    def _visit_function(self, function: FunctionType) -> None:
+        self.namespaces.append(function)
+        for key in (*_SLOTS, *range(len(function.__closure__ or ())), *vars(function)):
+            self._follow(function, key)
+        names = global_names(function)
+        used = *names.used, *names.mentioned
+        self._visit_code(function.__code__, function.__globals__, used, modules.shared_by(function))
 
-    def _watch_namespace(self, owner: type | ModuleType) -> list[object]:
-        own = {
-            name: value
-            for name, value in vars(owner).items()
-            if name[:2] != "__" or type(value) is FunctionType
-        }
-        self._watch_entries(vars(owner), own)
-        return list(own.values())
+    def _visit_code(
+        self, code: CodeType, variables: dict[str, Any], used: Iterable[str], shared: OwnModule | None
+    ) -> None:
+        """Add the global variables `used`. In the worker, they are those of the module `shared`, or a copy."""
+        names = code_names(code)
+        if shared is not None:
+            self.modules[shared] = None
+            if not _SEARCHES.isdisjoint(names) or {"sys", "modules"} <= names:
+                self._waiting.append(shared.module)
+        if not _IMPORTS.isdisjoint(names):
+            self._waiting += [own.module for own in modules.all_own()]
+        for name in sorted(used):
+            if name == "__builtins__" or shared is not None and is_internal(name):
+                continue
+            value = self._variable(variables if shared is None else shared.module, name).value
+            if issubclass(type(value), ModuleType):
+                self._visit_module(value, code, name)
+            else:
+                self._waiting.append(value)
+        for module, members in imported_modules(code, variables.get("__package__") or ""):
+            self._visit_import(module, members, names)
 
-    def _watch_entries(self, container: _Container, entries: Mapping[Any, object]) -> list[object]:
-        if len(entries) > SMALL or len(entries) >= self._room:
-            return []
-        self._room -= len(entries) + 1
-        items = list(entries.items())
-        self._sizes.append((container, len(container)))
-        self._entries += [(container, key, value) for key, value in items]
-        return [value for _key, value in items]
+    def _visit_import(self, name: str, members: tuple[str, ...], names: Iterable[str]) -> None:
+        """Add what an `import` statement in a function gives. Without `members`, that is the whole package."""
+        if name not in sys.modules:
+            self._variable(sys.modules, name)  # the program may import it before the next call
+            return
+        if not members:
+            name = name.partition(".")[0]
+            self._find_submodules(name, names)
+        own = modules.find(name)
+        if own is None:
+            packages = [f"{name}.{member}" for member in members] or [name]
+            self._waiting += map(sys.modules.get, packages)
+            return
+        self.modules[own] = None
+        if not members or "*" in members:
+            self._waiting.append(own.module)
+            members = tuple(filterfalse(is_internal, vars(own.module)))
+        for member in members:
+            # The statement finds the worker's module, even if the pickle has a copy of the module.
+            self._follow(own.module, member).is_sent = True
+
+    def _visit_module(self, module: Any, code: CodeType, name: str) -> None:
+        """Add what the code uses of the module in its global variable `name`."""
+        if modules.home_of(module) is None and "__path__" in vars(module):
+            self._find_submodules(module.__name__, code_names(code))
+        if not travels_by_name(module):
+            self._waiting.append(module)
+        elif modules.home_of(module) is not None or _is_folder(module):
+            for chain in attribute_chains(code).get(name, [()]):
+                self._waiting.append(self._follow_chain(module, chain))
+
+    def _follow_chain(self, value: Any, chain: Iterable[str]) -> object:
+        """Add the variables of modules in an expression such as `package.config.RATE`. Return the last one's value."""
+        for name in chain:
+            if not issubclass(type(value), ModuleType) or name == "__dict__":
+                break
+            if (home := modules.home_of(value)) is not None and not is_internal(name):
+                self.modules[home[0]] = None
+                if self._variable(value, name).value is ABSENT:
+                    self._follow(value, "__getattr__")
+            value = vars(value).get(name)
+        return value
+
+    def _find_submodules(self, package: str, names: Iterable[str]) -> None:
+        for name in names:
+            if (inner := f"{package}.{name}") in sys.modules:
+                self.submodules[inner] = None
+                self._find_submodules(inner, names)
+
+    def _follow(self, owner: object, key: str | int) -> Variable:
+        variable = self._variable(owner, key)
+        self._waiting.append(variable.value)
+        return variable
+
+    def _variable(self, owner: Any, key: str | int) -> Variable:
+        if (variable := self._found.get((id(owner), key))) is not None:
+            return variable
+        variable = self._found[id(owner), key] = Variable(owner, key)
+        variable.value = variable.reader()()
+        self.variables.append(variable)
+        if isinstance(owner, dict):
+            if (own := modules.with_variables(owner)) is not None:
+                variable.address = Address(own.name, (), key)
+        elif (home := modules.home_of(owner)) is not None:
+            own, path = home
+            variable.address = Address(own.name, path, key)
+            exists = variable.value is not ABSENT or key in own.imported.get(path, ())
+            variable.is_sent = exists and not own.is_copied
+        return variable
+
+
+def _is_folder(module: ModuleType) -> bool:
+    """Return whether this is a package without an __init__.py. It may contain own modules."""
+    return "__path__" in vars(module) and not vars(module).get("__file__")

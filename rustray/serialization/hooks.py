@@ -65,6 +65,25 @@ class collecting:
         _thread.collector = self._before
 
 
+class NotedCode(threading.local):
+    """`with noted_code as found:` collects the definitions of own modules that this thread pickles by their names."""
+
+    def __init__(self) -> None:
+        self.found: set[Any] | None = None
+        self._outer: list[set[Any] | None] = []
+
+    def __enter__(self) -> set[Any]:
+        self._outer.append(self.found)
+        self.found = set()
+        return self.found
+
+    def __exit__(self, *_error: object) -> None:
+        self.found = self._outer.pop()
+
+
+noted_code = NotedCode()
+
+
 class OpenedFiles:
     """The files that unpickled values have opened. An idle worker must not keep them open, because they may be locked.
 

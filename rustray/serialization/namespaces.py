@@ -12,21 +12,11 @@ from types import FunctionType
 from typing import Any, TypeVar
 
 from rustray.serialization.classes import reduce_class, travels_by_value
-from rustray.serialization.pickler import ByValuePickler
+from rustray.serialization.pickler import ByValuePickler, OnArrival
 
 T = TypeVar("T")
 Namespaces = dict[int, dict[str, object]]
 """Dicts of global variables, by their `id` in the program."""
-
-
-class OnArrival:
-    """Becomes ``function(*args)`` when it is unpickled."""
-
-    def __init__(self, function: Callable[..., object], *args: object) -> None:
-        self._reduced = function, args
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return self._reduced
 
 
 class SharingPickler(ByValuePickler):

@@ -24,12 +24,14 @@ from rustray.api.core import cancel, cluster_resources, get, kill, remote
 from rustray.api.functions import RemoteFunction
 from rustray.client.objects import ObjectRef
 from rustray.client.session import auto_init, is_connected
-from rustray.integrations import call_settings
+from rustray.client.snapshots import use_context
 from rustray.integrations.modules import imported
 from rustray.integrations.registry import integration
+from rustray.integrations.settings import call_settings
 from rustray.model.options import ActorOptions, TaskOptions
-from rustray.serialization.bindings import Bindings
-from rustray.serialization.namespaces import OnArrival, Receiver, SharingPickler
+from rustray.serialization.changes import Watch
+from rustray.serialization.hooks import noted_code
+from rustray.serialization.namespaces import Receiver, SharingPickler
 from rustray.serialization.pickler import ByValuePickler, dumps
 
 STORED_BYTES = 100 << 10  # larger calls wait in the object store, which can move them to disk
@@ -43,18 +45,30 @@ def capacity(options: TaskOptions | ActorOptions) -> int:
     return max(1, int(min(counts, default=total.get("CPU", 1))))
 
 
-def _freeze(value: object, name: str, pickler: Any = ByValuePickler, may_store: bool = True) -> object:
+def _freeze(value: object, name: str, pickler: Any = ByValuePickler) -> object:
     """Return an argument for a task. It arrives as a function that returns `value` as it is now."""
-    pickled, buffers, refs = serialization.serialize_with(partial(dumps, pickler=pickler), value, name)
+    session = auto_init()
+    session.code.modules.check_new()
+    with noted_code as definitions:
+        pickled, buffers, refs = serialization.serialize_with(partial(dumps, pickler=pickler), value, name)
+    context = session.code.context((), definitions) if definitions else None
     # Proxies of a Manager need the key that a child process would inherit.
     authkey = bytes(multiprocessing.current_process().authkey) if b"RebuildProxy" in pickled else None
-    if may_store and len(pickled) + sum(map(len, buffers)) >= STORED_BYTES:
-        load = partial(_load, pickled, list(map(pickle.PickleBuffer, buffers)), refs, authkey)
-        return auto_init().tasks.arguments.put(load)
-    return partial(_load, pickled, list(map(bytes, buffers)), refs, authkey)
+    if len(pickled) + sum(map(len, buffers)) >= STORED_BYTES:
+        load = partial(_load, pickled, list(map(pickle.PickleBuffer, buffers)), refs, context, authkey)
+        return session.tasks.arguments.put(load)
+    return partial(_load, pickled, list(map(bytes, buffers)), refs, context, authkey)
 
 
-def _load(pickled: bytes, buffers: Sequence[Any], _kept_refs: object, authkey: bytes | None) -> object:
+def _load(
+    pickled: bytes,
+    buffers: Sequence[Any],
+    _kept_refs: object,
+    context: serialization.Packed | None,
+    authkey: bytes | None,
+) -> object:
+    if context is not None:
+        use_context(context.pickle)
     if authkey is not None:
         multiprocessing.current_process().authkey = authkey
     try:
@@ -72,7 +86,7 @@ class TaskWorkers:
 
     def __init__(self, options: Mapping[str, Any]) -> None:
         self._options = options
-        self._functions: dict[object, tuple[Bindings, RemoteFunction]] = {}
+        self._functions: dict[object, tuple[Watch, RemoteFunction]] = {}
         self._lock = threading.RLock()  # `interrupt` must see each call that starts
         self._running: set[ObjectRef] = set()
         self._stops = 0  # a call does not start if this number has changed while it waited
@@ -93,10 +107,9 @@ class TaskWorkers:
             key, function, args = name, operator.call, (function, *args)
         key = key, call_settings.current()  # a remote function does not notice a change of the snapshot
         entry = self._functions.get(key)
-        if entry is None or entry[0].changed():
-            code = OnArrival(operator.call, _freeze(function, f"function {name}", may_store=False))
-            task = remote(**{"name": name, **self._options, "num_returns": 1})(partial(_call, code))
-            entry = self._functions[key] = Bindings(function), task
+        if entry is None or entry[0].change() is not None:
+            task = remote(**{"name": name, **self._options, "num_returns": 1})(partial(_call, function))
+            entry = self._functions[key] = task._fix(), task
         return partial(entry[1].remote, _freeze((args, kwargs), f"the arguments of {name}()"))
 
     def _run(self, stops: int, start: Callable[[], ObjectRef]) -> object:
@@ -114,7 +127,7 @@ class TaskWorkers:
         finally:
             self._running.discard(ref)
             if not self._running or len(self._functions) > MAX_FUNCTIONS:
-                self._functions.clear()  # so that later calls also see changes inside of arrays
+                self._functions.clear()
 
     def interrupt(self, force: bool = False) -> None:
         """End the running and the waiting calls."""

@@ -197,7 +197,13 @@ async def _attempt(
     executor: Executor, channel: Submitter, call: Call, task: Running, find: Find, lent: list[Entry]
 ) -> Outcome:
     # This is a separate function, so that arguments and result are released before `end` checks the refs in use.
-    if call.deps or isinstance(call.args, Stored) or isinstance(call.args, Pickled) and call.args.reads_store:
+    if (
+        call.deps
+        or call.context
+        or isinstance(call.args, Stored)
+        or isinstance(call.args, Pickled)
+        and call.args.reads_store
+    ):
         # Reading arguments from the store may block, and the event loop must continue.
         reading = asyncio.get_running_loop().run_in_executor(None, executor.arguments, call, lent)
         args, kwargs = await _await_thread(reading)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from typing import Any
 
 from rustray import serialization
-from rustray.serialization import classes
-from rustray.serialization.hooks import opened_files
+from rustray.client.snapshots import ReceivedCode
 
 FUNCTIONS_KEPT = 200
 
@@ -17,8 +17,7 @@ class _Function:
     code: bytes
     name: str  # for messages
     class_keys: set[bytes] = field(default_factory=set)  # the scheduling classes that may still use it
-    loaded: Callable[..., object] | None = None
-    updates: list[classes.Update] = field(default_factory=list)  # of the classes that have arrived with it
+    loaded: Any = None
 
 
 class LoadedFunctions:
@@ -33,7 +32,6 @@ class LoadedFunctions:
         self._leases: dict[int, bytes] = {}
         """The function of each open lease."""
         self._has_changed = False
-        self._switched = False
 
     def add(self, key: bytes, code: bytes, name: str, class_key: bytes, lease: int) -> None:
         """Add the pickled function `code` for a lease of the scheduling class `class_key`."""
@@ -63,26 +61,9 @@ class LoadedFunctions:
         self._functions = {key: one for key, one in before.items() if one.class_keys or key in leased}
         return len(self._functions) < len(before)
 
-    def named(self, name: str) -> Callable[..., object]:
-        """Return the newest function with this name."""
-        return self.load(next(key for key, one in reversed(self._functions.items()) if one.name == name))
-
-    def switch(self) -> None:
-        """Prepare for the tasks of another lease. They must see their own state of the program's classes."""
-        self._switched = True
-        classes.forget_order()
-
     def load(self, key: bytes) -> Callable[..., object]:
+        """Return the function for the next task."""
         function = self._functions[key]
         if function.loaded is None:
-            count = opened_files.count
-            with classes.recording() as updates:
-                loaded: Callable[..., object] = serialization.deserialize(function.code)
-            if opened_files.count != count:  # in the cache, the function would keep its files open
-                return loaded
-            function.loaded, function.updates = loaded, updates
-        elif self._switched:
-            for update in function.updates:
-                update()
-        self._switched = False
-        return function.loaded
+            function.loaded = serialization.deserialize(function.code)
+        return function.loaded.for_call() if type(function.loaded) is ReceivedCode else function.loaded  # type: ignore[no-any-return]

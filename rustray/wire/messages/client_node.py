@@ -141,7 +141,7 @@ class ProgramImports(ClientToNode, Reported, HeadToNode):
 
     modules: list[str]
     own: list[str]
-    """Modules that only the program may import: see `client.imports.used_modules`."""
+    """The program's own packages: see `client.imports.used_modules`."""
     changes: Changes
     key: bytes
     job: JobNumber = NO_JOB
@@ -335,6 +335,10 @@ class RetireWorker(NodeToClient):
 
 class StillBusy(ClientToNode):
     """The answer to `RetireWorker`: the worker owns objects or has tasks, so it continues."""
+
+
+class WorkerSpent(ClientToNode):
+    """The worker runs no further task, because it was interrupted or has reached `max_calls`."""
 
 
 class ExitWhenIdle(NodeToClient):

@@ -14,7 +14,7 @@ def warm(count: int, element_s: float = 1e-4, may_batch: bool = True) -> Plan[st
     plan = Plan[str](may_batch, True)
     plan.add("chunk", count)
     plan.on_success()
-    assert plan.on_outcome(take(plan), 1, element_s, 0.0, ()) == range(1)
+    assert plan.on_outcome(take(plan), 1, element_s) == range(1)
     return plan
 
 
@@ -37,12 +37,6 @@ def test_workers_share_the_last_elements() -> None:
     assert span(take(warm(41, 1e-3), workers=8)) == (1, 6)
 
 
-def test_the_last_elements_are_not_divided_if_each_part_costs_a_long_check() -> None:
-    plan = warm(200, 1e-3)
-    plan.on_outcome(first := take(plan), first.stop - first.start, 0.05, 0.2, ())
-    assert take(plan).stop == 200
-
-
 def test_the_number_of_batches_grows_with_the_workers() -> None:
     plan = warm(1000, may_batch=False)
     assert [len(list(iter(lambda n=n: plan.next_batch(n), None))) for n in (0, 1, 4)] == [4, 0, 6]
@@ -54,13 +48,7 @@ def test_elements_behind_a_long_one_go_to_other_workers() -> None:
     assert plan.on_stall(batch, 7, has_results=True) == range(1, 8)
     assert plan.on_stall(batch, 7, has_results=False) == range(0)
     assert take(plan).start == 9
-    assert plan.on_outcome(batch, 8, 60.0, 0.0, ()) == range(8, 9)
-
-
-def test_elements_that_may_have_seen_a_change_run_again() -> None:
-    plan = warm(10_000)
-    assert not plan.on_outcome(take(plan), 500, 0.05, 0.0, ("out",))
-    assert list(plan.changed) == ["out"] and take(plan).start == 1
+    assert plan.on_outcome(batch, 8, 60.0) == range(8, 9)
 
 
 def test_an_overdue_element_does_not_run_again() -> None:
@@ -96,6 +84,5 @@ def test_each_element_ends_once_and_only_crashing_elements_are_blamed(seed: int)
         elif chance.random() < 0.2 and batch.stalled is None:
             ended += plan.on_stall(batch, finished - 1, chance.random() < 0.5)
         else:
-            changed = ("x",) if chance.random() < 0.05 else ()
-            ended += plan.on_outcome(batch, finished, finished * 1e-4, 0.0, changed)
+            ended += plan.on_outcome(batch, finished, finished * 1e-4)
     assert sorted(ended) == list(range(count)) and blamed == crashing

@@ -203,7 +203,25 @@ def test_lazy_imports_sentinels_and_frozen_dicts(tmp_path: Path) -> None:
         assert worker.run(lambda: (NOTHING, OTHER, dataclasses.MISSING)) == (NOTHING, OTHER, dataclasses.MISSING)
 
         lazy import colorsys
-        assert worker.run(lambda names: names[0].__name__, [globals()["colorsys"]]) == "colorsys"
+        resolve = lambda names: eval("module.__name__", {"module": names[0]})
+        assert worker.run(resolve, [globals()["colorsys"]]) == "colorsys"
+
+        import xmlrpc, sys
+        lazy import only_for_gpus
+        lazy import only_for_gpus.kernels.fast as fast
+        lazy from only_for_gpus.arrays import multiply
+        lazy import wsgiref.headers as headers
+        lazy from dbm import dumb
+        exec("lazy import xmlrpc.client", {})
+
+        def optional(gpu):
+            if gpu:
+                return only_for_gpus, fast, multiply
+            before = [name in sys.modules for name in ("wsgiref", "dbm.dumb", "xmlrpc.client")]
+            return before, headers.__name__, dumb.__name__, xmlrpc.client.__name__
+        result = worker.run(optional, False)
+        assert result == ([False] * 3, "wsgiref.headers", "dbm.dumb", "xmlrpc.client"), result
+        assert "wsgiref" not in sys.modules and "xmlrpc.client" not in sys.modules
         """,
     )
 

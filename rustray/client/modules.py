@@ -1,0 +1,66 @@
+"""What workers need so that their imports find the program's modules. `serialization.modules` has the other half."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+from collections.abc import Callable
+from types import ModuleType
+
+import cloudpickle
+
+from rustray.serialization import modules
+from rustray.system.files import module_path
+
+
+class ModuleChanges:
+    """The changes of a program's search for modules since the start of its session.
+
+    With `are_copied`, each pickle has its own copy of the program's modules. A worker of an engine may run several
+    tasks in one process, and each of them needs its own values in a module.
+
+    Attributes
+    ----------
+    update_packages: installs the program's new packages for the workers, if they follow it. It returns the number of
+        updates.
+    """
+
+    def __init__(self, are_copied: bool) -> None:
+        self.are_copied = are_copied
+        self.update_packages: Callable[[], int] | None = None
+        self._path = set(module_path())
+        self._copied: list[ModuleType] = []
+        self._updates = 0
+        self._checked = 0
+
+    def check_new(self) -> None:
+        """Look for new modules. Call it before code is pickled."""
+        if self._checked == len(sys.modules):
+            return
+        self._checked = len(sys.modules)
+        if self.update_packages is not None:
+            self._updates = self.update_packages()
+        for own in modules.all_own(only_plain=False) if self.are_copied else ():
+            if not own.is_copied:
+                cloudpickle.register_pickle_by_value(own.module)
+                self._copied.append(own.module)
+
+    def expire(self) -> None:
+        self._checked = 0
+
+    def close(self) -> None:
+        """Let the next session decide again which modules are copied. Modules that the user has registered stay."""
+        while self._copied:
+            with contextlib.suppress(ValueError):  # the user has unregistered the module
+                cloudpickle.unregister_pickle_by_value(self._copied.pop())
+
+    def for_workers(self) -> tuple[list[str], int]:
+        """Return the new folders of `sys.path`, and the number of updates of packages. Each needs new workers."""
+        self.check_new()
+        if self.are_copied:
+            return [], 0
+        # A relative path keeps the meaning that it had at its first import, also in another working directory.
+        added = [path for path in module_path() if path and path not in self._path]
+        folders = [getattr(sys.path_importer_cache.get(path), "path", path) for path in added]
+        return [os.path.abspath(path) for path in folders if os.path.exists(path)], self._updates
