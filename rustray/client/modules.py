@@ -32,22 +32,20 @@ class ModuleChanges:
         self._path = set(module_path())
         self._copied: list[ModuleType] = []
         self._updates = 0
-        self._checked = 0
+        # The lengths of `sys.modules` at the last searches.
+        self._copied_at = self._updated_at = 0
 
     def check_new(self) -> None:
-        """Look for new modules. Call it before code is pickled."""
-        if self._checked == len(sys.modules):
-            return
-        self._checked = len(sys.modules)
-        if self.update_packages is not None:
-            self._updates = self.update_packages()
-        for own in modules.all_own(only_plain=False) if self.are_copied else ():
-            if not own.is_copied:
-                cloudpickle.register_pickle_by_value(own.module)
-                self._copied.append(own.module)
+        """Look for new modules to copy. Call it before values are pickled."""
+        if self.are_copied and self._copied_at != len(sys.modules):
+            self._copied_at = len(sys.modules)
+            for own in modules.all_own(only_plain=False):
+                if not own.is_copied:
+                    cloudpickle.register_pickle_by_value(own.module)
+                    self._copied.append(own.module)
 
     def expire(self) -> None:
-        self._checked = 0
+        self._copied_at = self._updated_at = 0
 
     def close(self) -> None:
         """Let the next session decide again which modules are copied. Modules that the user has registered stay."""
@@ -57,9 +55,11 @@ class ModuleChanges:
 
     def for_workers(self) -> tuple[list[str], int]:
         """Return the new folders of `sys.path`, and the number of updates of packages. Each needs new workers."""
-        self.check_new()
         if self.are_copied:
             return [], 0
+        if self.update_packages is not None and self._updated_at != len(sys.modules):
+            self._updates = self.update_packages()
+            self._updated_at = len(sys.modules)
         # A relative path keeps the meaning that it had at its first import, also in another working directory.
         added = [path for path in module_path() if path and path not in self._path]
         folders = [getattr(sys.path_importer_cache.get(path), "path", path) for path in added]

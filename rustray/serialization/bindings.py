@@ -219,16 +219,15 @@ class Bindings:
             else:
                 self._waiting.append(value)
         for module, members in imported_modules(code, variables.get("__package__") or ""):
-            self._visit_import(module, members, names)
+            self._visit_import(module, members)
 
-    def _visit_import(self, name: str, members: tuple[str, ...], names: Iterable[str]) -> None:
+    def _visit_import(self, name: str, members: tuple[str, ...]) -> None:
         """Add what an `import` statement in a function gives. Without `members`, that is the whole package."""
         if name not in sys.modules:
             self._variable(sys.modules, name)  # the program may import it before the next call
             return
         if not members:
             name = name.partition(".")[0]
-            self._find_submodules(name, names)
         own = modules.find(name)
         if own is None:
             packages = [f"{name}.{member}" for member in members] or [name]
