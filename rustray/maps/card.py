@@ -15,7 +15,7 @@ from rustray.console import cells, output
 from rustray.console.bars import Bar, colour_bar, laid_out
 from rustray.integrations.ipykernel import kernel_shell
 from rustray.integrations.modules import imported
-from rustray.maps.records import Status
+from rustray.maps.records import Report, Status
 from rustray.maps.state import MapState
 from rustray.text import clock, colours
 
@@ -38,6 +38,17 @@ class MapCard:
         self._is_attached = bool(label)
         self._metadata: dict[str, object] = {}
         self._parent: Mapping[str, object] | None = None
+        self._last_line = ""
+
+    def close(self, status: Status) -> None:
+        """Show the last state of a run that this kernel no longer follows. Later errors do not change it."""
+        state = self.state
+        with state.changed:
+            if not state.has_ended:
+                state.report = Report(status)
+                state.end()
+            self._last_line = self._line()
+            self.update()
 
     def _line(self) -> str:
         return self.state.summary() + ("" if self.state.has_ended else f" (as of {clock(time.time())})")

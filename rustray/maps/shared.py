@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from time import perf_counter
+from time import perf_counter, thread_time
 from types import CodeType
 from typing import Any
 
@@ -14,7 +14,7 @@ from rustray.serialization.snapshot import Copy
 
 Build = Callable[[Any], Callable[[Any], object]]
 """Creates the function that runs an element, from the value of the snapshot."""
-QUICK_S, SLOW_SHARE = 0.002, 20
+QUICK_S, SLOW_SHARE = 0.005, 20
 """A quick search for changes follows each batch. A slower one takes at most one part in `SLOW_SHARE` of the time."""
 
 
@@ -63,13 +63,13 @@ class SharedCopy:
 
     def change(self) -> str:
         """Return the name of a variable that the elements have changed, or "". It is only for a note."""
-        began = perf_counter()
-        if self._watch is None or began < self._next_search:
+        if self._watch is None or perf_counter() < self._next_search:
             return ""
+        used = thread_time()
         if name := self._watch.change():
             self._watch = None
-        elif (seconds := perf_counter() - began) > QUICK_S:
-            self._next_search = began + SLOW_SHARE * seconds
+        elif (seconds := thread_time() - used) > QUICK_S:
+            self._next_search = perf_counter() + SLOW_SHARE * seconds
         return name or ""
 
 

@@ -35,7 +35,7 @@ from rustray.wire.messages.queries import ListActorNames, ListNodes
 
 if TYPE_CHECKING:
     from rustray.api.signatures import ActorKeywords
-    from rustray.notebook.plain_cell import CellCard
+    from rustray.maps.card import MapCard
 
 T = TypeVar("T")
 
@@ -56,7 +56,7 @@ class CellClient:
         self.server = server
         self._outputs = _outputs_of(session)
         session.objects.delegated_tasks.append(self)
-        self.cards: weakref.WeakSet[CellCard] = weakref.WeakSet()
+        self.cards: weakref.WeakSet[MapCard] = weakref.WeakSet()
         """The cards that show a last state when the session ends."""
         threading.Thread(target=self._keep_alive, name="rustray-cell-server", daemon=True).start()
 

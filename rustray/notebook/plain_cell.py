@@ -231,7 +231,6 @@ class CellCard(MapCard):
         self.quiet_since: float | None = None
         self.is_sending = False
         self.value: ObjectRef | None = None
-        self._last_line = ""
 
     def note_output(self) -> None:
         if self.quiet_since is not None:
@@ -246,16 +245,6 @@ class CellCard(MapCard):
         if self.quiet_since is not None:
             self.display()
         super().update()
-
-    def close(self, status: Status) -> None:
-        """Show the last state of a cell that this kernel no longer follows. Later errors do not change it."""
-        state = self.state
-        with state.changed:
-            if not state.has_ended:
-                state.report = Report(status)
-                state.end()
-            self._last_line = self._line()
-            self.update()
 
     def _on_cell_end(self, *result: object) -> None:
         # A notebook may end with a cell that has waited for the value.

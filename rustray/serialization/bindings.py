@@ -208,8 +208,16 @@ class Bindings:
             self.modules[shared] = None
             if not _SEARCHES.isdisjoint(names) or {"sys", "modules"} <= names:
                 self._waiting.append(shared.module)
-        if not _IMPORTS.isdisjoint(names):
-            self._waiting += [own.module for own in modules.all_own()]
+        if not _IMPORTS.isdisjoint(names) or {"sys", "modules"} <= names:
+            # The code finds a module by a text: one in the code or in a variable, or a name in its own package.
+            texts = [*code.co_consts, *map(variables.get, used)]
+            self._waiting += [own.module for own in map(modules.find, texts) if own is not None]
+            package = [
+                own
+                for own in modules.all_own()
+                if shared and shared.is_plain and own.package == shared.package
+            ]
+            self._waiting += [own.module for own in package if not _IMPORTS.isdisjoint(names)]
         for name in sorted(used):
             if name == "__builtins__" or shared is not None and is_internal(name):
                 continue

@@ -14,8 +14,10 @@ from types import BuiltinFunctionType, CodeType, ModuleType
 from typing import Any
 
 from rustray.integrations import class_name
+from rustray.integrations.registry import check_class
 from rustray.serialization import modules
 from rustray.serialization.bindings import ABSENT, ATOMS, Bindings, Variable, is_code, is_internal
+from rustray.serialization.classes import travels_by_value
 from rustray.serialization.hooks import collecting
 from rustray.serialization.pickler import DigestPickler
 
@@ -90,6 +92,8 @@ class _Hasher(DigestPickler):
         if value is int:
             return NotImplemented
         if is_code(value):
+            if issubclass(type(value), type) and id(value) not in self._ignored and travels_by_value(value):
+                check_class(value)
             if self._bindings is not None:
                 self._bindings.add(value)
             return int, (self._name_of(value),)

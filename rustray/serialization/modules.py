@@ -17,6 +17,7 @@ import functools
 import importlib
 import marshal
 import os
+import re
 import sys
 import sysconfig
 import threading
@@ -117,6 +118,24 @@ class OwnModule:
         """Whether each pickle has its own copy of the module's code, as after `register_pickle_by_value`."""
         return not travels_by_name(self.module)
 
+    @functools.cached_property
+    def _imported_words(self) -> set[str]:
+        statements = b" ".join(_IMPORT.findall(self.source.text))
+        return {*re.findall(r"\w+", statements.decode(errors="replace")), *self.name.split(".")}
+
+    def may_import(self, other: OwnModule) -> bool:
+        """Return False only if neither an `import` statement in this module nor its package leads to the other one."""
+        if self._imported_words.issuperset(other.name.split(".")):
+            return True
+        return (
+            other.package == self.package
+            and re.search(rb"import_module|__import__", self.source.text) is not None
+        )
+
+    @property
+    def package(self) -> str:
+        return self.name.partition(".")[0]
+
     def add(self, path: Path, value: Any) -> None:
         """Record a definition with the definitions inside it."""
         self.definitions[path] = value
@@ -153,6 +172,7 @@ class OwnModule:
 
 
 _MAX_DEPTH = 12
+_IMPORT = re.compile(rb"(?:\bfrom\s+[\w.]+\s+)?\bimport\b\s*(?:\([^)]*\)|(?:\\\r?\n|.)*)")
 _WRAPPERS: dict[type, tuple[str, ...]] = {
     classmethod: ("__func__",),
     staticmethod: ("__func__",),
@@ -235,13 +255,10 @@ def home_of(value: Any) -> tuple[OwnModule, Path] | None:
     return _homes.get(id(value))
 
 
-def all_own(only_plain: bool = True) -> list[OwnModule]:
-    """Return the own modules. By default, return only those that Python's loader has imported."""
+def all_own() -> list[OwnModule]:
     for name in sys.modules.copy().keys() - _others.keys():
         find(name)
-    return [
-        own for name, own in _own.copy().items() if (own.is_plain or not only_plain) and find(name) is own
-    ]
+    return [own for name, own in _own.copy().items() if find(name) is own]
 
 
 def definition(module: str, path: Path) -> Any:
@@ -349,13 +366,22 @@ def install() -> None:
 
 
 def pack_sources(used: Iterable[OwnModule]) -> bytes:
-    """Return the sources that the imports of these modules may need. Any own module may import any other one."""
-    return _packed(tuple(dict.fromkeys((*all_own(), *used))))
+    """Return the sources of these modules, and of the own modules that their imports may need."""
+    return _packed(tuple(all_own()), frozenset(used))
 
 
-@functools.lru_cache(maxsize=8)
-def _packed(modules: tuple[OwnModule, ...]) -> bytes:
-    return zlib.compress(marshal.dumps({own.name: tuple(own.source) for own in modules}), 1)
+@functools.lru_cache(maxsize=64)
+def _packed(present: tuple[OwnModule, ...], used: frozenset[OwnModule]) -> bytes:
+    needed = list(used)
+    others = [own for own in present if own not in used]
+    # The list grows during the loop.
+    for own in needed:
+        found = set(filter(own.may_import, others))
+        needed += found
+        others = [other for other in others if other not in found]
+    return zlib.compress(
+        marshal.dumps({own.name: tuple(own.source) for own in present if own not in others}), 1
+    )
 
 
 @functools.lru_cache(maxsize=8)

@@ -233,7 +233,7 @@ class _Pickler(ByValuePickler):
         """Add to `imported` what the own modules have that cannot be pickled. Return whether there was anything."""
         count = len(self.imported)
         for variable in self.bindings.variables:
-            if variable.address is None or is_code(variable.value):
+            if variable.address is None:
                 continue
             for steps, part in unpicklable_parts(variable.value):
                 if id(part) not in self.imported:
@@ -246,7 +246,7 @@ def _check_unchanged(variable: Variable, part: object) -> None:
     assert variable.address is not None
     module, path, key = variable.address
     own = modules.find(module)
-    ids = own.imported.get(path) if own is not None and isinstance(key, str) else None
+    ids = own.imported.get(path) if own is not None and key != "__bases__" else None
     if ids is not None and ids.get(str(key)) != id(variable.value) and id(part) not in _received_parts:
         raise NotSendable(_changed_text(variable.address, class_name(type(part))))
 

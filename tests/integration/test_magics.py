@@ -75,7 +75,7 @@ def test_errors_name_the_variable_that_cannot_be_pickled(notebook: Notebook) -> 
     shown = notebook.run("%%remote\nbox")
     assert shown.kind == "SerializationError" and "['box'].lock" in shown.error
     shown = notebook.run("%%remote\nimport threading\nthreading.Lock()")
-    assert "the result of cell_" in shown.error
+    assert "result 1 of cell_" in shown.error
 
 
 def test_magics_in_functions_and_classes(notebook: Notebook) -> None:

@@ -18,8 +18,13 @@ def has_ended(pid: int) -> bool:
     return not psutil.pid_exists(pid)
 
 
+def in_new_workers(tmp_path):
+    """Return an environment. A worker of earlier tests stays for the frames of their failures."""
+    return {"env_vars": {"TEST": str(tmp_path)}}
+
+
 def test_a_cancelled_worker_cleans_up_and_ends(tmp_path):
-    @rustray.remote
+    @rustray.remote(runtime_env=in_new_workers(tmp_path))
     def train():
         try:
             (tmp_path / str(os.getpid())).touch()
@@ -37,7 +42,7 @@ def test_a_cancelled_worker_cleans_up_and_ends(tmp_path):
 
 
 def test_an_interrupted_worker_stays_for_its_objects_but_runs_nothing(tmp_path):
-    @rustray.remote(timeout=1, max_concurrency=1)
+    @rustray.remote(timeout=1, max_concurrency=1, runtime_env=in_new_workers(tmp_path))
     def work(hangs):
         if hangs:
             sys.was_interrupted = True

@@ -308,7 +308,7 @@ def test_shared_inputs_are_loaded_once_per_worker(tmp_path: Path) -> None:
     [
         "out = []\ndef f(x):\n    if x % 100 == 99: out.append(x)\n    return len(out)",
         "out = 0\ndef f(x):\n    global out\n    out += x % 100 == 99\n    return out",
-        "import numpy\nout = numpy.zeros(500_000)\ndef f(x):\n    out[0] += x % 100 == 99\n    return out[0]",
+        "import numpy\nout = numpy.zeros(500_000)\ndef f(x):\n    out[0] += 1\n    return out[0]",
         "out = []\nclass A:\n    def add(self, x):\n        if x % 100 == 99: out.append(x)\n        return len(out)\n"
         "def f(x): return A().add(x)",
     ],

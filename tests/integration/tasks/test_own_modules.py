@@ -235,3 +235,17 @@ def test_classes_and_decorators_of_libraries(load: Load, package: str, source: s
     module = load(f"import {package}\nRATE = 1\n{source}")
     for module.RATE in (2, 3):
         assert everywhere(module.run) == [2 * module.RATE] * 2
+
+
+def test_a_class_that_cannot_be_pickled_comes_from_the_import(load: Load) -> None:
+    module = load(
+        "import ctypes\nCallback = ctypes.CFUNCTYPE(ctypes.c_int)\ndef run(x): return Callback(lambda: 4)()"
+    )
+    assert everywhere(module.run) == [4, 4]
+
+
+def test_an_import_gets_the_sources_of_the_modules_that_it_imports(load: Load) -> None:
+    inner = load("RATE = 1")
+    module = load(f"from {inner.__name__} import (\n    RATE,\n)\ndef run(x): return RATE")
+    Path(inner.__file__).unlink()
+    assert everywhere(module.run) == [1, 1]
