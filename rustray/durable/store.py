@@ -4,7 +4,7 @@
     files/KEY       the bytes of a large value. Clients map these files, and nobody changes them
     incoming/KEY    a large value that is being written
     reserve         space that is given up to delete values on a full disk
-    cache-1.sqlite  the cached results of tasks: see `results`
+    cache-2/        the cached results of tasks: see `results`
 
 1. A commit is one transaction of SQLite. Large values are complete on disk before it, and are deleted after it.
 2. SQLite has no checksums. So each value and each record has one, and the index has the sum of the checksums of all

@@ -188,6 +188,8 @@ class MapJob:
         if self._unsaved and self._cache is not None:
             unsaved, self._unsaved = self._unsaved, []
             self._notes |= dict.fromkeys(reuse.save(self._cache, unsaved))
+        if "status" in state and self._cache is not None:
+            self._notes |= dict.fromkeys(reuse.flush(self._cache.folder))
         with self._changed:
             self._pieces += self._new
             self._new = []

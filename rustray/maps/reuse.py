@@ -44,6 +44,15 @@ def save(cache: FunctionCache, results: Sequence[Finished]) -> list[str]:
         return [str(error)]
 
 
+def flush(folder: str) -> list[str]:
+    """Write the saved results to the disk, where other processes see them. Return sentences about problems."""
+    try:
+        ResultTable(folder).flush()
+    except DurableStoreError as error:
+        return [str(error)]
+    return []
+
+
 def known_piece(origin: Origin, known: dict[int, tuple[object, float]]) -> list[Piece]:
     """Return the piece with these encoded values and seconds, by index, if there are any."""
     outcome = Outcome(

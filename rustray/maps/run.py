@@ -27,6 +27,7 @@ from rustray.client.records import Task
 from rustray.client.repeated_parts import Keep
 from rustray.client.session import Session, current_or_none
 from rustray.console.output import output_of
+from rustray.durable import store_folder
 from rustray.errors import DurableStoreError, RustRayError
 from rustray.integrations import Settings
 from rustray.integrations.ipykernel import is_restart, kernel_shell
@@ -404,6 +405,7 @@ class MapRun(Follower):
                 reuse.forget(self._identity)
             elif state.done and state.report.status is not Status.LEFT:
                 self._remember()
+            state.notes |= dict.fromkeys(reuse.flush(store_folder()))
             if self._block and state.report.status is not Status.LEFT:
                 self._owner.drop_results()
         finally:
