@@ -185,7 +185,7 @@ class File(NamedTuple):
     name: str
     size: int
     used: int
-    index: Index
+    contents: Index
 
 
 def full_size(limit: int) -> int:
@@ -209,7 +209,7 @@ def choose_wasteful(files: Sequence[File], cleared: Cleared) -> list[File]:
     rests = []
     for file in files if cleared else ():
         sizes = Counter[bool]()
-        for function in file.index.functions.values():
+        for function in file.contents.functions.values():
             sizes[is_cleared(function, cleared)] += function.size + len(function.digest) + 1
         if sizes[True] and 4 * sizes[True] >= sizes.total():
             rests.append((sizes[False], file))
@@ -218,7 +218,7 @@ def choose_wasteful(files: Sequence[File], cleared: Cleared) -> list[File]:
 
 def choose_merged(files: Sequence[File], limit: int) -> list[File]:
     """Return files of one tier, or none. Each tier has four times the size of the one before."""
-    tiers = defaultdict(list)
+    tiers: dict[int, list[File]] = defaultdict(list)
     for file in sorted(files, key=attrgetter("size")):
         if file.size < full_size(limit):
             tier = tiers[(file.size // PAGE).bit_length() // 2]

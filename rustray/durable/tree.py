@@ -215,7 +215,7 @@ class Snapshot:
         """Remove files. A tombstone stays for each key whose older value would return otherwise."""
         if not files:
             return
-        rows = sorted_files.merge([self.scan(file.name, file.index) for file in files], self.cleared)
+        rows = sorted_files.merge([self.scan(file.name, file.contents) for file in files], self.cleared)
         evicted = {row.key: row.tombstone() for row in rows}
         # The evicted files count too, because a crash may leave some of them.
         needed = {
@@ -228,11 +228,11 @@ class Snapshot:
 
     def _replace(self, files: Sequence[File], rows: Iterable[Row]) -> None:
         if files:
-            functions = sorted_files.last_uses(file.index.functions for file in files)
+            functions = sorted_files.last_uses(file.contents.functions for file in files)
             self._tree.add(rows, functions, used=max(file.used for file in files), inputs=files)
 
     def _with_values(self, file: File) -> Iterator[Row]:
-        for row in self.scan(file.name, file.index):
+        for row in self.scan(file.name, file.contents):
             if isinstance(row.value, Extent) and sorted_files.is_live(row, self.cleared):
                 data = self.read(file.name, row.value)
                 yield row.tombstone() if data is None else replace(row, value=data)

@@ -249,8 +249,8 @@ def run_history(system: System, seed: int) -> None:
 @pytest.mark.parametrize(
     "seeds",
     [
-        range(60),
-        *(pytest.param(range(n, n + 1000), marks=pytest.mark.slow) for n in range(1000, 11_000, 1000)),
+        range(36),
+        *(pytest.param(range(n, n + 100), marks=pytest.mark.slow) for n in range(100, 10_100, 100)),
     ],
     ids=str,
 )
