@@ -83,6 +83,7 @@ class World:
         self.limit = limit
         self.overlap = overlap
         self.version = 0
+        self.is_damaged = False
         self.saved: set[CacheEntry] = set()
         self.durable = dict.fromkeys(ALL_KEYS, 0)
         self.cleared = dict.fromkeys(ALL_KEYS, 0)
@@ -196,6 +197,7 @@ class World:
         if names := [name for name, data in image.items() if data]:
             name = self.random.choice(names)
             data = image[name] or b""
+            self.is_damaged = True
             self.durable |= {key: 0 for key in ALL_KEYS if key in data}
             at = self.random.randrange(len(data))
             rest = self.random.choice(
@@ -209,7 +211,10 @@ class World:
             self.flush(process)
         reader = Process(results._State(self.disk.root))
         self.load(reader)
-        assert sum(one.entries for one in reader.summary()) == len(reader.load(b"f", ALL_KEYS))
+        counted = sum(one.entries for one in reader.summary())
+        found = len(reader.load(b"f", ALL_KEYS))
+        # The summary does not read large values, so it also counts the damaged ones.
+        assert counted >= found if self.is_damaged else counted == found
 
 
 @pytest.fixture
