@@ -12,6 +12,8 @@ import psutil
 import pytest
 
 import rustray.clusters
+from rustray.durable import store_folder
+from rustray.durable.results import ResultTable
 from tests.support import WAIT_S, eventually, is_running, ticks
 from tests.support.notebook import OPEN, STOPPED, Notebook
 
@@ -170,6 +172,7 @@ def test_a_cached_sweep_survives_the_death_of_kernel_and_cluster(tmp_path: Path)
         "        time.sleep(0.02)\n"
         "    tick(Path(folder + 'runs'))\n    return n * n"
     )
+    cached = sum(row.entries for row in ResultTable(store_folder()).summary())
     notebook = Notebook(SWEEP=str(tmp_path))
     try:
         notebook.run(OPEN)
@@ -178,6 +181,8 @@ def test_a_cached_sweep_survives_the_death_of_kernel_and_cluster(tmp_path: Path)
         server = psutil.Process(server_of(notebook))
         notebook.start(sweep)
         notebook.read(lambda message: bool(re.search(r"6\d of 100 done", str(message["content"]))))
+        # The results of a running map reach the disk within a second.
+        eventually(lambda: sum(row.entries for row in ResultTable(store_folder()).summary()) >= cached + 60)
         for process in [kernel, *server.children(recursive=True), server]:
             with contextlib.suppress(psutil.NoSuchProcess):
                 process.kill()
