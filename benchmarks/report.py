@@ -41,6 +41,27 @@ python benchmarks/compare.py                        # all rows, in about 7 minut
 python benchmarks/compare.py --only chain,stencil   # some rows; the others keep their values
 ```
 """
+SLOW_LINKS = """\
+## Slow links
+
+[slow_link.py](slow_link.py) sends 100 MB between hosts in network namespaces, without and with compression. The table
+is a DataFrame with repeated values, which shrinks to a seventh. The ratio is the median of the pairs.
+
+| link | data | without | with | ratio | pairs |
+| --- | --- | ---: | ---: | ---: | ---: |
+| SSH, 100 Mbit/s | table | 9.2 s | 2.6 s | 3.7x | 3 |
+| SSH, 100 Mbit/s | random | 9.0 s | 9.1 s | 0.99x | 3 |
+| two nodes, 100 Mbit/s | table | 9.8 s | 2.2 s | 4.6x | 3 |
+| two nodes, 100 Mbit/s | random | 9.3 s | 9.4 s | 1.0x | 3 |
+| two nodes, no limit | table | 1.8 s | 2.3 s | 0.87x | 5 |
+| two nodes, no limit | random | 1.7 s | 1.7 s | 1.3x | 5 |
+| two nodes on one machine | table | 1.9 s | 1.6 s | 1.3x | 7 |
+| two nodes on one machine | random | 1.1 s | 1.5 s | 1.0x | 7 |
+
+Other programs kept both cores busy, with a load of 8 to 27. So the last four rows are uncertain by about 30 %. On one
+machine, both versions run the same code. A fast link between overloaded machines can look slow, and then compression
+costs time.
+"""
 METHOD = f"""\
 ## Method
 
@@ -149,7 +170,7 @@ def results_page(results: Results) -> str:
     parts = [INTRODUCTION, tables(results, ROWS)]
     for title, lines in (("Targets that are not met", short), ("Where RustRay loses", lost)):
         parts += [f"## {title}\n", "".join(lines)] if lines else []
-    return "\n".join([*parts, METHOD])
+    return "\n".join([*parts, SLOW_LINKS, METHOD])
 
 
 def pages(results: Results) -> dict[Path, str]:
