@@ -62,6 +62,7 @@ AHEAD_BYTES = 256 << 20
 """How far an iterator is read ahead, unless workers would have nothing to do."""
 CACHED_CHUNK = 2000
 """Looking for this many inputs in the cache takes about 50 ms."""
+NO_INPUTS = "The map has no inputs. If they are files of another machine, list them in a task."
 NO_RUN = "There is no failed or stopped run to resume."
 NO_RUN_OF_VARIANT = (
     f"{NO_RUN} Another lambda, or a function with other bound values, counts as another map, unless both runs have the "
@@ -304,6 +305,8 @@ class MapRun(Follower):
         if inputs is None:
             return False
         if inputs.is_exhausted:
+            if not inputs.count:
+                state.notes[NO_INPUTS] = None
             self._owner.add(None)
             self._inputs = None
             return False

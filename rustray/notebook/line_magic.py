@@ -117,6 +117,9 @@ actors.add_argument(
     "--all", action="store_true", help="include dead and internal actors, and show all columns"
 )
 
+RUSTRAY.add_command(
+    "files", state.list_files, "List the files that were sent to other machines.", python="state.list_files()"
+)
 RUSTRAY.add_command("objects", state.list_objects, "List the largest objects.", python="state.list_objects()")
 
 store = RUSTRAY.add_command(

@@ -12,6 +12,7 @@ import os
 import pickle
 import shutil
 import socket
+import stat
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -20,7 +21,7 @@ from pathlib import Path
 
 from rustray.project import files
 from rustray.project.files import BATCH_BYTES, File, Stamp, Written, is_inside, same
-from rustray.project.folders import IGNORED
+from rustray.project.folders import AT_HOME, IGNORED, SECRET
 from rustray.project.keeper import Contents, KeeperClient, ProjectKeeper, Version
 from rustray.runtime_env.listing import never_travels
 from rustray.system.watch import FolderWatch
@@ -48,6 +49,8 @@ class Copy:
         self.top = str(self._folder / "files")
         self._keeper = keeper
         self.record = _Record()
+        self._changed: set[str] | None = None
+        """The paths on this machine that may differ from the record. None means all."""
 
     @contextlib.contextmanager
     def _locked(self) -> Iterator[None]:
@@ -64,8 +67,14 @@ class Copy:
 
     def send(self, watch: FolderWatch) -> None:
         """Send the changes of tasks to the keeper."""
-        with self._locked():
-            self._send(watch)
+        self._note_changes(watch)
+        if self._changed != set():
+            with self._locked():
+                self._send(watch)
+
+    def _note_changes(self, watch: FolderWatch) -> None:
+        paths = watch.changed_paths()
+        self._changed = None if paths is None or self._changed is None else self._changed | paths
 
     def update(self, watch: FolderWatch) -> list[str]:
         """Get the keeper's newest files. Return a sentence for each large file that is missing from now on."""
@@ -78,6 +87,7 @@ class Copy:
                 record.files = {
                     path: known for path, known in record.files.items() if not known[0].is_written
                 }
+                self._changed = None
                 self._send(watch)
                 version, changed = self._keeper.call(ProjectKeeper.changes, Version())
                 changed = dict.fromkeys(record.files) | changed
@@ -113,7 +123,12 @@ class Copy:
                 os.makedirs(os.path.dirname(self.top + path), exist_ok=True)
                 os.symlink(self._folder / "unsent" / os.urandom(8).hex(), self.top + path)
                 self.record.files[path] = file, None
-            if file is not None and file.note and file.note != IGNORED and not file.is_written:
+            if (
+                file is not None
+                and file.note
+                and file.note not in (IGNORED, SECRET, AT_HOME)
+                and not file.is_written
+            ):
                 notes.append(f"{path} {file.note}.")
         while wanted and (contents := self._keeper.call(ProjectKeeper.contents, list(wanted))):
             for digest, content in contents.items():
@@ -147,7 +162,7 @@ class Copy:
         """Remove a deleted folder that has only files that never travel. Tasks would still see it."""
         target = self.top + path.rstrip("/")
         with contextlib.suppress(OSError):  # it had no such files, or a task is writing there
-            if os.path.islink(target) or not all(map(_stays, list(os.scandir(target)))):
+            if os.path.islink(target) or not all(_stays(f"{target}/{name}") for name in os.listdir(target)):
                 return []
             shutil.rmtree(f"{target}/__pycache__", ignore_errors=True)
             if os.listdir(target):
@@ -164,11 +179,12 @@ class Copy:
 
     def _send(self, watch: FolderWatch) -> None:
         known, host = self.record.files, socket.gethostname()
-        missing = {path for path, (_file, stamp) in known.items() if stamp is not None}
+        tops = self._changed_tops(watch)
+        missing = {path for path, (_file, stamp) in known.items() if stamp} if self.top in tops else set()
         writes: list[tuple[Written, Stamp | None]] = []
         contents: Contents = {}
         size = 0
-        for path, status in self._walk(watch):
+        for path, status in self._walk(tops, watch):
             missing.discard(path)
             (old, old_stamp), stamp = known.get(path, (None, None)), files.stamp_of(status)
             if stamp == old_stamp or old is not None and path.endswith("/"):
@@ -193,6 +209,25 @@ class Copy:
         ]
         if writes:
             self._report(writes, contents)
+        self._changed = set()
+
+    def _changed_tops(self, watch: FolderWatch) -> set[str]:
+        """Return the files and folders in which to look for changes. Only after a deletion, it is the whole copy."""
+        self._note_changes(watch)
+        if self._changed is None:
+            return {self.top}
+        for path in self._changed:
+            _file, stamp = self.record.files.get(path.removeprefix(self.top), (None, None))
+            is_deleted = stamp is not None and not os.path.isfile(path)
+            # A task that writes to a broken link creates a file in "unsent".
+            if is_deleted or not is_inside(path, self.top):
+                return {self.top}
+        # Machines can share the copy, and the watch misses the folders that another one has created.
+        return self._changed | ({self.top + folder for folder in self._known_folders()} - watch.folders)
+
+    def _known_folders(self) -> set[str]:
+        folders = {path.rpartition("/")[0] for path in self.record.files}
+        return {str(parent).rstrip("/") for path in folders for parent in Path("/", path, "-").parents}
 
     def _report(self, writes: list[tuple[Written, Stamp | None]], contents: Contents) -> None:
         self.record.written = self._keeper.call(
@@ -203,26 +238,26 @@ class Copy:
             if written.file is not None:
                 self.record.files[written.path] = written.file, stamp
 
-    def _walk(self, watch: FolderWatch) -> Iterator[tuple[str, os.stat_result]]:
-        """Yield the known paths, and the new files and empty folders that are not hidden."""
+    def _walk(self, tops: set[str], watch: FolderWatch) -> Iterator[tuple[str, os.stat_result]]:
+        """Yield the known paths in `tops`, and the new files and empty folders that are not hidden."""
         watch.add(f"{self._folder}/unsent")
-        folders, known = [self.top], self.record.files
-        parents = {
-            str(parent) for path in {*map(os.path.dirname, known)} for parent in Path(path, "-").parents
-        }
-        for folder in folders:
-            watch.add(folder)
-            with contextlib.suppress(OSError), os.scandir(folder) as entries:
-                for entry in entries:
-                    is_folder, path = entry.is_dir(follow_symlinks=False), entry.path.removeprefix(self.top)
-                    is_known = path in known or path in parents
-                    if not is_known and _stays(entry):
-                        continue
-                    with contextlib.suppress(OSError):
-                        if is_folder:
-                            folders.append(entry.path)
-                        if is_folder and (f"{path}/" in known or not os.listdir(entry)) or entry.is_file():
-                            yield path + "/" * is_folder, entry.stat()
+        known = self.record.files
+        folders = self._known_folders() | {""}
+        targets = sorted(tops)
+        for target in targets:
+            path = target.removeprefix(self.top)
+            if path not in known and path not in folders and _stays(target):
+                continue
+            with contextlib.suppress(OSError):  # a broken link, or a running task has just removed it
+                status = os.stat(target)
+                if stat.S_ISREG(status.st_mode):
+                    yield path, status
+                elif stat.S_ISDIR(status.st_mode) and not os.path.islink(target):
+                    watch.add(target)
+                    inner = [f"{target}/{name}" for name in os.listdir(target)]
+                    targets += [one for one in inner if one not in tops]
+                    if f"{path}/" in known or path and not inner:
+                        yield f"{path}/", status
 
     def remove_unused_copies(self) -> None:
         for folder in self._folder.parent.glob("*"):
@@ -249,6 +284,6 @@ class Copy:
             shutil.rmtree(self._folder)
 
 
-def _stays(entry: os.DirEntry[str]) -> bool:
+def _stays(path: str) -> bool:
     """Return whether a file or folder that a task has created stays on its node."""
-    return entry.name[0] == "." or never_travels(entry.path, entry.is_dir(follow_symlinks=False))
+    return os.path.basename(path).startswith(".") or never_travels(path, os.path.isdir(path))

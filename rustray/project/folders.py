@@ -5,9 +5,11 @@ from __future__ import annotations
 import contextlib
 import importlib.util
 import os
+import re
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from itertools import islice, takewhile
+from fnmatch import fnmatch
+from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -17,7 +19,7 @@ from rustray.client.surroundings import working_directory
 from rustray.project.files import Stamp, is_inside, projects_folder, stamp_of
 from rustray.runtime_env import PreparedEnv, versions
 from rustray.runtime_env.files import MAX_BYTES
-from rustray.runtime_env.listing import CODE, IGNORE_FILE, walk
+from rustray.runtime_env.listing import CODE, IGNORE_FILE, included_names, walk
 from rustray.serialization.modules import is_installed, root_of
 from rustray.system.files import module_path
 from rustray.wire.builds import FOLDER as RUSTRAY
@@ -26,10 +28,25 @@ MAX_FILE_BYTES = 25 << 20
 MAX_FOLDER_BYTES = 100 << 20
 MAX_ENTRIES = 10_000
 """The limits for a folder that no `runtime_env` names."""
-PRIVATE = (".*", "id_rsa*", "id_ecdsa*", "id_ed25519*", "*.pem", "*.key", "*.ipynb")
+PRIVATE = (".*", "*.ipynb")
 """These files stay at home unless a `runtime_env` names their folder."""
+_CREDENTIALS = re.compile(
+    r"""\.env(\..*)? | .*\.(env|pem|key|p12|pfx|ppk|jks|keystore|keytab|kdbx?|ovpn|tfstate|tfvars)
+    | id_(rsa|dsa|ecdsa|ed25519).* | (kaggle|auth)\.json | kubeconfig | rclone\.conf | cookies\.txt
+    | (.*[_.-])?(credentials?|secrets?|passwords?|(api|access|private)[_-]?keys?|service[_-]?account)([_.-].*)?
+    | (.*[_.-])?token(\.(txt|json|pickle|ya?ml))?""",
+    re.VERBOSE | re.IGNORECASE,
+)
+"""The same for files and folders with these names. To send one, `.rustrayignore` must name it, and not just its folder."""
+_MODULES = (".py", ".so")
 
-IGNORED = f"is ignored, so it was not sent. To send it, add a line with '!' and its name to {IGNORE_FILE}"
+_INCLUDE = f"add a line with '!' and its name to {IGNORE_FILE}"
+IGNORED = f"is ignored, so it was not sent. To send it, {_INCLUDE}"
+SECRET = f"is named like a credential, so it was not sent. To send it, {_INCLUDE}"
+AT_HOME = (
+    "was not sent: only Python modules leave a home folder. Work in a folder for the project. Or, for each file or "
+    f"folder that tasks need, {_INCLUDE} in your home folder"
+)
 _WAY_OUT = (
     "Keep large data on the other machine and use its absolute path there, or pass it with rustray.put()"
 )
@@ -37,10 +54,13 @@ TOO_LARGE = (
     f"was not sent: the limits are {MAX_FILE_BYTES >> 20} MiB for a file and {MAX_FOLDER_BYTES >> 20} MiB in all, or "
     f"{MAX_BYTES >> 20} MiB with runtime_env={{'working_dir': '.'}}. {_WAY_OUT}"
 )
-TOO_MANY = f"has too many files, so only the first ones were sent. Work in a smaller folder. {_WAY_OUT}"
+TOO_MANY = (
+    f"was not sent: the limit is {MAX_ENTRIES:,} files in all, or {10 * MAX_ENTRIES:,} with "
+    f"runtime_env={{'working_dir': '.'}}. {_WAY_OUT}"
+)
 
 Listing = dict[str, tuple[Stamp | None, str]]
-"""For each path, its stamp and the note for `File`. Folders have no stamp."""
+"""For each path, its stamp and the note for `File`. Folders have no stamp. A folder with a note is incomplete."""
 
 
 class Root(NamedTuple):
@@ -53,10 +73,12 @@ class Root(NamedTuple):
 
 
 def data_roots(folder: str) -> list[Root]:
-    """Return the roots for a working directory. A home folder is not a project, so most of its folders stay."""
-    if is_inside(os.path.realpath(os.path.expanduser("~")), folder):
-        return [Root(folder, "", (*PRIVATE, "/*/")), Root(folder, "data")]
-    return [Root(folder, "")]
+    """Return the roots for a working directory. A home folder is not a project, so its files stay."""
+    return [Root(folder, "", ("*",) if _is_home(folder) else PRIVATE)]
+
+
+def _is_home(folder: str) -> bool:
+    return is_inside(os.path.realpath(os.path.expanduser("~")), os.path.realpath(folder))
 
 
 def named_roots(env: PreparedEnv | None) -> list[Root]:
@@ -77,7 +99,9 @@ def module_roots() -> list[Root]:
             roots.append(Root(folder, os.path.relpath(file, folder)))  # even if it is ignored
             roots.append(Root(folder, roots[-1].name.partition("/")[0], (*CODE, *PRIVATE)))
     for package in (package for name, package in versions.packages().items() if name != "rustray"):
-        for name in sorted(versions.modules_of(package)) if versions.is_local(package) else ():
+        if not versions.is_local(package):
+            continue
+        for name in sorted(versions.modules_of(package)):
             with contextlib.suppress(ValueError):  # the module has no specification
                 spec = importlib.util.find_spec(name)
                 paths = spec and (spec.submodule_search_locations or [spec.origin or ""])
@@ -85,6 +109,8 @@ def module_roots() -> list[Root]:
                     Root(*os.path.split(path), (*CODE, *PRIVATE))
                     for path in filter(os.path.isabs, paths or ())
                 ]
+        # Many packages ask `importlib.metadata` for their own version.
+        roots.append(Root(*os.path.split(package.metadata)))
     return roots
 
 
@@ -105,35 +131,65 @@ def _entries(root: Root, watch: Callable[[str], object]) -> Iterator[tuple[str, 
     if root.name == "*":
         for path, _ in takewhile(
             lambda found: os.path.dirname(found[0].rstrip("/")) == root.folder,
-            walk(root.folder, [".*"], limit=MAX_ENTRIES),
+            walk(root.folder, [".*"], limit=10 * MAX_ENTRIES),
         ):
-            is_module = path.endswith((".py", ".so")) or os.path.isfile(f"{path}__init__.py")
+            is_module = path.endswith(_MODULES) or os.path.isfile(f"{path}__init__.py")
             if is_module and (path := path.rstrip("/")) != RUSTRAY:
                 yield from _entries(Root(root.folder, os.path.basename(path), (*CODE, *PRIVATE)), watch)
         return
-    limit, own = MAX_ENTRIES * (10 if root.is_named else 1), projects_folder()
-    # Ignored files are listed, so that tasks fail at them instead of missing them. Not so in a home folder.
+    # A folder in the home folder can have a module without being a package, such as ~/Documents/plots.py.
+    is_home = not root.is_named and _is_home(root.folder) and not os.path.isfile(f"{top}/__init__.py")
     paths = [(top, False)]
     if os.path.isdir(top):
-        with_ignored = not root.is_named and "/*/" not in root.patterns
-        paths = list(islice(walk(top, root.patterns, with_ignored, limit + 1, watch), limit + 1))
-        yield os.path.join(top, ""), (None, TOO_MANY if len(paths) > limit else "")
+        incomplete = {os.path.join(top, ""): AT_HOME} if is_home else {}
+        found = walk(
+            top,
+            root.patterns,
+            # Ignored files are listed, so that tasks fail at them. In a home folder, even their names are private.
+            with_ignored=not (root.is_named or is_home),
+            limit=MAX_ENTRIES * (10 if root.is_named else 1),
+            before_listing=watch,
+            on_too_many=lambda folder: incomplete.setdefault(folder, TOO_MANY),
+        )
+        paths = [(os.path.join(top, ""), False), *found]
+        if is_home and root.name:
+            paths = [one for one in paths if one[0].endswith(_MODULES)]
+            yield os.path.join(top, ""), (None, AT_HOME)
+    own = projects_folder()
     files = []
     for path, is_ignored in paths:
         if is_inside(path, own):
             continue
         if path.endswith("/"):
-            yield path, (None, "")
+            yield path, (None, incomplete.get(path, ""))
             continue
         with contextlib.suppress(OSError):  # it was just deleted
             files.append((stamp_of(os.stat(path)), path, is_ignored))
             if os.path.islink(path):
                 watch(os.path.dirname(os.path.realpath(path)))
     largest, room = (MAX_BYTES, MAX_BYTES) if root.is_named else (MAX_FILE_BYTES, MAX_FOLDER_BYTES)
+    included = included_names(top)
     for stamp, path, is_ignored in sorted(files):
-        fits = stamp[0] <= min(largest, room) or path.endswith((".py", ".so"))
-        room -= stamp[0] if fits and not is_ignored else 0
-        yield path, (stamp, IGNORED if is_ignored else "" if fits else TOO_LARGE)
+        is_module = path.endswith(_MODULES)
+        note = ""
+        if not (root.is_named or is_module) and _is_secret(path.removeprefix(top), included):
+            note = SECRET
+        elif is_ignored:
+            note = IGNORED
+        elif stamp[0] > min(largest, room) and not is_module:
+            note = TOO_LARGE
+        else:
+            room -= stamp[0]
+        yield path, (stamp, note)
+
+
+def _is_secret(path: str, included: list[str]) -> bool:
+    """Return whether a part of a relative path is named like a credential, and the user has not included it."""
+    parts = path.split("/")
+    return any(
+        not any(fnmatch(name, pattern) for name in (part, parts[-1]) for pattern in included)
+        for part in filter(_CREDENTIALS.fullmatch, parts)
+    )
 
 
 # A folder is shared if another machine sees what the program has just written there. Equal paths, times and contents

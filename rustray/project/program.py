@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import os
+import socket
 import sys
 import threading
 import time
@@ -23,10 +24,14 @@ from rustray.project.machines import OtherMachines
 from rustray.runtime_env import PreparedEnv
 from rustray.system.processes import this_place
 from rustray.system.watch import FolderWatch
+from rustray.text import byte_size, counted
 from rustray.wire.messages.queries import FindActor, SendProject
 
 LEAVE_S = 10.0
 """Seconds for which the end of the session waits for the last files."""
+NOTED_FILES = 100
+NOTED_BYTES = 10 << 20
+"""A line announces the first files of a session, and later changes of this size."""
 _KEPT = "stays as long as it is unchanged"
 """The note for a file that the keeper has, but that is in no root: from an earlier session, or from a task."""
 
@@ -60,6 +65,7 @@ class ProgramFiles:
         self._version, self._kept = Version(), dict[str, File]()
         self._read: dict[str, tuple[Stamp | None, File]] = {}
         self._said: set[str] = set()
+        self._has_sent = False
         self._link.program = self
         session.questions.on(SendProject, lambda query, answer: answer(self._on_asked(query.needs_files)))
         self._machines = OtherMachines(session)
@@ -170,6 +176,19 @@ class ProgramFiles:
             *sorted(item for item in list(self._kept.items()) if item[1].is_written and item[1].note),
         ]
 
+    def list_files(self) -> list[tuple[str, int | None, str]]:
+        """Return the path and the size of each file that the cluster has, and the reason for each one that it lacks."""
+        if self._watch is None:
+            return []
+        # An exchange begins with the question which files the keeper has, so only the second one sees all.
+        for _exchange in range(2):
+            self.wait(None, self._request())
+        return [
+            (path, None if file.note else file.size, file.note)
+            for path, file in sorted(self._kept.items())
+            if file.note or file.digest != FOLDER
+        ]
+
     # -- the thread ------------------------------------------------------------------------------------
 
     def receive(self) -> None:
@@ -231,6 +250,7 @@ class ProgramFiles:
         changed: dict[str, File | None] = {}
         contents: Contents = {}
         size, update, id = 0, ProjectKeeper.update, self._version.id
+        sizes = []
         for path in listing.keys() | self._kept.keys():
             kept, (stamp, note) = self._kept.get(path), listing.get(path, (None, None))
             if note is None:  # a large written file exists only on its node
@@ -239,6 +259,7 @@ class ProgramFiles:
                 kept
                 and kept.digest
                 and (kept.is_written or note == _KEPT)
+                and note != folders.TOO_MANY
                 and self._is_unchanged(path, stamp, kept)
             ):
                 continue
@@ -252,6 +273,7 @@ class ProgramFiles:
                 try:
                     file, content = files.read(path)
                     contents[file.digest], size = content, size + file.size
+                    sizes.append(file.size)
                 except OSError as error:
                     file = File("", note=f"was not sent: {error.strerror}")
             if not same(file, kept):
@@ -260,6 +282,13 @@ class ProgramFiles:
                 if not self._keeper.call(update, id, delivered, changed, contents, {}):
                     return False
                 changed, contents, size = {}, {}, 0
+        # Before the last call, which lets tasks start. So the line appears in the cell that has caused it.
+        if sizes and (not self._has_sent or len(sizes) >= NOTED_FILES or sum(sizes) >= NOTED_BYTES):
+            self._has_sent = True
+            self._say(
+                f"Sending {counted(len(sizes), 'file')} ({byte_size(sum(sizes))}) to the cluster. To list them: "
+                "%rustray files, or rustray.util.state.list_files()"
+            )
         return self._keeper.call(update, id, delivered, changed, contents, {self._id: number})
 
     def _is_unchanged(self, path: str, stamp: Stamp | None, kept: File | None) -> bool:
@@ -301,7 +330,7 @@ class ProgramFiles:
             reason = "Your file has other content than the task has seen"
             if not is_allowed:
                 reason = "It is outside your folder"
-            elif known or not os.path.lexists(real):
+            elif known or not os.path.lexists(real) or self._keep_ignored(real, stamp, written):
                 try:
                     return files.write_for_task(real, file, contents[file.digest])
                 except OSError as error:
@@ -310,6 +339,22 @@ class ProgramFiles:
             other = files.write_other_version(places, written, contents[file.digest])
             self._say(f"A task on {host} has written {path}. {reason}, so the task's version is in {other}.")
         return None
+
+    def _keep_ignored(self, path: str, stamp: Stamp | None, written: Written) -> bool:
+        """Return whether a task may replace an ignored file. It has not seen the content, so that gets another name."""
+        is_ignored = any(one and one.note == folders.IGNORED for one in written.before)
+        if not is_ignored or stamp is None or stamp[0] > folders.MAX_FILE_BYTES:
+            return False
+        try:
+            old, content = files.read(path)
+        except OSError:
+            return False
+        mine = written._replace(file=old, host=socket.gethostname())
+        other = files.write_other_version([os.path.dirname(path)], mine, content)
+        self._say(
+            f"A task on {written.host} has written the ignored file {path}. Your earlier version is in {other}."
+        )
+        return True
 
     def _say(self, text: str) -> None:
         if text not in self._said:

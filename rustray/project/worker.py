@@ -17,6 +17,7 @@ from rustray.errors import RuntimeEnvSetupError, RustRayError, SessionError
 from rustray.project import files
 from rustray.project.copies import Copy
 from rustray.project.folders import is_shared
+from rustray.project.guard import Guard
 from rustray.project.keeper import WAIT_S, KeeperClient, ProjectKeeper
 from rustray.runtime_env.variables import OF_MACHINE
 from rustray.system.watch import FolderWatch
@@ -74,7 +75,7 @@ class WorkerFiles:
     def after_task(self, log: Log | None = None) -> None:
         """Send the files that tasks have written. This also runs before a task submits another one."""
         with self._lock:
-            if self._copy is not None and self._watch.has_changed():
+            if self._copy is not None:
                 try:
                     self._copy.send(self._watch)
                 except (RustRayError, OSError) as error:
@@ -138,8 +139,13 @@ class WorkerFiles:
         assert self._session.surroundings is not None
         self._session.surroundings.copy = copy.top
         copy.remove_unused_copies()
-        if any(os.path.isdir(folder) for folder, is_shared in self._is_shared.items() if not is_shared):
-            sys.addaudithook(self._refuse_old_copy)  # only then, because it slows some libraries down
+        self._guard = Guard(
+            copy,
+            self._is_shared,
+            own=self._session.info["folder"],
+            say=lambda text: self._log("stderr", f"rustray: {text}\n"),
+        )
+        self._guard.install()
 
     def _place(self, path: str) -> str:
         """Return the path on this machine for a path of the program."""
@@ -187,20 +193,19 @@ class WorkerFiles:
         paths = [
             path for path in unsent if (path == named if named else os.path.basename(path) in str(error))
         ]
-        error.add_note(
-            f"This task runs on {self._host}. {paths[0]} {unsent[paths[0]]}."
-            if paths
-            else f"This task runs on {self._host}, in a copy of the program's folder. Use relative paths. "
-            "Hidden files and other folders are not there: see 'Other machines' in docs/functions.md."
-        )
-
-    def _refuse_old_copy(self, event: str, args: tuple[object, ...]) -> None:
-        """An audit hook. This machine has other files at the program's paths, such as a copy from last week."""
-        if event == "open" and type(path := args[0]) is str and self._copy is not None:
-            file = self._copy.file(path)
-            if file and file.digest and os.path.isfile(path) and self._place(path) != path:
-                if files.read(f"/.{path}")[0].digest != file.digest:  # another spelling avoids a recursion
-                    raise RuntimeEnvSetupError(
-                        f"{path} on {self._host} differs from the program's file. Use a relative path, which names the "
-                        "present version."
-                    )
+        top = self._copy.top
+        absolute = os.path.abspath(error.filename) if type(error.filename) is str else ""
+        if paths:
+            advice = f"{paths[0]} {unsent[paths[0]]}."
+        elif absolute and not files.is_inside(absolute, top):
+            advice = f"{absolute} names a file of that machine."
+            if self._place(absolute) != absolute:
+                advice += " Use relative paths for the files of the program's folder."
+        elif note := self._guard.note_of_folder(absolute or os.getcwd()):
+            advice = f"{named or 'The working directory'} {note}."
+        else:
+            advice = (
+                "It has a copy of the program's folder. Hidden files and other folders are not there: see "
+                "docs/other-machines.md."
+            )
+        error.add_note(f"This task runs on {self._host}. {advice}")

@@ -41,12 +41,13 @@ def walk(
     with_ignored: bool = False,
     limit: int | None = None,
     before_listing: Callable[[str], object] = lambda _folder: None,
+    on_too_many: Callable[[str], object] = lambda _folder: None,
 ) -> Iterator[tuple[str, bool]]:
     """Yield the path of each file and folder below `top`, and whether it is ignored. Paths of folders end with "/".
 
     `.gitignore` files decide what is ignored. `patterns` take precedence, and then `.rustrayignore` in `top`. The order
     is fixed, and ignored folders come last. Links are followed, except in circles.
-    A folder gives at most `limit` entries.
+    There are at most `limit` entries. A folder whose entries do not all fit gives none, and goes to `on_too_many`.
     """
     top = os.path.join(top, "")
     last = (top, "\n".join(patterns)), *_read(top, IGNORE_FILE)
@@ -60,8 +61,13 @@ def walk(
         rules += _read(folder, ".gitignore")
         entries = []
         with contextlib.suppress(FileNotFoundError), os.scandir(folder) as listing:
-            entries = sorted(islice(listing, limit), key=lambda entry: entry.name)
-        for entry in entries:
+            entries = list(islice(listing, None if limit is None else limit + 1))
+        if limit is not None:
+            if len(entries) > limit:
+                on_too_many(folder)
+                continue
+            limit -= len(entries)
+        for entry in sorted(entries, key=lambda entry: entry.name):
             is_folder = os.path.isdir(entry)
             if never_travels(entry.path, is_folder) or not (is_folder or os.path.isfile(entry)):
                 continue  # also sockets, pipes and broken links
@@ -72,6 +78,13 @@ def walk(
             yield path, is_ignored
             if is_folder:
                 (ignored if is_ignored else folders).append((path, rules, outer | {real}))
+
+
+def included_names(top: str) -> list[str]:
+    """Return the last part of each pattern with "!" in the `.rustrayignore` of a folder, unless it matches all names."""
+    lines = [line.strip() for _folder, text in _read(top, IGNORE_FILE) for line in text.split("\n")]
+    names = [os.path.basename(line[1:].rstrip("/")) for line in lines if line.startswith("!")]
+    return [name for name in names if name.strip("*")]
 
 
 def _inherited(top: str) -> _Rules:

@@ -33,6 +33,7 @@ __all__ = [
     "get_placement_group",
     "get_task",
     "list_actors",
+    "list_files",
     "list_jobs",
     "list_nodes",
     "list_objects",
@@ -140,6 +141,18 @@ def list_objects(
     ]
     rows = [{**one, "node": node} for node, one in sorted(found, key=lambda pair: -pair[1]["size"])]
     return _table(rows, OBJECTS, filters, limit, detail, "The object stores are empty.")
+
+
+def list_files() -> Table:
+    """List the files that this program has sent to other machines, and then those that it has left out.
+
+    The fields are "path", "size" (bytes, or None if the file was left out) and "note" (the reason).
+    """
+    program = current().project.program
+    found = sorted(program.list_files() if program else (), key=lambda one: one[1] is None)
+    rows = [{"path": path, "size": size, "note": note} for path, size, note in found]
+    columns = {"path": Column("path"), "size": Column("size", byte_size), "note": Column("note")}
+    return Table(rows, columns, "No files were sent.")
 
 
 def summarize_objects(*, timeout: float = TIMEOUT_S) -> Table:

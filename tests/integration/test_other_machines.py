@@ -21,6 +21,7 @@ from rustray.errors import RuntimeEnvSetupError
 from rustray.model.ids import KEEPER_PREFIX
 from rustray.project import folders
 from rustray.testing import Cluster, Host
+from rustray.util import state
 from rustray.wire.messages.queries import ListActorNames
 from tests.support import WAIT_S, Gate, eventually
 from tests.support.notebook import Notebook
@@ -123,9 +124,67 @@ def test_what_cannot_follow_is_named(
     with pytest.raises(FileNotFoundError, match="Hidden files"):
         run("open('.env')")
     run("Path('a.log').write_text('task'), Path('new.log').write_text('new')")
-    assert Path("a.log").read_text() == "private" and run("open('new.log').read()", "b") == "new"
+    assert Path("a.log").read_text() == "task" and run("open('new.log').read()", "b") == "new"
+    assert [path.read_text() for path in project.glob("a.from-*.log")] == ["private"]
+    run("Path('a.log').write_text('again')", "b")
+    assert Path("a.log").read_text() == run("open('a.log').read()") == "again"
+    Path("a.log").write_text("mine")
     Path(".rustrayignore").write_text("!a.log\n")
-    assert run("open('a.log').read()") == "private"
+    assert run("open('a.log').read()") == "mine"
+    with pytest.raises(FileNotFoundError) as missing:
+        run("open('/scratch/none')")
+    assert "names a file of that machine" in str(missing.value) and "relative" not in str(missing.value)
+
+
+def test_only_modules_leave_a_home_folder(
+    cluster: Cluster, project: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("HOME", str(project))
+    Path("helper.py").write_text("VALUE = 1")
+    Path("tax.pdf").write_text("private")
+    rustray.init(cluster.address)
+    assert run("__import__('helper').VALUE, Path('out').write_text('o')") == (1, 1)
+    assert "rustray: Sending " in capsys.readouterr().err
+    sizes = {row.path: row.size for row in state.list_files() if row.path.startswith(str(project))}
+    assert sizes == {f"{project}/": None, f"{project}/helper.py": 9, f"{project}/out": 1}
+    assert "helper.py" in repr(state.list_files())
+    for code in ("open('tax.pdf')", "os.listdir()", "list(Path().glob('data/*'))"):
+        with pytest.raises((FileNotFoundError, RuntimeEnvSetupError), match="only Python modules leave"):
+            run(code)
+
+
+def test_an_incomplete_folder_cannot_be_listed(
+    cluster: Cluster, project: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(folders, "MAX_ENTRIES", 500)
+    Path("frames").mkdir()
+    for number in range(501):
+        Path("frames", str(number)).touch()
+    rustray.init(cluster.address)
+    for code in ("__import__('glob').glob('frames/*')", "list(Path().rglob('*'))", "open('frames/0')"):
+        with pytest.raises(
+            (FileNotFoundError, RuntimeEnvSetupError), match="frames.* was not sent.*working_dir"
+        ):
+            run(code)
+    assert run("os.listdir('data')") == ["x.csv"]
+    assert run("len(os.listdir('frames'))", runtime_env={"working_dir": "."}) == 501
+
+
+def test_an_absolute_path_into_the_project_raises(cluster: Cluster, project: Path, tmp_path: Path) -> None:
+    rustray.init(cluster.address)
+    for code in ("os.makedirs('{}/figures')", "open('{}/y', 'w')", "list(Path('{}').glob('data/*'))"):
+        with pytest.raises(RuntimeEnvSetupError, match="Use the relative path"):
+            run(code.format(project))
+    run(f"Path('{tmp_path}/y').touch(), (Path.cwd() / 'y').touch()")
+    assert Path("y").exists() and (tmp_path / "y").exists()
+
+
+def test_a_map_over_no_inputs_says_so(
+    cluster: Cluster, project: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    rustray.init(cluster.address)
+    assert rustray.map(len, []) == []
+    assert "The map has no inputs" in capsys.readouterr().err
 
 
 def test_a_large_written_file_stays_on_its_node(cluster: Cluster, project: Path) -> None:
@@ -187,6 +246,7 @@ def test_local_packages_and_requirements(
     (site / "local_lib-1.dist-info").mkdir(parents=True)
     (site / "local_lib.py").write_text("VALUE = 7")
     (site / "local_lib-1.dist-info/RECORD").write_text("local_lib.py,,\n")
+    (site / "local_lib-1.dist-info/METADATA").write_text("Name: local_lib\nVersion: 1\n")
     origin = {"url": project.as_uri(), "dir_info": {}}
     (site / "local_lib-1.dist-info/direct_url.json").write_text(json.dumps(origin))
     monkeypatch.syspath_prepend(site)
@@ -200,6 +260,7 @@ def test_local_packages_and_requirements(
     rustray.init(cluster.address)
     env = {"pip": ["./tiny-1-py3-none-any.whl"]}
     assert run("__import__('local_lib').VALUE, __import__('tiny').VALUE", runtime_env=env) == (7, 8)
+    assert run("__import__('importlib.metadata').metadata.version('local_lib')") == "1"
 
 
 def test_secrets_stay_at_home(cluster: Cluster, project: Path, monkeypatch: pytest.MonkeyPatch) -> None:

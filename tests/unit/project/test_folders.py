@@ -14,7 +14,18 @@ import pytest
 
 from rustray.project import files, folders
 from rustray.project.copies import Copy
-from rustray.project.folders import IGNORED, TOO_LARGE, TOO_MANY, data_roots, is_shared, prove, scan
+from rustray.project.folders import (
+    AT_HOME,
+    IGNORED,
+    SECRET,
+    TOO_LARGE,
+    TOO_MANY,
+    data_roots,
+    is_shared,
+    prove,
+    scan,
+)
+from rustray.system.watch import FolderWatch
 
 
 def create(top: Path, *names: str) -> None:
@@ -33,21 +44,68 @@ def test_private_ignored_and_large_files_stay(tmp_path: Path, monkeypatch: pytes
     create(tmp_path, ".git/HEAD", "nb/a.csv", "nb/.env", "nb/out/b", "nb/env/pyvenv.cfg", "nb/id_rsa")
     (tmp_path / ".gitignore").write_text("out/")
     (tmp_path / "nb/large").write_bytes(bytes(21))
-    assert notes(tmp_path / "nb") == {"a.csv": "", "out/b": IGNORED, "id_rsa": IGNORED, "large": TOO_LARGE}
+    assert notes(tmp_path / "nb") == {"a.csv": "", "out/b": IGNORED, "id_rsa": SECRET, "large": TOO_LARGE}
 
 
 def test_a_home_is_not_a_project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     create(tmp_path, "a.csv", "data/b.csv", "Documents/tax", ".ssh/config", ".netrc")
-    (tmp_path / ".rustrayignore").write_text("!.ssh/")
-    assert notes(tmp_path) == {"a.csv": "", "data/b.csv": ""}
+    assert notes(tmp_path) == {".": AT_HOME}
+    (tmp_path / ".rustrayignore").write_text("!.ssh/\n!data/")
+    assert notes(tmp_path) == {".": AT_HOME, "data/b.csv": ""}
+    create(tmp_path, "Documents/plots.py")
+    listing = scan([folders.Root(str(tmp_path), "Documents")], lambda _folder: None)
+    assert [path for path, (stamp, _note) in listing.items() if stamp] == [f"{tmp_path}/Documents/plots.py"]
 
 
-def test_a_huge_folder_is_not_listed_to_its_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_credential_travels_only_by_its_own_name(tmp_path: Path) -> None:
+    secret = ["kaggle.json", "a/client_secret_1.json", "a/Passwords.kdbx", "a/.env", "secrets/db", "hf_token"]
+    plain = [
+        "tokenizer.json",
+        "tokens.txt",
+        "token_counts.csv",
+        "secretion.csv",
+        "credentials.py",
+        "a/token.txt",
+    ]
+    create(tmp_path, *secret, *plain)
+    (tmp_path / ".rustrayignore").write_text("!a/\n!a/**\n!a/token.txt")
+    assert notes(tmp_path) == dict.fromkeys(secret, SECRET) | dict.fromkeys(plain, "")
+
+
+def test_a_folder_is_listed_completely_or_not_at_all(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(folders, "MAX_ENTRIES", 5)
-    create(tmp_path, *map(str, range(30)))
-    listed = notes(tmp_path)
-    assert listed.pop(".") == TOO_MANY and len(listed) <= 6
+    create(tmp_path, "a/1", "b/1", "b/2", "c/1")
+    assert notes(tmp_path) == {"a/1": "", "b": TOO_MANY, "c/1": ""}
+
+
+@pytest.mark.linux
+def test_a_write_does_not_cause_a_walk_of_the_copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path))
+    sent, listed = [], []
+    copy = Copy("copy", SimpleNamespace(call=lambda _method, writes, _contents: sent.extend(writes)))
+    top = Path(copy.top)
+    listdir = os.listdir
+    monkeypatch.setattr(os, "listdir", lambda path: listed.append(path) or listdir(path))
+
+    def changes() -> dict[str, bool]:
+        sent.clear()
+        listed.clear()
+        copy.send(watch)
+        return {one.path: one.file is not None for one in sent}
+
+    with contextlib.closing(FolderWatch()) as watch:
+        create(top, "a/1", "b/1")
+        assert changes() == {"/a/1": True, "/b/1": True}
+        create(top, "a/2", "c/d/1", ".hidden/1")
+        assert changes() == {"/a/2": True, "/c/d/1": True}
+        assert listed == [f"{top}/c", f"{top}/c/d"]
+        (top / "c").rename(top / "e")
+        assert changes() == {"/c/d/1": False, "/e/d/1": True}
+        create(top, "e/d/2")
+        assert changes() == {"/e/d/2": True}
+        (top / "a/1").unlink()
+        assert changes() == {"/a/1": False}
 
 
 def test_a_copy_of_a_folder_is_not_shared(tmp_path: Path) -> None:
