@@ -256,6 +256,7 @@ def home_of(value: Any) -> tuple[OwnModule, Path] | None:
 
 
 def all_own() -> list[OwnModule]:
+    """Return the own modules, in the order in which their imports have ended."""
     for name in sys.modules.copy().keys() - _others.keys():
         find(name)
     return [own for name, own in _own.copy().items() if find(name) is own]
