@@ -28,7 +28,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from rustray.durable import sorted_files
-from rustray.durable.sorted_files import Extent, File, Function, Index, Row
+from rustray.durable.sorted_files import Extent, File, Function, Index, Row, short_hash
 from rustray.durable.store import ABANDONED_AFTER_S
 from rustray.system.files import sync_file, sync_folder, write_at
 
@@ -197,11 +197,14 @@ class Snapshot:
         wasteful = sorted_files.choose_wasteful(files, self.cleared)
         for file in {file.name: file for file in wasteful + damaged}.values():
             self.merge([file])
+        in_use = {short_hash(one.name) for file in files for one in file.contents.functions.values()}
         for name in self._names:
-            if (match := _CLEARED.fullmatch(name)) and int(match[1]) < self.cleared[int(match[2])]:
+            match = _CLEARED.fullmatch(name)
+            if match and int(match[1]) < self.cleared[int(match[2])]:
                 sync_folder(self._tree.path)  # the writer of the newer mark may not have done it yet
                 self._tree.remove(name)
-            elif _NEW.fullmatch(name):
+            elif _NEW.fullmatch(name) or match and int(match[2]) not in in_use:
+                # A mark is still needed while another process may be about to write older rows.
                 with contextlib.suppress(FileNotFoundError):
                     if os.stat(f"{self._tree.path}/{name}").st_mtime < time.time() - ABANDONED_AFTER_S:
                         self._tree.remove(name)

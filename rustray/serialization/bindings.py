@@ -145,7 +145,12 @@ class Bindings:
         self._waiting.append(value)
         while self._waiting:
             value = self._waiting.pop()
-            if type(value) not in ATOMS and id(value) not in self.code and is_code(value):
+            if (
+                type(value) not in ATOMS
+                and value is not ABSENT
+                and id(value) not in self.code
+                and is_code(value)
+            ):
                 self.code[id(value)] = value
                 self._visit(value)
 

@@ -10,7 +10,7 @@ import hashlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain
 from time import perf_counter
-from types import BuiltinFunctionType, CodeType, ModuleType
+from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any
 
 from rustray.integrations import class_name
@@ -168,14 +168,23 @@ class Watch:
         else:
             bindings.add_cell(cell, value)
         self._hash_first(None if cell else value)
-        self.unset = [
-            one for one in bindings.variables if in_worker and (one.value is None or one.value is ABSENT)
-        ]
-        unset = set(self.unset)
-        self._readers = [(one.reader(), one.value, one) for one in bindings.variables if one not in unset]
-        self._names = [
-            [vars(owner), len(vars(owner)), _visible(vars(owner)), owner] for owner in bindings.namespaces
-        ]
+        empty = [one for one in bindings.variables if one.value is None or one.value is ABSENT]
+        self.unset = empty if in_worker else []
+        ignored_variables = set(self.unset)
+        namespaces = bindings.namespaces
+        if (
+            len(bindings.code) == 1
+            and type(value) is FunctionType
+            and len(empty) + 1 == len(bindings.variables)
+        ):
+            # The function has only its code. No code refers to it, so calls need not pay for its attributes.
+            ignored_variables.update(
+                one for one in bindings.variables if one.owner is value and type(one.key) is str
+            )
+            namespaces = []
+        watched = (one for one in bindings.variables if one not in ignored_variables)
+        self._readers = [(one.reader(), one.value, one) for one in watched]
+        self._names = [[vars(owner), len(vars(owner)), _visible(vars(owner)), owner] for owner in namespaces]
 
     def _hash_first(self, root: object) -> None:
         hasher = _Hasher(self._ignored, self._is_plain, self.bindings)

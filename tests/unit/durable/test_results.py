@@ -96,6 +96,17 @@ def test_a_failure_in_the_background_is_reported_once(folder: str, monkeypatch: 
     assert files(folder) == []
 
 
+def test_an_old_mark_of_a_cleared_name_goes_only_with_its_last_row(folder: str) -> None:
+    table = ResultTable(folder)
+    table.save("f", b"f", {}, [CacheEntry(b"a", b"1", 1.0)], NO_LIMIT)
+    save(folder, {b"b": bytes(10_000)}, name="large")
+    table.clear(["f", "unused"])
+    for mark in Path(folder, FILE_NAME).glob("*.cleared"):
+        os.utime(mark, (0, 0))
+    save(folder, {b"c": b"3"}, name="later")
+    assert len(list(Path(folder, FILE_NAME).glob("*.cleared"))) == 1 and load(folder, b"a") == {}
+
+
 @pytest.mark.parametrize(("place", "most_lost"), [("value", 1), ("block", 64), ("index", 0)])
 def test_damage_costs_only_its_block_and_is_repaired(folder: str, place: str, most_lost: int) -> None:
     values = {b"key %03d" % number: b"value %03d" % number * 40 for number in range(300)}
