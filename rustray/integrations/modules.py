@@ -7,6 +7,7 @@ work yet. Any thread may be importing at any time, so code that uses a library o
 from __future__ import annotations
 
 import sys
+from itertools import islice
 from types import ModuleType
 from typing import Any
 
@@ -28,6 +29,17 @@ def imported(name: str) -> ModuleType | None:
         return None
     _complete[name] = module
     return module
+
+
+def modules_after(count: int) -> set[str]:
+    """Return the names in `sys.modules` after the first `count`. Return none if another thread changes it meanwhile.
+
+    This is the only loop over `sys.modules` without a copy. A copy would unshare 2 MiB of a warm worker's memory.
+    """
+    try:
+        return set(islice(reversed(sys.modules), max(0, len(sys.modules) - count)))
+    except RuntimeError:
+        return set()
 
 
 def ipython_shell() -> Any:

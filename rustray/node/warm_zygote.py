@@ -34,7 +34,6 @@ from typing import NoReturn
 
 from rustray import runtime_env
 from rustray.client.surroundings import Changes, Surroundings, working_directory
-from rustray.errors import sources
 from rustray.integrations.random_seeds import renew_after_fork
 from rustray.integrations.settings.task_settings import task_settings
 from rustray.node import zygote
@@ -162,9 +161,8 @@ class WarmZygote:
         self._folders = self._list_folders()
         for folder in [folder for folder, finder in sys.path_importer_cache.items() if finder is None]:
             del sys.path_importer_cache[folder]  # it may exist when a worker searches it
-        # These two visit each new module, which would copy many pages in each worker.
+        # This visits each new module, which would copy many pages in each worker.
         task_settings.restore()
-        sources.remember_new()
         gc.collect()
         gc.freeze()  # a collection in a worker would write to all pages
         folders = list(filter(has_packages, sys.path))

@@ -290,6 +290,7 @@ def _record(module: ModuleType, spec: ModuleSpec, text: bytes, reloads: int | No
         for path, value in own.definitions.items():
             _homes.setdefault(id(value), (own, path))
         _own[spec.name] = own
+        sources.imported[source.file] = text
         return own
 
 
@@ -311,7 +312,6 @@ class _Loader(SourceFileLoader):
             _importing.discard(self.name)
         if text is not None and module.__spec__ is not None:
             _record(module, module.__spec__, text, carried and carried.reloads)
-            sources.remember(module.__spec__, text)
 
     def get_code(self, fullname: str) -> CodeType | None:
         if self.carried is None or _read(self.path) == self.carried.text:

@@ -28,7 +28,7 @@ from rustray.client.session import Session, set_current
 from rustray.client.surroundings import Changes, Surroundings
 from rustray.console import wait_warnings
 from rustray.console.output import Output
-from rustray.errors import RuntimeEnvSetupError, sources
+from rustray.errors import RuntimeEnvSetupError
 from rustray.integrations.settings.task_settings import task_settings
 from rustray.model.ids import LeaseNumber, is_internal_code
 from rustray.model.inspection import ThreadStack
@@ -147,7 +147,6 @@ class Worker:
             self._interruption.tick,
             self._clocks.tick,
             lambda: kept_failures.tick(time.monotonic()),
-            sources.remember_new,
             self._collect_garbage,
             self._tick,
         ]
@@ -248,7 +247,6 @@ class Worker:
         queue = inbox.queue
         while True:
             if not queue and not inbox.creates_actor:
-                sources.remember_new()
                 self._flush()
                 self._node.leases.offer_idle()
                 while inbox.ending:

@@ -10,9 +10,8 @@ import json
 import sys
 import threading
 
-from rustray.errors.sources import modules_after
 from rustray.integrations import Settings
-from rustray.integrations.modules import is_importing
+from rustray.integrations.modules import is_importing, modules_after
 from rustray.integrations.settings.call_settings import EXPIRED, LIBRARIES, access, access_of, current, watch
 
 _HARMLESS = frozenset({*sys.stdlib_module_names, *LIBRARIES, "rustray"})

@@ -5,7 +5,6 @@ from __future__ import annotations
 import ctypes
 import os
 import subprocess
-import sys
 import time
 from unittest import mock
 
@@ -43,8 +42,7 @@ class TestLimits(Limits):
                     failures.append(1)
                     raise RuntimeError("dictionary changed size during iteration")
 
-                with mock.patch("rustray.errors.sources.modules_after", fail):
-                    sys.modules["just_imported"] = sys
+                with mock.patch("rustray.worker.failures.KeptFailures.tick", fail):
                     eventually(lambda: len(failures) > 1)
 
             def hang(self):

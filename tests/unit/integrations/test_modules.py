@@ -15,7 +15,7 @@ import pytest
 
 from rustray.client.imports import SWITCH_VARIABLE, ImportReporter
 from rustray.client.surroundings import Surroundings
-from rustray.errors import sources
+from rustray.integrations import modules
 from rustray.integrations.modules import imported
 from rustray.integrations.random_seeds import RandomSeeds
 from rustray.integrations.settings import call_settings, cell_settings
@@ -74,18 +74,17 @@ def test_a_library_is_used_only_after_its_import(tmp_path: Path, monkeypatch: py
     assert call_settings.read(["torch"]) == '{"torch": {"dtype": "float64"}}'
 
 
-def test_new_modules_are_found_although_another_thread_imports(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_search_for_new_modules_does_not_fail_if_another_thread_imports(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     class Changing(dict[str, object]):
         def __reversed__(self) -> Iterator[str]:
             names = super().__reversed__()
             self["second"] = None
             return names
 
-    seen: set[str] = set()
-    monkeypatch.setattr(sources, "_seen", seen)
-    monkeypatch.setattr(sources, "sys", SimpleNamespace(modules=Changing(first=None)))
-    sources.remember_new()
-    assert seen == {"first", "second"}
+    monkeypatch.setattr(modules, "sys", SimpleNamespace(modules=Changing(first=None)))
+    assert modules.modules_after(0) == set()
 
 
 def loops_over_modules(node: ast.AST) -> bool:
@@ -110,4 +109,4 @@ def test_loops_use_a_copy_of_the_modules() -> None:
         for node in ast.walk(ast.parse(text))
         if loops_over_modules(node)
     ]
-    assert found == ["rustray/errors/sources.py"]
+    assert found == ["rustray/integrations/modules.py"]

@@ -14,7 +14,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from rustray.errors import TaskError, sources
+from rustray.errors import TaskError
 from rustray.errors.error_packing import pack_error, read_summary, unpack_error
 from rustray.errors.short_values import short
 from rustray.errors.task_error import plain_error
@@ -96,7 +96,6 @@ def test_a_traceback_shows_the_lines_that_ran(tmp_path: Path, monkeypatch: pytes
     monkeypatch.setitem(sys.modules, "edited_helper", None)  # removes the module after the test
     del sys.modules["edited_helper"]
     helper = importlib.import_module("edited_helper")
-    sources.remember_new()
     write("def parse():\n    return 1 / 0\n", 2)
     assert "has changed" not in str(unpack_error(packed(helper.parse)))
     write("def parse():\n    pass\n    return 2 / 0\n", 3)
