@@ -37,7 +37,7 @@ _CREDENTIALS = re.compile(
     | (.*[_.-])?token(\.(txt|json|pickle|ya?ml))?""",
     re.VERBOSE | re.IGNORECASE,
 )
-"""The same for files and folders with these names. To send one, `.rustrayignore` must name it, and not just its folder."""
+"""The same for files and folders with these names. `.rustrayignore` must name them, and not just their folder."""
 _MODULES = (".py", ".so")
 
 _INCLUDE = f"add a line with '!' and its name to {IGNORE_FILE}"

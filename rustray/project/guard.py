@@ -25,7 +25,7 @@ from rustray.project.files import is_inside
 _LISTINGS = ("os.listdir", "os.scandir")
 _GLOBS = ("pathlib.Path.glob", "pathlib.Path.rglob")
 _EVENTS = frozenset(("open", "os.mkdir", "os.rename", *_LISTINGS, *_GLOBS))
-_EXEMPT = re.compile(r"(_frozen_)?importlib|pkgutil|pkg_resources|rustray\.project\.")
+_EXEMPT = re.compile(r"(_frozen_)?importlib|pkgutil|pkg_resources|rustray\.")
 """These modules look for modules, which are always sent, or maintain the copy."""
 
 

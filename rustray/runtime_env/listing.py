@@ -81,7 +81,7 @@ def walk(
 
 
 def included_names(top: str) -> list[str]:
-    """Return the last part of each pattern with "!" in the `.rustrayignore` of a folder, unless it matches all names."""
+    """Return the last part of each pattern with "!" in `.rustrayignore`, unless it matches all names."""
     lines = [line.strip() for _folder, text in _read(top, IGNORE_FILE) for line in text.split("\n")]
     names = [os.path.basename(line[1:].rstrip("/")) for line in lines if line.startswith("!")]
     return [name for name in names if name.strip("*")]
