@@ -1,4 +1,4 @@
-"""`rustray list`, `logs`, `scale` and `stop`: commands for the clusters on this machine."""
+"""`rustray list`, `logs`, `scale`, `stop` and `clean`: commands for the clusters on this machine."""
 
 from __future__ import annotations
 
@@ -36,6 +36,14 @@ def add_commands(parser: Parser) -> None:
         help="all clusters, including clusters of running programs and notebooks",
     )
     stop.add_argument("--drain", action="store_true", help="let the nodes finish their running tasks first")
+
+    clean = parser.add_command(
+        "clean",
+        run_clean,
+        "Remove what rustray.init() has installed on a server.",
+        "Results and files that tasks have written stay. Stop the clusters first: rustray stop ssh://HOST",
+    )
+    clean.add_argument("address", metavar="ssh://HOST", help="the server")
 
     clusters = parser.add_command("list", run_list, "List the clusters on this machine.")
     clusters.add_argument("--json", action="store_true", help="print JSON")
@@ -79,6 +87,13 @@ def add_commands(parser: Parser) -> None:
     scale.add_argument(
         "--show-script", action="store_true", help="with --on: print the job script and start nothing"
     )
+
+
+def run_clean(options: argparse.Namespace) -> int:
+    from rustray.clusters.ssh.login import clean_server
+
+    print(clean_server(options.address))
+    return 0
 
 
 def run_list(options: argparse.Namespace) -> int:

@@ -6,8 +6,9 @@ Messages are lines of JSON. Those of the server begin with `MARK`, because start
 The laptop sends a request: see `login.Login`. The server sends "note" for the user, "needs" for data that the laptop
 then sends, and finally "error" or "result". If nothing is missing, this takes no further round trip.
 
-The folder `ROOT` contains uv, a folder "env-ID" for each environment, and a folder for each cluster. That folder has
-RustRay's files, the certificates, and the script "python", which runs the environment's Python with these files.
+The folder `ROOT` contains uv with its cache and its Pythons, a folder "env-ID" for each environment, and a folder for
+each cluster. That folder has RustRay's files, the certificates, and the script "python", which runs the environment's
+Python with these files. Results and copies of projects are in `DATA`. So one link moves everything to another disk.
 """
 
 import base64
@@ -30,6 +31,7 @@ from typing import Any, Dict, Iterator, List, Tuple
 
 MARK = "@rustray "
 ROOT = os.path.expanduser(f"~/.rustray/ssh-{platform.machine()}")  # machines can share the home folder
+DATA = os.path.expanduser("~/.rustray/data")
 INDEX_TIMEOUT_S = 20
 WITHOUT_INDEX = (
     "If the server needs a mirror, set index-url in its ~/.config/pip/pip.conf. If it cannot reach any index, copy an "
@@ -63,6 +65,8 @@ def main() -> None:
     try:
         if request["action"] == "stop":
             return send(result={"stopped": stop(request["cluster"])})
+        if request["action"] == "clean":
+            return send(result={"removed": clean(), "data": DATA if os.path.isdir(DATA) else ""})
         if request["action"] != "rejoin":
             prepare(request, script)
         if request["action"] == "install":
@@ -79,6 +83,56 @@ def stop(pattern: str) -> int:
         [f"{folder}/python", "-P", "-m", "rustray", "stop", os.path.basename(folder)] for folder in folders
     ]
     return sum(b"Stopped" in subprocess.run(command, stdout=subprocess.PIPE).stdout for command in commands)
+
+
+def clean() -> List[str]:
+    """Remove what `prepare` has installed, and return the paths. Raises SetupError while a cluster is running."""
+    if not os.path.isdir(ROOT):
+        return []
+    with locked():
+        paths = [os.path.join(ROOT, name) for name in sorted(os.listdir(ROOT))]
+        paths = [path for path in paths if _is_installed(path)]
+        for path in paths:
+            if _is_running(path):
+                raise SetupError(
+                    "a cluster is running, so nothing was removed. Stop it first with 'rustray stop'."
+                )
+        for path in paths:
+            if os.path.isdir(path):
+                shutil.rmtree(path)
+            else:
+                os.unlink(path)
+    return paths
+
+
+def _is_installed(path: str) -> bool:
+    """Return whether an entry of `ROOT` has both a name and a file that only an installation gives it."""
+    marks = {
+        r"env-[0-9a-f]{8}": ("state.json", "pyvenv.cfg"),
+        r"ssh-[0-9a-f]{8}-\w+": ("rustray/__init__.py",),
+        "uv-cache": ("CACHEDIR.TAG",),
+        "uv-pythons": (".lock",),
+    }
+    name = os.path.basename(path)
+    if os.path.islink(path):
+        return False
+    if name == "uv":
+        return os.path.isfile(path)
+    files = [file for pattern in marks if re.fullmatch(pattern, name) for file in marks[pattern]]
+    return any(os.path.exists(os.path.join(path, file)) for file in files)
+
+
+def _is_running(folder: str) -> bool:
+    """Return whether this is the folder of a running cluster. Its own build of RustRay answers."""
+    script = os.path.join(folder, "python")
+    if not os.path.exists(script):
+        return False
+    answer = subprocess.run([script, "-P", "-m", "rustray", "list", "--json"], stdout=subprocess.PIPE)
+    if answer.returncode not in (0, 127):  # 127: its Python no longer exists
+        raise SetupError(
+            f"'{script} -m rustray list' has failed, so nothing was removed. A cluster may be running."
+        )
+    return json.dumps(os.path.basename(folder)).encode() in answer.stdout
 
 
 def prepare(request: Message, script: str) -> None:
@@ -129,6 +183,7 @@ def install_files(archive: str, script: str, environment: "Environment") -> None
         "#!/bin/sh",
         f"export PYTHONPATH={shlex.quote(modules)}${{PYTHONPATH:+:$PYTHONPATH}} PATH={shlex.quote(programs)}:$PATH",
         f"export RUSTRAY_PYTHON={shlex.quote(script)}",
+        f'[ -n "$RUSTRAY_DATA_DIR" ] || export RUSTRAY_DATA_DIR={shlex.quote(DATA)}',
         f'exec {shlex.quote(environment.python)} "$@"\n',
     ]
     write(script, os.fsencode("\n".join(lines)), 0o700)
@@ -242,7 +297,7 @@ class Environment:
         """Run `uv pip install`. Return its output after a failure, or "". Raises NoIndexError."""
         if not requirements:
             return ""
-        arguments = ["pip", "install", "--python", self.python, *options, "-r", "-"]
+        arguments = ["pip", "install", "--python", self.python, "--compile-bytecode", *options, "-r", "-"]
         status, output = self._run_uv(arguments, "\n".join(requirements))
         if (
             status
@@ -252,13 +307,22 @@ class Environment:
             raise NoIndexError(f"The server cannot reach its package index. {WITHOUT_INDEX}\n{output}")
         if status and re.search("No space left|[Qq]uota exceeded", output):
             raise SetupError(
-                f"There is no room for the packages in {ROOT}. Make it a link to another disk.\n{output}"
+                f"There is no room for the packages in {ROOT}. Make ~/.rustray a link to another disk.\n{output}"
             )
         return output if status else ""
 
     def _run_uv(self, arguments: List[str], text: str = "") -> Tuple[int, str]:
         # uv ignores the configuration of pip, and by default also the certificates of the system.
-        variables = {"UV_NATIVE_TLS": "1", "UV_SYSTEM_CERTS": "1", **os.environ, "NO_COLOR": "1"}
+        variables = {
+            "UV_NATIVE_TLS": "1",
+            "UV_SYSTEM_CERTS": "1",
+            "UV_CACHE_DIR": os.path.join(ROOT, "uv-cache"),
+            **os.environ,
+            "NO_COLOR": "1",
+        }
+        # uv then also looks only there, so Pythons that the user has installed with uv keep their folder.
+        if not os.path.isdir(os.path.expanduser("~/.local/share/uv/python")):
+            variables.setdefault("UV_PYTHON_INSTALL_DIR", os.path.join(ROOT, "uv-pythons"))
         if configured_index():
             variables["UV_DEFAULT_INDEX"] = configured_index()
         lines = []

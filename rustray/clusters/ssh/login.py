@@ -90,7 +90,7 @@ class Login:
 
     def ask(
         self,
-        action: Literal["connect", "rejoin", "install", "stop"],
+        action: Literal["connect", "rejoin", "install", "stop", "clean"],
         installed: Mapping[str, str] = {},
         report: Callable[[str], None] = lambda _note: None,
         **details: object,
@@ -190,6 +190,16 @@ def stop_clusters(address: str, cluster: str = "ssh-*") -> int:
     """Stop one cluster that `init` has started on a server, or all of them. Return how many were running."""
     with contextlib.closing(Login(SshTarget.parse(address))) as login:
         return int(login.ask("stop", cluster=cluster)["stopped"])
+
+
+def clean_server(address: str) -> str:
+    """Remove what `init` has installed on a server. Return a text for the user. Raises as `Login.ask` does."""
+    with contextlib.closing(Login(SshTarget.parse(address))) as login:
+        result = login.ask("clean")
+    lines = [f"Removed {path}" for path in result["removed"]] or [f"Nothing is installed at {address}."]
+    if result["data"]:
+        lines.append(f"Results, stored values and copies of projects stay in {result['data']}")
+    return "\n".join(lines)
 
 
 class SshCluster:

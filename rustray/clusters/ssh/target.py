@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import re
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from urllib.parse import parse_qs
 
 from rustray.errors import OptionError
 from rustray.model.option_checks import time_span, unknown_name
+from rustray.system.processes import this_place
 from rustray.wire.builds import BUILD, PYTHON
 
 OPTIONS = ("python", "on", "max", "argument", "idle", "num_cpus")
@@ -69,8 +72,11 @@ class SshTarget:
 
     @property
     def environment(self) -> str:
-        """The id of the environment on the server. Each environment of this machine has its own."""
-        return _digest(sys.prefix, PYTHON, self.python)
+        """The id of the environment on the server. Each environment of each machine has its own.
+
+        The id does not depend on the packages. After an installation, a new kernel must still find its cluster.
+        """
+        return _digest(_machine(), sys.prefix, PYTHON, self.python)
 
     @property
     def cluster(self) -> str:
@@ -82,6 +88,13 @@ class SshTarget:
         """The cluster's name on this machine, such as "gpubox-1f2e"."""
         host = re.sub(r"[^a-z0-9]+", "-", self.destination.rpartition("@")[2].lower())[:40].strip("-")
         return f"{host or 'ssh'}-{_digest(self.destination, self.port, self.cluster)[:4]}"
+
+
+def _machine() -> str:
+    """Return a text that tells two laptops apart, even if they have the same name."""
+    with contextlib.suppress(OSError):  # on a Mac, `host` is already unique
+        return this_place().host + Path("/etc/machine-id").read_text()
+    return this_place().host
 
 
 def _digest(*parts: str) -> str:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import ast
 import json
+import os
 import sys
 import tomllib
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -231,3 +233,27 @@ def test_another_version_of_python_names_the_ways_out(server: Server) -> None:
         server.connect("a==1")
     with pytest.raises(bootstrap.SetupError, match="but your program runs Python 3.2. "):
         bootstrap.Environment({"environment": "e", "stamp": "", "python": "python3", "version": "3.2"})
+
+
+def test_two_laptops_have_two_environments(monkeypatch: pytest.MonkeyPatch) -> None:
+    first = SshTarget("server").environment
+    assert SshTarget("server").environment == first
+    monkeypatch.setattr("rustray.clusters.ssh.target.this_place", lambda: SimpleNamespace(host="other"))
+    assert SshTarget("server").environment != first
+
+
+def test_clean_removes_only_an_unused_installation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(bootstrap, "ROOT", str(tmp_path))
+    cluster = SshTarget("server").cluster
+    ours = ["uv", "uv-cache/CACHEDIR.TAG", "env-0123abcd/state.json", f"{cluster}/rustray/__init__.py"]
+    for name in (*ours, "env-mine/pyvenv.cfg", "env-00000000/notes"):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).touch()
+    script = str(tmp_path / cluster / "python")
+    for answer in (f"echo '{json.dumps([{'name': cluster}])}'", "exit 1"):
+        bootstrap.write(script, f"#!/bin/sh\n{answer}".encode(), 0o700)
+        with pytest.raises(bootstrap.SetupError, match="nothing was removed"):
+            bootstrap.clean()
+    bootstrap.write(script, b"#!/bin/sh\necho []", 0o700)
+    assert len(bootstrap.clean()) == len(ours)
+    assert sorted(os.listdir(tmp_path)) == ["env-00000000", "env-mine", "lock"]
