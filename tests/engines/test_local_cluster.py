@@ -49,8 +49,10 @@ def test_a_local_cluster_of_dask_leaves_no_semaphores() -> None:
     pytest.importorskip("distributed")
     from rustray.engines.dask_engine import _local_cluster
 
+    earlier = set(psutil.Process().children())  # the cluster of other tests is still running
     with _local_cluster(1):
-        mapped = "".join(Path(f"/proc/{child.pid}/maps").read_text() for child in psutil.Process().children())
+        children = set(psutil.Process().children()) - earlier
+        mapped = "".join(Path(f"/proc/{child.pid}/maps").read_text() for child in children)
         # A semaphore is mapped under a temporary name, so compare the inodes.
         inodes = {int(line.split()[4]) for line in mapped.splitlines() if "/dev/shm/sem." in line}
         semaphores = [entry.path for entry in os.scandir("/dev/shm") if entry.inode() in inodes]
