@@ -16,7 +16,7 @@ import sys
 import threading
 from collections import defaultdict
 from collections.abc import Collection, Sequence
-from types import CodeType
+from types import CodeType, ModuleType
 from typing import Any, NamedTuple, Protocol
 from weakref import WeakSet
 
@@ -192,7 +192,9 @@ class FreshCopy:
         copy = Copy(self._code, self._is_addition)
         watch = Watch(copy.value, copy.generators, in_worker=True)
         for variable in watch.unset if kept else ():
-            variable.write(kept.get((variable.name, variable.address), variable.value))
+            value = kept.get((variable.name, variable.address), variable.value)
+            if not isinstance(value, ModuleType):  # the import runs again
+                variable.write(value)
         # An idle worker must not keep files open.
         if opened_files.count == files:
             self._loaded = copy, watch

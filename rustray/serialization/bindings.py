@@ -9,6 +9,7 @@ other way, all its variables count.
 from __future__ import annotations
 
 import contextlib
+import re
 import sys
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -139,6 +140,7 @@ class Bindings:
         self.code: dict[int, Any] = {}
         self._found: dict[tuple[int, str | int], Variable] = {}
         self._waiting: list[object] = []
+        self._lists_subclasses = False
 
     def add(self, value: object) -> None:
         """Add a function, a class, a module, or a wrapper of such code. Other values are ignored."""
@@ -153,6 +155,14 @@ class Bindings:
             ):
                 self.code[id(value)] = value
                 self._visit(value)
+            if self._lists_subclasses and not self._waiting:
+                classes = [
+                    one for one in self.code.values() if isinstance(one, type) and modules.home_of(one)
+                ]
+                subclasses = (one for cls in classes for one in type.__subclasses__(cls))
+                self._waiting += [
+                    one for one in subclasses if id(one) not in self.code and modules.home_of(one)
+                ]
 
     def add_cell(self, code: CodeType, variables: dict[str, object]) -> None:
         """Add the variables of a cell, and all that its code uses."""
@@ -175,6 +185,7 @@ class Bindings:
             if home is not None or travels_by_value(value):
                 self._waiting += type(value), *value.__bases__
                 self._follow(value, "__bases__")
+                self._waiting += _named_classes(value, home[0].module) if home else ()
                 self._visit_namespace(value)
         elif type(value) is not FunctionType:
             self._waiting += [part for _name, part in modules.wrapped_by(value)]
@@ -209,6 +220,7 @@ class Bindings:
     ) -> None:
         """Add the global variables `used`. In the worker, they are those of the module `shared`, or a copy."""
         names = code_names(code)
+        self._lists_subclasses |= "__subclasses__" in names
         if shared is not None:
             self.modules[shared] = None
             if not _SEARCHES.isdisjoint(names) or {"sys", "modules"} <= names:
@@ -236,8 +248,16 @@ class Bindings:
 
     def _visit_import(self, name: str, members: tuple[str, ...]) -> None:
         """Add what an `import` statement in a function gives. Without `members`, that is the whole package."""
+        package = name.rpartition(".")[0]
         if name not in sys.modules:
-            self._variable(sys.modules, name)  # the program may import it before the next call
+            self._visit_unimported(name)
+            if package and (not members or package not in sys.modules):
+                self._visit_import(package, ("__name__",) if members else ())
+        for member in members:
+            module = sys.modules.get(name)
+            if module is None or "__path__" in getattr(module, "__dict__", ()) and member not in vars(module):
+                self._visit_unimported(f"{name}.{member}")
+        if name not in sys.modules:
             return
         if not members:
             name = name.partition(".")[0]
@@ -250,9 +270,17 @@ class Bindings:
         if not members or "*" in members:
             self._waiting.append(own.module)
             members = tuple(filterfalse(is_internal, vars(own.module)))
-        for member in members:
+        for member in filterfalse(is_internal, members):
             # The statement finds the worker's module, even if the pickle has a copy of the module.
             self._follow(own.module, member).is_sent = True
+
+    def _visit_unimported(self, name: str) -> None:
+        """Only the worker imports this module. Add what it may use of the modules that the program has imported."""
+        if (id(sys.modules), name) not in self._found:
+            self._variable(sys.modules, name)  # the program may import it before the next call
+            if (found := modules.unimported(name)) is not None:
+                for module, members in imported_modules(*found):
+                    self._visit_import(module, members)
 
     def _visit_module(self, module: Any, code: CodeType, name: str) -> None:
         """Add what the code uses of the module in its global variable `name`."""
@@ -302,6 +330,14 @@ class Bindings:
             exists = variable.value is not ABSENT or key in own.imported.get(path, ())
             variable.is_sent = exists and not own.is_copied
         return variable
+
+
+def _named_classes(cls: type, module: ModuleType) -> list[object]:
+    """Return the classes in the annotations of a class. Libraries such as pydantic create their instances."""
+    annotate = vars(cls).get("__annotate_func__")  # since Python 3.14
+    names = re.findall(r"\w+", str(vars(cls).get("__annotations__", "")))
+    names += code_names(annotate.__code__) if type(annotate) is FunctionType else ()
+    return [value for value in map(vars(module).get, names) if issubclass(type(value), type)]
 
 
 def _is_folder(module: ModuleType) -> bool:

@@ -195,7 +195,7 @@ class Watch:
             if is_constant(value) or is_code(value):
                 continue
             self._mutable.append((variable.name, value))
-            self._digests.append(self._digest(hasher, *self._mutable[-1]))
+            self._digests.append(hasher.digest(value))
             if self._digests[-1] is None:
                 self._ignored |= {id(part): part for _steps, part in unpicklable_parts(value)}
                 hasher = _Hasher(self._ignored, self._is_plain, self.bindings)

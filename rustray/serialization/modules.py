@@ -84,12 +84,16 @@ def _read(file: str) -> bytes | None:
 
 
 class Source(NamedTuple):
-    """A version of a module. `reloads` counts the earlier imports, because each import may read other data."""
+    """A version of a module. `reloads` counts the earlier imports, because each import may read other data.
+
+    `folder` is the working directory of the import.
+    """
 
     text: bytes
     file: str
     is_package: bool
     reloads: int
+    folder: str
 
 
 @dataclass(eq=False)
@@ -274,17 +278,73 @@ def definition(module: str, path: Path) -> Any:
     return own.definitions[path]
 
 
-def _record(module: ModuleType, spec: ModuleSpec, text: bytes, reloads: int | None = None) -> OwnModule:
+def unimported(name: str) -> tuple[CodeType, str] | None:
+    """Return the code and the package of an own module that this process has not imported. Nothing is run."""
+    spec = _find_spec(name)
+    if spec is None or not _is_own_file(name, spec):
+        return None
+    with contextlib.suppress(SyntaxError, ValueError):  # the import in the task raises it
+        return _compiled(_read(spec.origin) or b""), spec.parent
+    return None
+
+
+def _find_spec(name: str) -> Any:
+    if name in sys.modules:
+        return _spec_of(sys.modules[name])
+    parent = name.rpartition(".")[0]
+    folders = getattr(_find_spec(parent), "submodule_search_locations", None) if parent else None
+    with contextlib.suppress(ImportError, KeyError):  # a package without an __init__.py needs its parent
+        return _finder.search(name, folders) if folders or not parent else None
+    return None
+
+
+@functools.lru_cache(maxsize=256)
+def _compiled(text: bytes) -> CodeType:
+    return compile(text, "<module>", "exec", dont_inherit=True)
+
+
+def names() -> set[str]:
+    return set(_own)
+
+
+def forget_imports(earlier: set[str]) -> bool:
+    """Remove the modules that tasks have imported, if these use the program's modules. Return whether there were any.
+
+    Such an import may have read or changed the variables of a snapshot. The modules in `earlier` stay.
+    """
+    carried = [own for own in _own.values() if own.name in _finder.carried]
+    new = [own for own in _own.values() if own.name not in earlier and own not in carried]
+    affected = carried.copy()
+    # The list grows during the loop.
+    for used in affected:
+        affected += [own for own in new if own not in affected and own.may_import(used)]
+    for own in affected[len(carried) :]:
+        _forget(own.name)
+        sys.modules.pop(own.name, None)
+        package, _dot, name = own.name.rpartition(".")
+        if getattr(sys.modules.get(package), "__dict__", {}).get(name) is own.module:
+            delattr(sys.modules[package], name)
+    return len(affected) > len(carried)
+
+
+def _forget(name: str) -> OwnModule | None:
+    own = _own.pop(name, None)
+    for value in own.definitions.values() if own else ():
+        if _homes.get(id(value), (None,))[0] is own:
+            del _homes[id(value)]
+    return own
+
+
+def _record(
+    module: ModuleType, spec: ModuleSpec, text: bytes, folder: str = "", reloads: int | None = None
+) -> OwnModule:
     global generation
     with _lock:
-        if (earlier := _own.pop(spec.name, None)) is not None:
+        if (earlier := _forget(spec.name)) is not None:
             generation += 1
-            for value in earlier.definitions.values():
-                if _homes.get(id(value), (None,))[0] is earlier:
-                    del _homes[id(value)]
         if reloads is None:
             reloads = 0 if earlier is None else earlier.source.reloads + 1
-        source = Source(text, spec.origin or "", spec.submodule_search_locations is not None, reloads)
+        source = Source(text, spec.origin or "", spec.submodule_search_locations is not None, reloads, folder)
         own = OwnModule(spec.name, module, spec, source, isinstance(spec.loader, SourceFileLoader))
         own.add((), module)
         for path, value in own.definitions.items():
@@ -297,6 +357,12 @@ def _record(module: ModuleType, spec: ModuleSpec, text: bytes, reloads: int | No
 # -- imports -------------------------------------------------------------------------------------------------
 
 
+def _working_directory() -> str:
+    with contextlib.suppress(FileNotFoundError):
+        return os.getcwd()
+    return ""
+
+
 class _Loader(SourceFileLoader):
     """Records the module that it imports. With `carried`, it runs this source instead of the file."""
 
@@ -305,13 +371,22 @@ class _Loader(SourceFileLoader):
     def exec_module(self, module: ModuleType) -> None:
         carried = self.carried
         text = carried.text if carried else _read(self.path)
+        folder = _working_directory()
+        # The module may read files by relative paths.
+        has_moved = (
+            carried
+            and carried.file == self.path
+            and carried.folder != folder
+            and os.path.isdir(carried.folder)
+        )
         _importing.add(self.name)
         try:
-            super().exec_module(module)
+            with contextlib.chdir(carried.folder) if carried and has_moved else contextlib.nullcontext():
+                super().exec_module(module)
         finally:
             _importing.discard(self.name)
         if text is not None and module.__spec__ is not None:
-            _record(module, module.__spec__, text, carried and carried.reloads)
+            _record(module, module.__spec__, text, folder, carried and carried.reloads)
 
     def get_code(self, fullname: str) -> CodeType | None:
         if self.carried is None or _read(self.path) == self.carried.text:
@@ -328,10 +403,14 @@ class _Finder:
     def __init__(self) -> None:
         self.carried: dict[str, Source] = {}
 
-    def find_spec(self, name: str, path: Sequence[str] | None, target: object = None) -> ModuleSpec | None:
+    def search(self, name: str, path: Sequence[str] | None, target: object = None) -> ModuleSpec | None:
+        """Return the result of the later finders."""
         later: list[Any] = sys.meta_path[sys.meta_path.index(self) + 1 :]
         specs = (one.find_spec(name, path, target) for one in later if hasattr(one, "find_spec"))
-        spec: ModuleSpec | None = next(filter(None, specs), None)
+        return next(filter(None, specs), None)
+
+    def find_spec(self, name: str, path: Sequence[str] | None, target: object = None) -> ModuleSpec | None:
+        spec = self.search(name, path, target)
         if (source := self.carried.get(name)) is not None:
             return _carried_spec(name, source, spec)
         if spec is None and any(inner.startswith(f"{name}.") for inner in self.carried):
@@ -399,7 +478,7 @@ def use_sources(packed: bytes, compiled: Mapping[str, Mapping[Path, bytes]], may
     for name, source in _finder.carried.items() if may_reload else ():
         if (own := find(name)) is None:
             continue
-        is_same = own.source._replace(file=source.file) == source
+        is_same = own.source._replace(file=source.file, folder=source.folder) == source
         digests = compiled.get(name, {})
         if not is_same or any(own.compiled.get(path, new) != new for path, new in digests.items()):
             importlib.reload(own.module)

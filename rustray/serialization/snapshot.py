@@ -276,6 +276,18 @@ _received_parts: set[int] = set()
 """The ids of the results of `_from_import`. A worker's own tasks can get them in the same way."""
 
 
+def _import(name: str) -> None:
+    try:
+        importlib.import_module(name)
+    except (Exception, SystemExit) as error:
+        reason = f"{type(error).__name__}: {error}"
+        raise DeserializationError(
+            f"A worker cannot import {name}: {reason}. A worker runs the top level of each module that the task uses. "
+            "Install what it needs there, and move steps that only the program can do into a function.",
+            reason=reason,
+        ) from error
+
+
 def _variables_of(module: str) -> dict[str, Any]:
     return vars(importlib.import_module(module))
 
@@ -317,6 +329,8 @@ class Copy:
         self._sources = snapshot.sources
         self._compiled = snapshot.compiled
         self._is_shared = snapshot.is_shared
+        self._modules: set[str] | None = None  # the own modules at the last start
+        self._is_outdated = False
         self._variables: list[Variable] = []
         self._undo: dict[tuple[int, str | int], tuple[Variable, object]] = {}
         self._namespaces: dict[int, tuple[Any, dict[str, object]]] = {}
@@ -332,9 +346,9 @@ class Copy:
 
     def _load(self, snapshot: Snapshot) -> None:
         pieces = snapshot.pieces
-        imports = [OnArrival(importlib.import_module, name) for name in snapshot.imports]
-        if imports:  # in this way, a failure has the same message as for other modules
-            serialization.deserialize(pickle.dumps(imports))
+        for name in snapshot.imports:
+            _import(name)
+        self._modules = modules.names()
         modules.note_compiled(self._compiled)
         self._set(snapshot.constants)
         with classes.recording() as self._updates:
@@ -390,8 +404,9 @@ class Copy:
                     _active[-1].leave()
                 return True
             self._prepare()
-            if self._sources and self._generation != modules.generation:
+            if self._is_outdated or self._sources and self._generation != modules.generation:
                 return False
+            self._modules = modules.names()
             _active.append(self)
             self._write(self._variables)
             if not self._is_addition:
@@ -420,6 +435,8 @@ class Copy:
             variable.write(earlier)
         self._undo = {}
         self._namespaces = {}
+        if self._modules is not None and not (self._is_addition or self._is_shared) and self._sources:
+            self._is_outdated = modules.forget_imports(self._modules)
 
 
 def leave() -> None:

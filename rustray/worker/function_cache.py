@@ -18,6 +18,7 @@ class _Function:
     name: str  # for messages
     class_keys: set[bytes] = field(default_factory=set)  # the scheduling classes that may still use it
     loaded: Any = None
+    surroundings: object = None  # of the tasks that have used `loaded`
 
 
 class LoadedFunctions:
@@ -61,9 +62,10 @@ class LoadedFunctions:
         self._functions = {key: one for key, one in before.items() if one.class_keys or key in leased}
         return len(self._functions) < len(before)
 
-    def load(self, key: bytes) -> Callable[..., object]:
-        """Return the function for the next task."""
+    def load(self, key: bytes, surroundings: object = None) -> Callable[..., object]:
+        """Return the function for the next task. What earlier tasks have loaded may depend on the `surroundings`."""
         function = self._functions[key]
-        if function.loaded is None:
+        if function.loaded is None or function.surroundings != surroundings:
+            function.surroundings = surroundings
             function.loaded = serialization.deserialize(function.code)
         return function.loaded.for_call() if type(function.loaded) is ReceivedCode else function.loaded  # type: ignore[no-any-return]

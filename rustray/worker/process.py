@@ -291,7 +291,7 @@ class Worker:
             self._surroundings, self._find = None, functools.partial(_refuse, str(error))
 
     def _find_function(self, _call: Call) -> Callable[..., object]:
-        function = self._functions.load(self._function)
+        function = self._functions.load(self._function, self._surroundings)
         self._found = function
         count, mark, seen = task_settings.watch
         if count != len(sys.modules) or mark() != seen:

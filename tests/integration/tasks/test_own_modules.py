@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import importlib
 import itertools
 import pickle
@@ -249,3 +250,55 @@ def test_an_import_gets_the_sources_of_the_modules_that_it_imports(load: Load) -
     module = load(f"from {inner.__name__} import (\n    RATE,\n)\ndef run(x): return RATE")
     Path(inner.__file__).unlink()
     assert everywhere(module.run) == [1, 1]
+
+
+@pytest.mark.parametrize(
+    "statement", ["import {}.plugin", "from . import plugin", "from .plugin import RATE"]
+)
+def test_a_module_that_only_tasks_import_uses_the_snapshot_each_time(folder: Path, statement: str) -> None:
+    package = folder / f"own_{next(_numbers)}"
+    package.mkdir()
+    (package / "__init__.py").write_text("from . import config")
+    (package / "config.py").write_text("RATE = 1\nregistry = []")
+    (package / "plugin.py").write_text("from .config import RATE, registry\nregistry.append(RATE)")
+    (package / "api.py").write_text(
+        f"from .config import registry\ndef run(x):\n    {statement.format(package.name)}\n    return registry"
+    )
+    importlib.invalidate_caches()
+    api = importlib.import_module(f"{package.name}.api")
+    task = rustray.remote(api.run)
+    for rate in (2, 3):
+        sys.modules[f"{package.name}.config"].RATE = rate
+        assert rustray.get([task.remote(0) for _ in range(6)]) + everywhere(api.run) == [[rate]] * 8
+
+
+@pytest.mark.parametrize("use", ["Base.__subclasses__()[0]", "typing.get_type_hints(Holder)['part']"])
+def test_a_class_that_the_code_does_not_name_has_its_variables(load: Load, use: str) -> None:
+    module = load(
+        "import typing\nRATE = 1\nclass Base: pass\nclass Part(Base):\n    def rate(self): return RATE\n"
+        f"class Holder:\n    part: 'Part'\ndef run(x): return {use}().rate()"
+    )
+    module.RATE = 5
+    assert everywhere(module.run) == [5, 5]
+
+
+def test_an_import_runs_in_its_folder_and_its_failure_is_named(load: Load, tmp_path: Path) -> None:
+    (tmp_path / "rate.txt").write_text("4")
+    with contextlib.chdir(tmp_path):
+        module = load("import pathlib\nRATE = pathlib.Path('rate.txt').read_text()\ndef run(x): return RATE")
+    assert everywhere(module.run) == ["4", "4"]
+    module = load("import sys\nif sys.argv == ['rustray-worker']: sys.exit(2)\ndef run(): pass")
+    with pytest.raises(RustRayError, match="cannot import own_.*SystemExit"):
+        rustray.get(rustray.remote(module.run).remote())
+
+
+def test_what_a_task_has_loaded_is_not_kept_for_other_surroundings(
+    load: Load, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    module = load(
+        "import functools, os\nmode = functools.cache(lambda: os.environ['MODE'])\nrun = lambda: mode()"
+    )
+    task = rustray.remote(module.run)
+    for mode in "abcdef":
+        monkeypatch.setenv("MODE", mode)
+        assert rustray.get(task.remote()) == mode
