@@ -21,6 +21,7 @@ from rustray.errors import RuntimeEnvSetupError
 from rustray.project import files
 from rustray.project.copies import Copy
 from rustray.project.files import is_inside
+from rustray.serialization.modules import is_installed
 
 _LISTINGS = ("os.listdir", "os.scandir")
 _GLOBS = ("pathlib.Path.glob", "pathlib.Path.rglob")
@@ -98,6 +99,8 @@ class Guard:
         folder = self._folder_of(path)
         # Hidden files would not come back from the copy either.
         if not folder or re.search(r"/(\.|__pycache__)", path.removeprefix(folder.rstrip("/"))):
+            return
+        if is_installed("", f"{folder}/"):  # this machine has its own packages there
             return
         if any(is_inside(path, other) and is_inside(other, folder) for other in self._not_noted):
             return
