@@ -17,6 +17,10 @@ def reduce_dispatcher(function: Any, content: bytes) -> Reduced:
 
     A receiver reuses the function with the same uuid, although it was compiled with older values of the variables.
     """
-    reduced = function.__reduce__()
-    reduced[1][0].states["uuid"] += content.hex()
-    return reduced
+    states = function._reduce_states()
+    states["uuid"] += content.hex()
+    return _rebuild, (type(function), states)
+
+
+def _rebuild(kind: Any, states: dict[str, Any]) -> object:
+    return kind._rebuild(**states)

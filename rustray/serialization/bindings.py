@@ -28,7 +28,10 @@ from rustray.serialization.modules import OwnModule, Path
 ATOMS = frozenset({int, float, complex, str, bytes, bool, type(None), type(Ellipsis), range})
 _SLOTS = "__code__", "__defaults__", "__kwdefaults__"
 _ORDINARY = frozenset({"_", "__all__", "__getattr__", "__version__"})
-_REMOTE = frozenset({"rustray.api.functions.RemoteFunction", "rustray.api.actors.ActorClass"})
+NUMBA_FUNCTION = "numba.core.registry.CPUDispatcher"
+_WRAPPERS = frozenset(
+    {NUMBA_FUNCTION, "rustray.api.functions.RemoteFunction", "rustray.api.actors.ActorClass"}
+)
 _SEARCHES = frozenset({"eval", "exec", "globals"})
 _IMPORTS = frozenset({"__import__", "import_module"})
 
@@ -116,7 +119,7 @@ def is_code(value: object) -> bool:
     kind = type(value)
     if kind is FunctionType:
         return value.__code__ is not modules.DISPATCHER  # type: ignore[attr-defined]
-    if kind in (classmethod, staticmethod, property) or class_name(kind) in _REMOTE:
+    if kind in (classmethod, staticmethod, property) or class_name(kind) in _WRAPPERS:
         return True
     return issubclass(kind, type | ModuleType) or modules.home_of(value) is not None
 

@@ -30,6 +30,8 @@ from importlib.util import decode_source, spec_from_file_location
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
+import cloudpickle
+
 from rustray.errors import DeserializationError, sources
 from rustray.integrations.cloudpickle import is_importable, travels_by_name
 from rustray.integrations.modules import is_importing
@@ -347,6 +349,9 @@ def _record(
         source = Source(text, spec.origin or "", spec.submodule_search_locations is not None, reloads, folder)
         own = OwnModule(spec.name, module, spec, source, isinstance(spec.loader, SourceFileLoader))
         own.add((), module)
+        if "." in spec.name and spec.name.rpartition(".")[0] not in sys.modules:
+            # The program has loaded the file under a name that no import finds.
+            cloudpickle.register_pickle_by_value(module)
         for path, value in own.definitions.items():
             _homes.setdefault(id(value), (own, path))
         _own[spec.name] = own

@@ -32,7 +32,7 @@ from rustray.integrations import NotSendable, class_name
 from rustray.integrations.random_numbers import is_generator
 from rustray.integrations.registry import integration
 from rustray.serialization import Packed, classes, modules
-from rustray.serialization.bindings import ABSENT, ATOMS, Address, Bindings, Variable, is_code
+from rustray.serialization.bindings import ABSENT, ATOMS, NUMBA_FUNCTION, Address, Bindings, Variable, is_code
 from rustray.serialization.changes import Step, content_hash, unpicklable_parts
 from rustray.serialization.modules import Path
 from rustray.serialization.pickler import ByValuePickler, OnArrival
@@ -178,8 +178,6 @@ class _Pickler(ByValuePickler):
             return getattr, (os, "environ")
         if is_code(value) or kind is FunctionType:
             return self._reduce_code(value)
-        if class_name(kind) == "numba.core.registry.CPUDispatcher":
-            return integration("numba").reduce_dispatcher(value, _short_hash(value.py_func))
         if any(class_name(base) == "sklearn.base.BaseEstimator" for base in kind.__mro__):
             self._parameters.update(map(id, vars(value).values()))
         reduced = super().reducer_override(value)
@@ -194,6 +192,8 @@ class _Pickler(ByValuePickler):
         home = modules.home_of(value)
         if home is not None and not home[0].is_copied:
             return modules.definition, (home[0].name, home[1])
+        if class_name(type(value)) == NUMBA_FUNCTION:
+            return integration("numba").reduce_dispatcher(value, _short_hash(value))
         if issubclass(type(value), type) and classes.travels_by_value(value):
             # Include the methods, because they share their global variables with the other functions.
             return classes.reduce_class(value, complete=True)

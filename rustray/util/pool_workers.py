@@ -11,6 +11,7 @@ import multiprocessing
 import operator
 import pickle
 import queue
+import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures.process import BrokenProcessPool
@@ -32,7 +33,7 @@ from rustray.model.options import ActorOptions, TaskOptions
 from rustray.serialization.changes import Watch
 from rustray.serialization.hooks import noted_code
 from rustray.serialization.namespaces import Receiver, SharingPickler
-from rustray.serialization.pickler import ByValuePickler, dumps
+from rustray.serialization.pickler import ByValuePickler, OnArrival, dumps
 
 STORED_BYTES = 100 << 10  # larger calls wait in the object store, which can move them to disk
 MAX_FUNCTIONS = 128  # number of functions that are pickled only once for many calls
@@ -70,7 +71,7 @@ def _load(
     if context is not None:
         use_context(context.pickle)
     if authkey is not None:
-        multiprocessing.current_process().authkey = authkey
+        _use_authkey(authkey)
     try:
         return serialization.deserialize(pickled, buffers)
     except errors.DeserializationError as error:
@@ -108,7 +109,9 @@ class TaskWorkers:
         key = key, call_settings.current()  # a remote function does not notice a change of the snapshot
         entry = self._functions.get(key)
         if entry is None or entry[0].change() is not None:
-            task = remote(**{"name": name, **self._options, "num_returns": 1})(partial(_call, function))
+            task = remote(**{"name": name, **self._options, "num_returns": 1})(
+                partial(_call, _authkey(), function)
+            )
             entry = self._functions[key] = task._fix(), task
         return partial(entry[1].remote, _freeze((args, kwargs), f"the arguments of {name}()"))
 
@@ -138,7 +141,18 @@ class TaskWorkers:
                 cancel(ref, force=force)
 
 
-def _call(function: Any, values: Callable[[], Any]) -> object:
+def _authkey() -> object:
+    """Return a value that gives its receiver the key for the proxies of a Manager that follow it in the pickle."""
+    if "multiprocessing.managers" not in sys.modules:
+        return None
+    return OnArrival(_use_authkey, bytes(multiprocessing.current_process().authkey))
+
+
+def _use_authkey(authkey: bytes) -> None:
+    multiprocessing.current_process().authkey = authkey
+
+
+def _call(_key: object, function: Any, values: Callable[[], Any]) -> object:
     args, kwargs = values()
     return function(*args, **kwargs)
 

@@ -269,7 +269,6 @@ class Worker:
                 actor.construct()
 
     def _end_lease(self, lease: int) -> None:
-        self._release()
         has_backlog = False
         if (channel := self._channels.get(lease)) is not None:
             channel.page.withdraw()
@@ -461,6 +460,11 @@ class Worker:
         Python counts objects and not bytes, so it would collect a few large ones very late.
         """
         has_grown = self._lease_has_ended and peak_memory() > self._collected_at + COLLECT_BYTES
+        if self._lease_has_ended:
+            # With this lock, the main thread cannot start a task.
+            with self._inbox.lock:
+                if self._interruption.current is None:
+                    self._release()
         self._lease_has_ended = False
         if self._functions.remove_unused() or has_grown:
             self._collected_at = peak_memory()

@@ -92,14 +92,15 @@ def test_old_definitions_are_freed_in_the_workers_and_in_the_store(tmp_path, siz
     def define(table):
         return rustray.remote(lambda: len(table.data))
 
-    stored = set(current().writer._code)
+    gc.collect()
+    stored = set(current().objects.entries)
     for run in range(3):
         function = define(Table(tmp_path / str(run), size + run))
         assert rustray.get(function.remote()) == size + run
     eventually(lambda: ticks(tmp_path / "0") and ticks(tmp_path / "1"))
     assert not ticks(tmp_path / "2"), "the newest definition stays"
     del function
-    eventually(lambda: ticks(tmp_path / "2") and set(current().writer._code) <= stored)
+    eventually(lambda: ticks(tmp_path / "2") and set(current().objects.entries) <= stored)
 
 
 @pytest.mark.slow
