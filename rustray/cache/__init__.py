@@ -1,7 +1,8 @@
-"""The cache of results on disk. A wrong hit is worse than no cache, so each doubt raises `Uncacheable`.
+"""Saved results, for the cache and for `resume`. A heuristic may cause a miss or a note, but never a hit.
 
-`fingerprints.Fingerprint` describes code and gives each input its key. Its `results.FunctionCache` loads and saves
-serialized values, also in another process of the machine. docs/cache.md has the rules for users.
+`fingerprints` identifies a run and its inputs. `observer` records in a worker what each element reads and writes.
+`files` adds the paths that values name, and checks all of them later. `runs` keeps the unfinished runs.
+`maps/reuse.py` puts these together. docs/cache.md has the rules for users.
 """
 
 import time

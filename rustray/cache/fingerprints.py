@@ -1,147 +1,192 @@
-"""The fingerprint of a function or cell, and the keys of its inputs."""
+"""The identity of a run, and the keys of its inputs. The cache compares all of it. `resume` leaves out the code."""
 
 from __future__ import annotations
 
 import ast
 import os
 import sys
-from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
 from hashlib import sha256
 from types import FunctionType, ModuleType
+from typing import NamedTuple
 
 from rustray import runtime_env
-from rustray.cache import Uncacheable
 from rustray.cache.parts import PartHasher
-from rustray.cache.paths import Paths
-from rustray.cache.results import FunctionCache, Key
+from rustray.cache.paths import TREE, Paths
 from rustray.cache.values import ValueHasher
+from rustray.client.records import NUMBERS
 from rustray.client.session import current_or_none
-from rustray.durable import store_folder
-from rustray.integrations.settings import call_settings
+from rustray.integrations import Settings
 from rustray.model.options import TaskOptions
 
 KEY_BYTES = 20
+MAX_NAME = 1000
+"""A longer text is hashed."""
+_WITHOUT_EFFECT = frozenset({"logging", "warnings"})
+"""Imports change these settings, and values do not depend on them."""
+_WITHOUT_DEFAULTS = frozenset({"altair", "bokeh.io.state", "plotly.io", "rdkit.Chem", "xarray"})
+"""These settings count only for code that uses the library, because they appear with its import."""
 
 
-class Fingerprint:
-    """All that the results of some code depend on, except its inputs.
-
-    Create it in the program, after `init`, and just before the code is pickled. Raises Uncacheable.
-
-    Parameters
-    ----------
-    name: the name in `rustray cache`. `cache.changes` compares the code with the last code of this name.
-    code: a callable, such as the `_function` of a remote function, or the source of a cell after IPython's changes.
-    options: the options of its tasks.
-    values: other values that the results depend on, by their names in reasons: "`rate`" for a variable of the cell,
-        or "the seed".
-    by_position: whether a result also depends on the position of its input. This is always so if `generator` is set.
+@dataclass(frozen=True)
+class Subject:
+    """What a run computes.
 
     Attributes
     ----------
-    cache: the saved results.
-    generator: the name of a variable with a random generator, or "". The fingerprint contains the generator's state,
-        so the caller must derive the stream of each input from only this state and the input's position.
+    name: the name in `rustray cache`, and in the search for earlier runs.
+    code: a callable, or the source of a cell after IPython's changes. variables: those of the cell.
+    values: other values that the results depend on, by their names in reasons, such as "the seed".
+    settings: see `read_settings`.
+    is_named: whether the user has given the name. Then a plain function may be replaced by any other one.
+    is_resumable: whether the name tells this code from other code.
     """
 
-    def __init__(
-        self,
-        name: str,
-        code: object,
-        options: TaskOptions,
-        values: Mapping[str, object] | None = None,
-        by_position: bool = False,
-    ) -> None:
-        paths = Paths()
-        hasher = PartHasher(paths)
+    name: str
+    code: object
+    variables: dict[str, object] = field(default_factory=dict)
+    values: Mapping[str, object] = field(default_factory=dict)
+    settings: Mapping[str, Settings] = field(default_factory=dict)
+    is_named: bool = False
+    is_resumable: bool = True
+
+
+class Key(NamedTuple):
+    """Describes an input.
+
+    Attributes
+    ----------
+    name: a number or a short text itself, or else a hash in which code has only its name. code: the hash of that code.
+    texts, identities: see `ValueHasher`.
+    doubt: the reason why the cache cannot have its result, or "".
+    """
+
+    name: object
+    code: bytes = b""
+    texts: Collection[str] = ()
+    identities: Mapping[bytes, bytes] | None = None
+    doubt: str = ""
+
+
+class Fingerprint:
+    """All that the results of some code depend on, except its inputs and its files.
+
+    Create it in the program, while the variables are as in the snapshot. `streams` has the seed of each
+    generator by its id. The versions of packages are slow to find, so only the option `cache` adds them.
+
+    Attributes
+    ----------
+    parts, variables, libraries, texts, identities: see `PartHasher`. digest: the hash of all parts.
+    doubt: the reason why the cache cannot be used, or "".
+    """
+
+    def __init__(self, subject: Subject, options: TaskOptions, streams: Mapping[int, object]) -> None:
+        hasher = PartHasher(options.cache, streams)
+        code = subject.code
         if isinstance(code, str):
             # The compiler drops a constant in the last line, and the value is not returned after a ";".
-            hasher.add_plain("the cell\nvalue", (ast.dump(ast.parse(code)), code.rstrip().endswith(";")))
+            hasher.add_plain(
+                "the cell\nvalue", (ast.dump(ast.parse(code)), code.rstrip().endswith(";")), is_code=True
+            )
             flags = ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
-            hasher.add("the cell", compile(code, "<cell>", "exec", flags, dont_inherit=True))
+            hasher.add_cell(compile(code, "<cell>", "exec", flags, dont_inherit=True), subject.variables)
         else:
-            hasher.add(f"`{name}`", code)
-        for title, value in sorted((values or {}).items()):
-            hasher.add(title, value, ("given", title))
-        _add_surroundings(hasher, options)
-        digest = hasher.finish()[:KEY_BYTES]
-        paths.settle()
-        self.cache = FunctionCache(store_folder(), name, digest, hasher.parts, hasher.files | hasher.sources)
-        self.generator = hasher.generator
-        self._identities, self._endings = hasher.identities, paths.endings
-        self._by_position = by_position or bool(self.generator)
-        self._position = 0
-        self._repeats: Counter[bytes] = Counter()
+            hasher.add(
+                f"`{subject.name}`\nmapped", code, is_code=subject.is_named and type(code) is FunctionType
+            )
+        for title, value in subject.values.items():
+            hasher.add_plain(title, value)
+        hasher.finish()
+        _add_surroundings(hasher, options, subject.settings)
+        self.digest = hasher.finish()[:KEY_BYTES]
+        self.parts = hasher.parts
+        self.variables = hasher.variables
+        self.libraries = hasher.libraries
+        self.texts = hasher.texts
+        self.identities = hasher.identities
+        self.doubt = hasher.doubt
+        self._inputs = _InputHasher(options.cache, self.libraries)
 
-    def keys(self, inputs: Iterable[object]) -> list[Key | Uncacheable]:
-        """Return the key of each of the next inputs, or the reason why it has none. Call it before they are pickled.
-
-        Equal inputs get different keys, in their order, because repeated runs of a simulation have different results.
-        """
-        paths = Paths(self._endings)
-        hasher = _InputHasher(paths)
-        keys: list[Key | Uncacheable] = []
-        for value in inputs:
-            self._position += 1
-            try:
-                digest = hasher.digest_input(value, self._identities)
-            except Uncacheable as reason:
-                keys.append(reason)
-                continue
-            number = self._position
-            if not self._by_position:
-                number = self._repeats[digest] = self._repeats[digest] + 1
-            digest = sha256(b"%s%s%d" % (self.cache.digest, digest, number)).digest()[:KEY_BYTES]
-            keys.append(Key(digest, hasher.files, hasher.identities))
-        paths.settle()
-        return keys
+    def key(self, value: object) -> Key:
+        if type(value) in NUMBERS:
+            return Key(value)
+        if type(value) is str and len(value) <= MAX_NAME:
+            return Key(value, texts=(value,))
+        return self._inputs.key(value, self.identities)
 
 
-def _add_surroundings(hasher: PartHasher, options: TaskOptions) -> None:
-    hasher.add_plain("the version of Python", (sys.version, os.uname().machine))
-    hasher.add_plain("the version of RustRay", sys.modules["rustray"].__version__)
+def differences(before: Mapping[str, bytes], now: Mapping[str, bytes]) -> list[str]:
+    """Return the parts that both have, and that differ, such as ["`load` has changed"]."""
+    names = [name for name in now if before.get(name, now[name]) != now[name]]
+    names.sort(key=lambda name: not name.startswith("`"))
+    return list(dict.fromkeys(name.partition("\n")[0] + " has changed" for name in names))
+
+
+def _add_surroundings(hasher: PartHasher, options: TaskOptions, settings: Mapping[str, Settings]) -> None:
+    hasher.add_plain("the version of Python", (sys.version, os.uname().machine), is_code=True)
+    hasher.add_plain("the version of RustRay", sys.modules["rustray"].__version__, is_code=True)
+    hasher.add_plain("the option num_gpus", (options.num_gpus > 0, options.accelerator_type), is_code=True)
     hasher.add_plain("the working directory", os.getcwd())
-    hasher.add_plain("a setting of a library", call_settings.current())
-    hasher.add_plain("the option num_gpus", (options.num_gpus > 0, options.accelerator_type))
-    hasher.add("the runtime_env", dict(runtime_env.RuntimeEnv(options.runtime_env)))
+    unused = _WITHOUT_EFFECT | {
+        name for name in _WITHOUT_DEFAULTS if name.split(".")[0] not in hasher.libraries
+    }
+    hasher.add_setting(
+        "a setting of a library", {name: one for name, one in settings.items() if one and name not in unused}
+    )
     session = current_or_none()
-    if session is not None and "engine_env" in session.info:
-        env, copied_at = session.info["engine_env"]
-        hasher.add("the runtime_env of init()\nengine", dict(env))
-        for path in filter(None, (env.get("working_dir"), *env.get("py_modules", ()))):
-            if (paths := Paths()).stamp(path) and paths.changed.get(path, 0.0) > copied_at:
-                raise Uncacheable(f"{path} has changed since init() sent it to the cluster")
-    job = session and session.info.get("runtime_env") or {}
+    info = session.info if session else {}
+    job = info.get("runtime_env") or {}
+    engine = dict(info["engine_env"][0]) if "engine_env" in info else {}
+    own = dict(runtime_env.RuntimeEnv(options.runtime_env))
+    # Intel's libraries set these variables when they are imported.
+    changed = session.surroundings.changes().variables if session and session.surroundings else ()
+    changed = [(name, value) for name, value in changed if not name.startswith("KMP_")]
+    hasher.add_plain(
+        "an environment variable", (changed, [env.get("env_vars") for env in (job, engine, own)])
+    )
+    hasher.add_setting("the runtime_env", own, is_code=True)
     # The name of a copied folder is a hash of its content. Its parent is new in each session.
     copies = [
         path.rpartition("/runtime_envs/")[2]
         for path in (job.get("cwd", ""), *job.get("sys_path", ()), *job.get("package_copies", {}).values())
     ]
-    hasher.add_plain("the runtime_env of init()", (job.get("env_vars"), job.get("packages"), copies))
-    if session and session.project.program and (files := session.project.program.fingerprint()):
-        hasher.add_plain("a file on another machine", files)
-    for name, value in session.surroundings.changes().variables if session and session.surroundings else ():
-        hasher.add_plain(f"the environment variable {name}\nchanged", value)
+    hasher.add_setting("the runtime_env of init()", (job.get("packages"), copies, engine), is_code=True)
+    for path in filter(None, (engine.get("working_dir"), *engine.get("py_modules", ()))):
+        stamp = Paths("", is_copy=False).stamp((TREE, str(path)))
+        hasher.add_plain(f"the folder {path}", stamp.value, is_code=True)
+        if stamp.changed > info["engine_env"][1]:
+            hasher.doubt = f"{path} has changed since init() sent it to the cluster"
 
 
 class _InputHasher(ValueHasher):
-    """Hashes the inputs of one batch. The code in them, such as their class, is hashed only once."""
+    """Hashes inputs. The code in them, such as their class, is hashed only once. It adds to `libraries`."""
 
-    def __init__(self, paths: Paths) -> None:
-        super().__init__(paths)
-        self._code: dict[int, tuple[bytes, PartHasher]] = {}
+    def __init__(self, with_versions: bool, libraries: set[str]) -> None:
+        super().__init__({})
+        self._with_versions = with_versions
+        self._libraries = libraries
+        self._code: dict[int, tuple[bytes, bytes, PartHasher]] = {}
 
-    def digest_input(self, value: object, identities: dict[bytes, bytes]) -> bytes:
-        self.files, self.identities, self._seen = {}, identities, {}
-        digest = self.digest("the input", value)
-        return sha256(digest + b"".join(self.files.values())).digest() if any(self.files.values()) else digest
+    def key(self, value: object, identities: dict[bytes, bytes]) -> Key:
+        self.texts = set()
+        self.identities = identities
+        self.doubt = ""
+        self._seen = {}
+        self._code_digests = b""
+        name = self.digest("the input", value)
+        return Key(name, self._code_digests, self.texts, self.identities, self.doubt)
 
     def _add_code(self, value: FunctionType | type | ModuleType) -> None:
         if id(value) not in self._code:
-            hasher = PartHasher(self._paths)
+            hasher = PartHasher(self._with_versions, {})
             hasher.add("the input", value)
-            self._code[id(value)] = hasher.finish(), hasher
-        digest, hasher = self._code[id(value)]
-        self._write("code", digest, *map(self._substitute, hasher.identities))
-        self.files |= hasher.files
+            whole = hasher.finish()
+            variables = sha256(ascii(sorted(hasher.variables.items())).encode()).digest()
+            self._code[id(value)] = whole, variables, hasher
+            self._libraries |= hasher.libraries
+        whole, variables, hasher = self._code[id(value)]
+        self._write("code", variables, *map(self._substitute, hasher.identities))
+        self._code_digests = sha256(self._code_digests + whole).digest()
+        self.texts |= hasher.texts
+        self.doubt = self.doubt or hasher.doubt

@@ -1,4 +1,4 @@
-"""Describes modules: an installed package by its version, and any other module by the code in its file."""
+"""Describes modules: an installed package by its version, and any other module by the source that was imported."""
 
 from __future__ import annotations
 
@@ -10,16 +10,13 @@ import re
 import sys
 import warnings
 from hashlib import sha256
-from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
-from types import CodeType, FunctionType
+from importlib.machinery import ModuleSpec, PathFinder
 
 from rustray.cache import STARTED, Uncacheable
 from rustray.cache.bytecode import CodeFacts, read_code
-from rustray.client.functions import code_of
+from rustray.serialization import modules
 
 _STANDARD = os.path.dirname(os.__file__)
-_seen: dict[str, tuple[bytes, object, list[CodeType]]] = {}
-"""The last hash of each own file, with the specification and the code of its module. A reload replaces one of them."""
 
 
 def find_spec(name: str) -> ModuleSpec | None:
@@ -31,6 +28,17 @@ def find_spec(name: str) -> ModuleSpec | None:
         return importlib.util.find_spec(name)
     folders = getattr(find_spec(parent), "submodule_search_locations", None)
     return PathFinder.find_spec(name, folders) if folders else None
+
+
+def is_own(top: str) -> bool:
+    """Return whether a top-level module is not a part of Python, of RustRay or of an installed package."""
+    spec = find_spec(top)
+    if spec is None:
+        return top not in sys.stdlib_module_names
+    if spec.has_location:
+        return not modules.is_installed(top, spec.origin or "")
+    # A namespace package may have installed parts and own parts.
+    return not all(modules.is_installed(top, folder) for folder in spec.submodule_search_locations or ())
 
 
 def package_versions(top: str) -> dict[str, bytes] | None:
@@ -84,33 +92,13 @@ def _providers(folder: str, _changed: int) -> dict[str, list[importlib.metadata.
 
 
 def read_module(name: str, file: str) -> CodeFacts:
-    """Read the source file of an own module. Raises Uncacheable if workers may have an older version of it."""
+    """Read the source of an own module. Raises Uncacheable if workers may have another version of it."""
+    if (own := modules.find(name)) is not None:
+        return _compiled(own.source.text)
+    if os.stat(file).st_ctime > STARTED:
+        raise Uncacheable(f"{file} was edited, and only tasks import it. Import it here")
     with open(file, "rb") as source:
-        facts = _compiled(source.read())
-    module = sys.modules.get(name)
-    if module is None:
-        if os.stat(file).st_ctime > STARTED:
-            raise Uncacheable(f"{file} was edited, and only tasks import it. Import and reload it here")
-        return facts
-    now = facts.digests[0], module.__spec__, code_of(name, vars(module))
-    digest, spec, code = _seen.get(file, now)
-    if digest != now[0] and spec is now[1] and code == now[2]:
-        raise _not_reloaded(name, file)
-    _seen[file] = now
-    return facts
-
-
-def check_current(function: FunctionType, facts: CodeFacts) -> None:
-    """Raise Uncacheable if the file of a function, which `facts` describes, no longer has its code."""
-    spec, code = function.__globals__.get("__spec__"), function.__code__
-    # Other loaders, such as the loader of pytest, may rewrite the code.
-    if spec and isinstance(spec.loader, SourceFileLoader) and code.co_filename == spec.origin:
-        if read_code(code).digests[0] not in facts.digests:
-            raise _not_reloaded(spec.name, spec.origin)
-
-
-def _not_reloaded(name: str, file: str) -> Uncacheable:
-    return Uncacheable(f"{file} was edited after its import. Call importlib.reload({name})")
+        return _compiled(source.read())
 
 
 @functools.lru_cache(1024)

@@ -1,141 +1,177 @@
-"""Finds the texts that name files, and describes these files by their sizes and times."""
+"""Stamps: short values that change when a file changes. They are taken and checked on a machine that runs tasks."""
 
 from __future__ import annotations
 
 import contextlib
+import functools
 import glob
+import hashlib
 import os
 import re
 import stat
 import time
-from bisect import bisect_left
-from collections.abc import Iterable, Iterator
-from hashlib import sha256
+from collections.abc import Collection, Iterator, Sequence
+from typing import NamedTuple
 
-from rustray.cache import Uncacheable
+READ = "read"
+"""A file that an element has read, or a folder that it has listed."""
+WRITTEN = "written"
+"""It only has to exist."""
+NAMED = "named"
+"""A whole path in a value or in the code. Of a folder, only its existence counts."""
+TREE = "tree"
+"""A folder with all files in it, or all matches of a pattern."""
+
+Entry = tuple[str, str]
+"""One of these four uses, and a path. A path inside the working directory is relative."""
+Stamps = dict[Entry, bytes | str]
+"""A text in place of a stamp is the reason why the path cannot be watched."""
 
 MISSING = b""
-"""The stamp of a path that does not exist."""
+EXISTS = b"exists"
 MAX_FILES = 100_000
-FINE_TICK_S, COARSE_TICK_S = 0.02, 2.0
+FINE_TICK_S = 0.02
+COARSE_TICK_S = 2.0
 """The longest step of a file system's clock, if its times have fractions of a second and if they have none."""
-LIKE_PATH = re.compile(r"(?!/\*)\S*(/|\.[A-Za-z])\S*")
-_SKIPPED = frozenset({".git", ".ipynb_checkpoints", "__pycache__"})
-_MAX_LENGTH = 4096
-_LIST_AFTER = 1000
-"""After this many texts, a list of the working directory replaces most calls of the file system."""
-_ENDING = re.compile(r"(?:[._-][\w.-]*)?(\.[A-Za-z]\w*)")
-"""The end of a name that code builds, such as ".csv" or "_mask.png". The group is the extension."""
+_MAX_HASHED = 25 << 20
+_FEW_TEXTS = 100
+_LIKE_PATH = re.compile(r"(?!/\*)\S*(/|\.[A-Za-z])\S*")
 _FIELD = re.compile(r"[{%*?\[]")
 """The start of the part that varies in a template or a pattern."""
-_INSIDE_WORD = re.compile(r"[^\W\d_]{2}|\d\d")
+_SKIPPED = frozenset({".git", ".ipynb_checkpoints", "__pycache__"})
+
+
+class Stamp(NamedTuple):
+    """`changed` is the time of the last change of a file, by the clock of the file system."""
+
+    value: bytes | str
+    changed: float = 0.0
+
+
+class Search(NamedTuple):
+    """Texts that may be paths. With `has_trees`, folders count with their files.
+
+    A plain word that names no file is watched only in an input. In code, it is almost never a path.
+    """
+
+    texts: Collection[str]
+    has_trees: bool
+    is_input: bool
+
+
+def is_virtual(path: str) -> bool:
+    return f"{path}/".startswith(("/proc/", "/sys/", "/dev/")) and not path.startswith("/dev/shm/")
 
 
 class Paths:
-    """Looks at paths. It looks at each path only once, so use a new object for each batch.
+    """Looks at paths from the working directory `folder`, by default the present one.
 
-    `changed` has the time of the last change of the files of each stamp. `endings` are the extensions that the code
-    may add to a text.
+    With `is_copy`, tasks work in copies of the program's folder. Each copy has its own times, so the content counts.
     """
 
-    def __init__(self, endings: tuple[str, ...] = ()) -> None:
-        self.folder = os.getcwd()
-        self.endings = endings
-        self._listings: dict[str, list[str]] = {}
-        self._stamps: dict[str, bytes] = {}
-        self.changed: dict[str, float] = {}
-        self._texts = 0
-        self._names: set[str] | None = None
-        self._settled = 0.0
+    def __init__(self, folder: str, is_copy: bool) -> None:
+        self._folder = os.path.join(folder or os.getcwd(), "")
+        self._is_copy = is_copy
 
-    def names_file(self, text: str) -> bool:
-        """Return whether a text is an existing path, or a pattern such as "data/*.csv"."""
-        if not text.strip("/") or len(text) > _MAX_LENGTH:
-            return False
-        if "*" in text and LIKE_PATH.fullmatch(text):
-            return True
-        self._texts += 1
-        if self._texts == _LIST_AFTER:
-            with contextlib.suppress(OSError):  # in lower case, because macOS ignores the case
-                self._names = {"", ".", "..", "~", *map(str.lower, os.listdir())}
-        if self._names and text.isascii() and text.partition("/")[0].lower() not in self._names:
-            return False
+    def short(self, path: str) -> str:
+        """Return the path for an `Entry`."""
+        path = os.path.join(self._folder, path)
+        # After a link, ".." does not undo the last step.
+        path = path if ".." in path else os.path.normpath(path)
+        return f"{path}/".removeprefix(self._folder)[:-1] or "."
+
+    def stamp(self, entry: Entry) -> Stamp:
+        use, path = entry
+        whole = os.path.join(self._folder, path)
+        if use == TREE:
+            return self._stamp_tree(path, whole)
         try:
-            return os.access(os.path.expanduser(text), os.F_OK)
-        except ValueError:  # it has characters that no path has
-            return False
+            status = os.stat(whole)
+            if use == WRITTEN or use == NAMED and stat.S_ISDIR(status.st_mode):
+                return Stamp(EXISTS)
+            if stat.S_ISDIR(status.st_mode):
+                return Stamp(_digest(_names(whole)))
+            if not stat.S_ISREG(status.st_mode):
+                return Stamp(f"{path} is a device, a pipe or a socket")
+            return self._stamp_file(whole, status)
+        except (OSError, ValueError):  # a task cannot read it either
+            return Stamp(MISSING)
 
-    def add_endings(self, constants: Iterable[str]) -> None:
-        self.endings = tuple({*self.endings, *(end[1] for end in map(_ENDING.fullmatch, constants) if end)})
+    def _stamp_file(self, path: str, status: os.stat_result) -> Stamp:
+        # The last time reveals a replacement with `cp -p` or `tar`. The inode reveals a link to another file, or a
+        # renamed folder: files that were written within one tick have the same times.
+        facts: object = status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino
+        changed = status.st_ctime if status.st_ctime_ns % 10**9 else status.st_ctime + COARSE_TICK_S
+        if self._is_copy and path.startswith(self._folder) and status.st_size <= _MAX_HASHED:
+            is_settled = changed + FINE_TICK_S < time.time()
+            facts = _content(path, facts if is_settled else object())
+        # SQLite keeps the last transactions in this file.
+        with contextlib.suppress(OSError):
+            if (log := os.stat(f"{path}-wal")).st_size:
+                facts = facts, log.st_size, log.st_ctime_ns
+                changed = max(changed, log.st_ctime)
+        return Stamp(_digest(facts), changed)
 
-    def completions(self, text: str) -> Iterator[str]:
-        """Yield the existing paths that code may build from a text, because they begin with it.
-
-        "data/run_" and "data/run_{}.csv" give "data/run_1.csv". With the ending ".hdr", "a" and "a.img" give "a.hdr".
-        """
-        start = _FIELD.split(text, 1)[0]
-        is_open = "/" in start or start != text or text.endswith(("_", "-"))
-        if not (is_open or self.endings) or not start.strip("./~") or len(text) > _MAX_LENGTH:
-            return
-        folder, slash, stem = start.rpartition("/")
-        if start == text and (not stem or os.path.splitext(stem)[1]):  # a whole name
-            stem, is_open = os.path.splitext(stem)[0], False
-            if not stem or not self.endings:
-                return
-        names = self._list(folder + slash)
-        for at in range(bisect_left(names, stem), len(names)):
-            if not (name := names[at]).startswith(stem):
-                break
-            is_part = (
-                stem and _INSIDE_WORD.match(name, len(stem) - 1) and start == text
-            )  # "r" of "results.csv"
-            if not is_part and (is_open or name.endswith(self.endings)):
-                yield folder + slash + name
-
-    def _list(self, folder: str) -> list[str]:
-        """Return the sorted names in a folder, without notebooks, because they save themselves."""
-        if folder not in self._listings:
-            try:
-                names = {*os.listdir(os.path.expanduser(folder) or ".")} - _SKIPPED
-            except (OSError, ValueError):
-                names = set()
-            self._listings[folder] = sorted(name for name in names if not name.endswith(".ipynb"))
-        return self._listings[folder]
-
-    def stamp(self, path: str) -> bytes:
-        """Return a hash that changes with a file, with each file in a folder, or with each match of a pattern."""
-        if path not in self._stamps:
-            self._stamps[path] = self._read(path)
-        return self._stamps[path]
-
-    def _read(self, path: str) -> bytes:
-        waiting = [path] if os.path.exists(path) else []
-        if waiting and os.path.exists(log := path + "-wal") and os.path.getsize(log):
-            waiting.append(log)  # SQLite keeps the last transactions there
-        if not waiting and "*" in path:
-            waiting = sorted(glob.glob(path.replace(self.folder, glob.escape(self.folder)), recursive=True))
-        digest = sha256()
+    def _stamp_tree(self, path: str, whole: str) -> Stamp:
+        waiting = (
+            [path]
+            if os.path.exists(whole)
+            else sorted(glob.glob(path, root_dir=self._folder, recursive=True))
+        )
+        stamps = []
         for name in waiting:
             if len(waiting) > MAX_FILES:
-                raise Uncacheable(f"the folder {path} has more than {MAX_FILES:,} files")
-            digest.update(os.fsencode(name) + b"\0")
-            with contextlib.suppress(OSError):  # a task cannot read it either, such as a broken link
-                status = os.stat(name)
-                if stat.S_ISDIR(status.st_mode):
-                    waiting += [os.path.join(name, each) for each in sorted({*os.listdir(name)} - _SKIPPED)]
-                elif stat.S_ISREG(status.st_mode):
-                    # The last time reveals a replacement with `cp -p` or `tar`. The inode reveals a link to another
-                    # file, or a renamed folder: files that were written within one tick have the same times.
-                    facts = status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino
-                    digest.update(b"%d %d %d %d\0" % facts)
-                    self.changed[path] = max(self.changed.get(path, 0.0), status.st_ctime)
-                    tick = FINE_TICK_S if status.st_ctime_ns % 10**9 else COARSE_TICK_S
-                    self._settled = max(self._settled, min(status.st_ctime, time.time()) + tick)
-                elif name == path != os.devnull:
-                    raise Uncacheable(f"{path} is a device, a pipe or a socket")
-        return digest.digest() if waiting else MISSING
+                return Stamp(f"the folder {path} has more than {MAX_FILES:,} files")
+            stamps.append(self.stamp((NAMED, name)))
+            if stamps[-1].value == EXISTS:
+                with contextlib.suppress(OSError):
+                    # Notebooks save themselves.
+                    names = _names(os.path.join(self._folder, name))
+                    waiting += [os.path.join(name, one) for one in names if not one.endswith(".ipynb")]
+        changed = max((one.changed for one in stamps), default=0.0)
+        return Stamp(_digest((waiting, [one.value for one in stamps])), changed)
 
-    def settle(self) -> None:
-        """Wait until the next change of a file would change its stamp. Two writes within one tick get the same time."""
-        if (left := self._settled - time.time()) > 0:
-            time.sleep(left)
+    def check(self, entries: Sequence[Entry]) -> list[bytes | str]:
+        return [self.stamp(entry).value for entry in entries]
+
+    def find(self, searches: Sequence[Search]) -> list[dict[Entry, Stamp]]:
+        """Return the stamps of the paths that each search names."""
+        stamp = functools.cache(self.stamp)
+        return [{entry: stamp(entry) for entry in self._entries(search)} for search in searches]
+
+    def _entries(self, search: Search) -> Iterator[Entry]:
+        is_few = len(search.texts) <= _FEW_TEXTS
+        names = None
+        # With many texts, one listing replaces most calls. It is in lower case, because macOS ignores the case.
+        with contextlib.suppress(OSError):
+            names = None if is_few else {"", ".", "..", "~", *map(str.lower, os.listdir(self._folder))}
+        for text in search.texts:
+            is_pattern = "*" in text and bool(_LIKE_PATH.fullmatch(text))
+            is_absent = names and text.isascii() and text.partition("/")[0].lower() not in names
+            if is_absent and not is_pattern or "\0" in text or not text.strip("/") or is_virtual(text):
+                continue
+            path = self.short(os.path.expanduser(text))
+            whole = os.path.join(self._folder, path)
+            exists = os.path.exists(whole)
+            if exists or is_few and (search.is_input or _LIKE_PATH.fullmatch(text)):
+                yield NAMED, path
+            if not search.has_trees:
+                continue
+            if is_pattern or os.path.isdir(whole):
+                yield TREE, path
+            elif not exists and (folder := os.path.dirname(_FIELD.split(text)[0])).strip("./~"):
+                yield TREE, self.short(os.path.expanduser(folder))
+
+
+def _names(folder: str) -> list[str]:
+    return sorted({*os.listdir(folder)} - _SKIPPED)
+
+
+def _digest(facts: object) -> bytes:
+    return hashlib.sha256(ascii(facts).encode()).digest()[:16]
+
+
+@functools.lru_cache(4096)
+def _content(path: str, _version: object) -> bytes:
+    with open(path, "rb") as file:
+        return hashlib.file_digest(file, "sha256").digest()

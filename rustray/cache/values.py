@@ -7,70 +7,83 @@ exactly the state that a task receives. Subclasses decide what to do with code.
 
 from __future__ import annotations
 
-import contextlib
 import marshal
 import os
 import pickle
 import sys
+import uuid
 from abc import ABC, abstractmethod
+from collections.abc import Mapping
 from hashlib import sha256
 from io import BytesIO
 from pathlib import PurePath
 from types import FunctionType, ModuleType
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from rustray.cache import LIVE_VALUES, Uncacheable
 from rustray.cache.bytecode import stable_repr
-from rustray.cache.paths import LIKE_PATH, Paths
+from rustray.client.session import Session, current_or_none
 from rustray.integrations import class_name
 from rustray.integrations.modules import imported
 from rustray.serialization.hooks import collecting
 from rustray.serialization.markers import reduce_marker
 from rustray.serialization.pickler import ByValuePickler, dispatch_table
-from rustray.serialization.random_generators import GENERATORS
 
 _ATOMS = frozenset({int, float, complex, str, bytes, bool, type(None), type(Ellipsis)})
 _MARSHAL = 2  # later formats depend on reference counts
 _FEW_TEXTS = 20
-_MAX_MISSING = 100
-"""Paths that do not exist are watched only while there are fewer paths than this."""
-_WITHOUT_STATE = frozenset({"_thread.lock", "_thread.RLock", "os._Environ"})
+_MAX_PATH = 4096
+_WITHOUT_STATE = frozenset(
+    {
+        *("_thread.lock", "_thread.RLock", "os._Environ"),
+        *("xarray.backends.locks.CombinedLock", "xarray.backends.locks.SerializableLock"),
+    }
+)
 _KNOWN_BY_NAME = frozenset({"ParamSpec", "TypeAliasType", "TypeVar", "TypeVarTuple", "sentinel"})
 _ARROW_TEXTS = frozenset({"pyarrow.lib.LargeStringArray", "pyarrow.lib.StringArray"})
 _POLARS_TEXTS = frozenset({"Categorical", "Enum", "String"})
+_sessions: WeakKeyDictionary[Session, str] = WeakKeyDictionary()
+"""A random text for each session, because each new cluster uses the same ids for refs again."""
 
 
 class ValueHasher(ABC):
-    """Hashes values, and collects what they refer to.
+    """Hashes values, and collects what they refer to. `streams` has the seed of each random generator, by its id.
 
     Attributes
     ----------
-    files: the stamp of each path in the values, by absolute path.
+    texts: the texts in the values that may be paths.
     identities: pickles contain a random identity for each marker and for each class that is sent with its code. This
         maps each identity to a substitute that is the same in every process. It is replaced, and never changed.
-    generator: the name of a value with a random generator, or "".
+    doubt: the reason why the cache cannot rely on a hash, or "".
     """
 
-    def __init__(self, paths: Paths) -> None:
-        self.files: dict[str, bytes] = {}
+    def __init__(self, streams: Mapping[int, object]) -> None:
+        self.texts: set[str] = set()
         self.identities: dict[bytes, bytes] = {}
-        self.generator = ""
-        self._paths = paths
+        self.doubt = ""
+        self._streams = streams
         self._pickler = ByValuePickler(BytesIO(), 5)
         self._seen: dict[int, tuple[object, str, int]] = {}
         """Each visited object by its id, with its place: the name of the value, and a number."""
 
     def digest(self, name: str, value: object) -> bytes:
-        """Return the hash of a value. Raises Uncacheable, with `name` in the reason."""
-        self._name, self._count, self._hash = name, 0, sha256()
+        """Return the hash of a value. If there is none, return random bytes, and set `doubt` with `name` in it."""
+        self._name = name
+        self._count = 0
+        self._hash = sha256()
         try:
             with collecting():  # otherwise the session would keep a ref forever
                 self._add(value)
-        except Uncacheable:
-            raise
         except Exception as error:  # reducers run the code of users and libraries
-            raise Uncacheable(f"{name} cannot be hashed ({type(error).__name__}: {error})") from error
+            reason = f"{self._title} cannot be hashed ({type(error).__name__}: {error})"
+            self.doubt = str(error) if isinstance(error, Uncacheable) else reason
+            return uuid.uuid4().bytes
         return self._hash.digest()
+
+    @property
+    def _title(self) -> str:
+        return self._name.partition("\n")[0]
 
     @abstractmethod
     def _add_code(self, value: FunctionType | type | ModuleType) -> None: ...
@@ -97,7 +110,7 @@ class ValueHasher(ABC):
             self._write("marker", self._substitute(reduce_marker(value)[1][0]))
         elif kind.__module__.startswith("pathlib") and isinstance(value, PurePath):
             self._write("path", str(value), kind.__name__)
-            self._note_file(str(value))
+            self._note_text(str(value))
         elif id(value) in self._seen:
             self._write("same", *self._seen[id(value)][1:])
         else:
@@ -128,30 +141,28 @@ class ValueHasher(ABC):
             self._add_items("values", list(value.values()))
         elif kind is set:
             self._add_items("set", sorted(value, key=stable_repr))
+        elif id(value) in self._streams:  # an element gets a new state, from only the seed and its index
+            self._write(
+                name, type(getattr(value, "bit_generator", None)).__name__, ascii(self._streams[id(value)])
+            )
+        elif (state := _stable_state(value, name)) is not None:
+            self._add_items(name, (kind, *state))
         elif name in _WITHOUT_STATE:
             self._write(name, None)
         elif kind.__name__ in _KNOWN_BY_NAME and kind.__module__ in ("typing", "builtins"):
             self._write(name, repr(value))  # their pickles have random identities
         elif name in _ARROW_TEXTS:  # a column of pandas may have paths
             self._add_items(name, value.to_pylist())
-        elif name.startswith("pandas.") and kind.__name__ in ("DatetimeArray", "TimedeltaArray"):
-            # Their pickles change when the user only looks at a row.
-            self._add_items(name, (kind, value.dtype, value.view("i8"), getattr(value, "freq", None)))
-        elif name == "numba.core.registry.CPUDispatcher":  # its pickle has a random identity
-            signatures = None if value._can_compile else repr(value.signatures)
-            self._add_items(name, (kind, value.py_func, value.targetoptions, repr(value.locals), signatures))
         else:
             self._add_reduced(value, kind)
             if issubclass(kind, os.PathLike):
-                self._note_file(os.fsdecode(value))
+                self._note_text(os.fsdecode(value))
             for texts in _hidden_texts(value, name):
                 self._add_items("texts", texts)
 
     def _add_reduced(self, value: Any, kind: type) -> None:
         reduced = self._pickler.reducer_override(value)
         if reduced is NotImplemented:
-            if kind.__name__ in GENERATORS and kind.__module__.startswith(("random", "numpy", "torch")):
-                self.generator = self._name
             try:
                 reducer = dispatch_table[kind]
             except KeyError:
@@ -165,46 +176,45 @@ class ValueHasher(ABC):
         else:
             for name in (getattr(reduced[0], "__name__", ""), getattr(reduced[0], "__module__", "")):
                 if name in LIVE_VALUES:
-                    raise Uncacheable(f"{self._name} contains {LIVE_VALUES[name]}")
+                    self.doubt = f"{self._title} contains {LIVE_VALUES[name]}"
+                    if not name.startswith("_load") or (session := current_or_none()) is None:
+                        raise Uncacheable(self.doubt)
+                    # For `resume`, it is the same as long as its cluster runs.
+                    return self._write(_sessions.setdefault(session, uuid.uuid4().hex), repr(value))
             iterators = [None if items is None else list(items) for items in reduced[3:5]]
             self._add_items("object", (*reduced[:3], *iterators, *reduced[5:]))
 
     def _substitute(self, identity: bytes) -> bytes:
         if identity not in self.identities:
-            substitute = sha256(b"rustray.cache %d" % len(self.identities)).hexdigest().encode()
-            self.identities = {**self.identities, identity: substitute[: len(identity)]}
+            # It depends on the name of the value, and not on other values. So it survives an edit of other code.
+            substitute = os.fsencode(self._name)
+            while True:
+                substitute = sha256(substitute).hexdigest().encode()[: len(identity)]
+                if substitute not in self.identities.values():
+                    break
+            self.identities = {**self.identities, identity: substitute}
         return self.identities[identity]
 
     def _note_text(self, text: str) -> None:
-        # A missing file may be an output. Then the result is not saved, because a hit would not write the file.
-        is_watched = len(self.files) < _MAX_MISSING and len(text) < 256 and LIKE_PATH.fullmatch(text)
-        if is_watched and text.strip("/") or self._paths.names_file(text):
-            self._note_path(text)
-        for path in self._paths.completions(text):
-            self._note_path(path)
-
-    def _note_file(self, text: str) -> None:
-        """Note a text that is known to be a path."""
-        for path in (text, *self._paths.completions(text)):
-            self._note_path(path)
-
-    def _note_path(self, text: str) -> None:
-        path = os.path.join(self._paths.folder, os.path.expanduser(text))
-        self.files[path] = self._paths.stamp(path)
+        if len(text) <= _MAX_PATH:
+            self.texts.add(text)
 
 
-class FileTimes(ValueHasher):
-    """Finds the files in values, and ignores their code."""
-
-    def last_change(self, value: object) -> float:
-        """Return the time of the last change of a file that the value names, or 0."""
-        self.files, self._seen = {}, {}
-        with contextlib.suppress(Uncacheable):  # such as a ref, which names no file
-            self.digest("the input", value)
-        return max((self._paths.changed.get(path, 0.0) for path in self.files), default=0.0)
-
-    def _add_code(self, value: FunctionType | type | ModuleType) -> None:
-        pass
+def _stable_state(value: Any, name: str) -> tuple[object, ...] | None:
+    """Return the state of a value whose pickle changes without a reason. Return None for other values."""
+    if name.startswith("pandas.") and name.endswith((".DatetimeArray", ".TimedeltaArray")):
+        # Their pickles change when the user only looks at a row.
+        return value.dtype, value.view("i8"), getattr(value, "freq", None)
+    if name == "numba.core.registry.CPUDispatcher":  # it has a random identity
+        signatures = None if value._can_compile else repr(value.signatures)
+        return value.py_func, value.targetoptions, repr(value.locals), signatures
+    if name == "xarray.backends.file_manager.CachingFileManager":  # it has a random identity
+        return value._opener, value._args, value._mode, value._kwargs
+    if name.startswith("scipy.spatial.") and name.endswith("KDTree"):  # its nodes contain addresses
+        return value.data, value.indices, value.leafsize, value.boxsize, value.size
+    if name == "numpy.ndarray" and value.dtype.names:  # the bytes between fields are random, as in a forest
+        return value.dtype, value.shape, *(value[field].copy() for field in value.dtype.names)
+    return None
 
 
 def _hidden_texts(value: Any, name: str) -> list[list[Any]]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import contextvars
 import io
 from typing import Any
 
@@ -138,4 +139,11 @@ def _apply_settings(settings: Settings) -> None:
     np.set_printoptions(**settings["printing"])
 
 
-SETTINGS = SettingsAccess(_read_settings, _apply_settings)
+def _defaults() -> Settings:
+    """Since NumPy 2.1, these settings are context variables. So a new context has the defaults."""
+    if np.lib.NumpyVersion(np.__version__) < "2.1.0":
+        return {}
+    return contextvars.Context().run(_read_settings)
+
+
+SETTINGS = SettingsAccess(_read_settings, _apply_settings, _defaults)

@@ -6,6 +6,7 @@ The task of a cell without `--map` has the cell's value in place of None, and th
 from __future__ import annotations
 
 import base64
+import contextlib
 import os
 import pickle
 import sys
@@ -17,8 +18,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from time import perf_counter
 from types import CodeType
-from typing import Any
+from typing import Any, NamedTuple
 
+from rustray.cache.observer import Observer
 from rustray.client.objects import ObjectRef
 from rustray.client.records import INLINE_LIMIT, NUMBERS, Running
 from rustray.client.session import current
@@ -31,7 +33,7 @@ from rustray.integrations.settings.cell_settings import use_settings
 from rustray.maps.plan import BATCH_S
 from rustray.maps.random_numbers import Seeded
 from rustray.maps.records import STALL, Item, Outcome, Point, Stall, decode, encode, items_text
-from rustray.maps.shared import Build, SharedCopy
+from rustray.maps.shared import Build, Loads, SharedCopy
 from rustray.serialization.hooks import opened_files
 from rustray.text.code import place_of
 from rustray.worker.channel import running
@@ -67,6 +69,14 @@ class FunctionCaller:
         return self if self._spreads else self.function
 
 
+class _Loaded(NamedTuple):
+    """A copy of the variables. A cell without `--map` is never saved, so nothing observes its files."""
+
+    copy: SharedCopy
+    observer: Observer | None = None
+    loads: Loads | None = None
+
+
 @dataclass
 class BatchRunner:
     """The function of a map's tasks. A worker keeps it between the tasks, and so it keeps the shared variables.
@@ -75,7 +85,7 @@ class BatchRunner:
     ----------
     id: makes the pickle of each map different.
     seed, with_torch: the option `seed`, and whether the program has imported PyTorch.
-    is_plain_cell: see `Layout`.
+    is_plain_cell: see `Layout`. is_cached: the option `cache`. is_copy: see `cache.paths.Paths`.
     """
 
     id: str
@@ -87,7 +97,9 @@ class BatchRunner:
     seed: int | None
     with_torch: bool
     is_plain_cell: bool
-    _copies: dict[int, SharedCopy] = field(default_factory=dict)  # by thread, because Dask has several
+    is_cached: bool
+    is_copy: bool
+    _copies: dict[int, _Loaded] = field(default_factory=dict)  # by thread, because Dask has several
 
     def __call__(
         self, indices: Sequence[int], items: Sequence[object], is_plain: bool, added: Seeded | None
@@ -98,17 +110,26 @@ class BatchRunner:
         if task.clock is not None:
             task.clock.stop()  # the limit is for each element
         files = opened_files.count
-        copy = self._copies.pop(threading.get_ident(), None)
-        if copy is None or not copy.copy.enter():
-            copy = SharedCopy(self.shared, self.build, self.cell, is_watched=not self.is_plain_cell)
-        copy.add(added)
-        run = _Run(self.name, task, copy.drawn)
+        loaded = self._copies.pop(threading.get_ident(), None)
+        if loaded is None or not loaded.copy.copy.enter():
+            loaded = self._load()
+        copy, observer, loads = loaded
+        with observer.loading() if observer and added else contextlib.nullcontext():
+            copy.add(added)
+        run = _Run(self.name, task, observer)
+        copy.drawn = run.outcome.drawn
         with use_settings(self.settings):
-            error = run.run(self._caller(task, copy, indices, is_plain), items)
+            call = self._caller(task, copy, indices, is_plain)
+            if observer is None or loads is None:
+                error = run.run(call, items)
+            else:
+                with observer.observing(run.outcome.values.__len__):
+                    error = run.run(call, items)
+                    run.outcome.reads = observer.end_batch(loads.has_changed)
         run.outcome.changed = copy.change()
         # An idle worker must not keep files open.
         if opened_files.count == files and not self.is_plain_cell:
-            self._copies[threading.get_ident()] = copy
+            self._copies[threading.get_ident()] = loaded
         results: dict[int, object] = {0: run.outcome}
         if self.is_plain_cell:
             results |= vars(copy.call).pop("results")
@@ -117,6 +138,16 @@ class BatchRunner:
         if error is not None:
             raise PartialFailure(error, results)
         return tuple(results.values())
+
+    def _load(self) -> _Loaded:
+        if self.is_plain_cell:
+            return _Loaded(SharedCopy(self.shared, self.build, self.cell, is_watched=False))
+        observer = Observer(self.is_copy, waits=self.is_cached)
+        with observer.loading():
+            copy = SharedCopy(self.shared, self.build, self.cell, is_watched=True)
+        # Large variables are objects of the store.
+        is_eager = self.is_cached or not self.shared.packed.refs
+        return _Loaded(copy, observer, Loads(copy, self.cell, is_eager))
 
     def _caller(
         self, task: Running, copy: SharedCopy, indices: Sequence[int], is_plain: bool
@@ -145,7 +176,8 @@ class BatchRunner:
 class _Run:
     """The elements of one batch. Another thread calls `_tick`, and reports an element that takes long."""
 
-    def __init__(self, name: str, task: Running, drawn: set[int]) -> None:
+    def __init__(self, name: str, task: Running, observer: Observer | None) -> None:
+        self._observer = observer
         self._name = name
         self._task = task
         self._thread = threading.get_ident()
@@ -154,7 +186,7 @@ class _Run:
         self._seen = 0
         self._due = perf_counter() + STALL_S
         self._has_reported = False
-        self.outcome = Outcome(drawn=drawn)
+        self.outcome = Outcome()
 
     def run(self, call: Callable[[Any], object], items: Sequence[object]) -> BaseException | None:
         """Fill `outcome`. Return the error that ends the task, if there is one."""
@@ -250,4 +282,5 @@ class _Run:
         if any(type(value) is Item and (value.refs or value.size >= INLINE_LIMIT) for value in values):
             return None
         seconds = outcome.seconds + array("d", [0.0]) * GROUP  # the last group has no time yet
-        return Outcome(values, seconds[:count], dict(outcome.errors), drawn=outcome.drawn.copy())
+        reads = self._observer and self._observer.reads()
+        return Outcome(values, seconds[:count], dict(outcome.errors), drawn=outcome.drawn.copy(), reads=reads)

@@ -8,13 +8,13 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from rustray.api.functions import RemoteFunction, code_hash
+from rustray.cache.fingerprints import Subject
 from rustray.client.functions import signature_of
 from rustray.client.session import auto_init
 from rustray.errors import OptionError
 from rustray.integrations.ipykernel import kernel_shell
 from rustray.integrations.settings.cell_settings import read_settings
 from rustray.maps.batch import FunctionCaller
-from rustray.maps.identities import variant_of
 from rustray.maps.inputs import arguments_of
 from rustray.maps.records import Layout
 from rustray.maps.results import MapResults
@@ -34,7 +34,7 @@ def map(
     function: Callable[..., T] | RemoteFunction,
     /,
     *iterables: Iterable[Any],
-    resume: bool = False,
+    resume: bool | MapResults[Any] = False,
     errors: Literal["raise", "keep"] = "raise",
     block: bool = True,
     seed: int | None = None,
@@ -49,7 +49,8 @@ def map(
     function: a plain or a remote function, or a `functools.partial` of one.
     iterables: one for each argument. A dict or a groupby gives its values, and the results keep its keys. The points of
         `rustray.grid` are passed as keyword arguments. A generator is read only as fast as its elements finish.
-    resume: keep the values of this function's last run that failed or was stopped, even if the code has changed.
+    resume: keep the values of this function's runs that failed or were stopped, if only the code has changed. Or pass
+        earlier results, to keep their values without any check.
     errors: "keep" returns the results even if elements have failed, and never stops early.
     block: if False, return `MapResults` at once, which are then not a `list`. See their `as_completed` and `wait`.
     seed: seed the global generators of `random`, NumPy and PyTorch for each element, from this number and its index.
@@ -76,6 +77,10 @@ def map(
     name = task_options.name or _name_of(function)
     _check(function, name, iterables, task_options)
     check.one_of("raise", "keep")("errors", errors)
+    if not isinstance(resume, bool) and (not isinstance(resume, MapResults) or resume._state.layout.outputs):
+        raise OptionError(
+            f"resume must be True, False or the results of rustray.map, not {check.type_text(resume)}."
+        )
     if seed is not None:
         seed = check.count(least=0)("seed", seed)
     signature = signature_of(function)[0]
@@ -89,17 +94,14 @@ def map(
         from rustray.notebook.map_owner import keeper, start_in_server
 
         start_owner, keep = start_in_server, keeper(session)
-    work = Work(
+    subject = Subject(
         name,
         function,
-        {"the number of iterables": len(iterables)},
-        function,
-        functools.partial(FunctionCaller, spreads),
-        code_hash(function),
+        values={"the number of iterables": len(iterables), "the seed": seed},
         settings=read_settings(),
-        variant="" if task_options.name else variant_of(function),
-        arguments=len(iterables),
+        is_named=bool(task_options.name),
     )
+    work = Work(subject, function, functools.partial(FunctionCaller, spreads), code_hash(function))
     layout = Layout(name, inputs.total, names, keeps_errors=errors == "keep", expected=inputs.expected)
     run = MapRun(
         session,
@@ -108,14 +110,14 @@ def map(
         inputs,
         layout,
         task_options,
-        resume=resume,
+        resume=resume._state if isinstance(resume, MapResults) else resume,
         seed=seed,
         block=block,
         keep=keep,
     )
     if not inputs.has_keys:
         run.state.repeat = functools.partial(_repeat, function, task_options, spreads)
-    del inputs, work  # a traceback keeps this frame
+    del inputs, work, subject  # a traceback keeps this frame
     run.run()
     results = MapResults[T](run.state)
     return results._as_list().wait() if block else results

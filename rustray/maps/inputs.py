@@ -10,15 +10,15 @@ import itertools
 import sys
 import time
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from rustray.cache.fingerprints import Key
 from rustray.client.objects import ObjectRef
 from rustray.client.records import INLINE_LIMIT
 from rustray.client.session import Session
 from rustray.errors import OptionError, RustRayError
 from rustray.maps.failures import label
-from rustray.maps.identities import identity_of
 from rustray.maps.random_numbers import Repeats
 from rustray.maps.records import Item, Point, are_plain, decode, encode
 from rustray.model.option_checks import type_text
@@ -102,14 +102,14 @@ class Read(NamedTuple):
     ----------
     values: the inputs. shown: what the results have for them, which may be their keys or descriptions.
     items, labels: `values` and `shown`, encoded. `labels` are only for a new kernel.
-    identities: see `identity_of`. size: the bytes of the items.
+    keys: the results of `describe`, or None if the values can be described later. size: the bytes of the items.
     """
 
     values: Sequence[object]
     shown: Sequence[object]
     items: Sequence[object]
     labels: Sequence[object]
-    identities: Sequence[object]
+    keys: list[Key] | None
     is_plain: bool
     size: int
 
@@ -123,6 +123,7 @@ class Inputs:
     expected: the length that the iterable claims to have. A loop does not rely on it, so it never limits the inputs.
     count: how many were read. is_exhausted: whether these are all.
     repeats: finds a random generator that is in several inputs.
+    describe: if it is set, it gets each input that may change, before the next one is read.
     """
 
     def __init__(self, iterable: Iterable[Any], has_keys: bool = False, expected: int | None = None) -> None:
@@ -140,6 +141,7 @@ class Inputs:
         self.total = len(self._values) if self._iterator is None else None
         self.count = 0
         self.repeats = Repeats()
+        self.describe: Callable[[object], Key] | None = None
         self.is_exhausted = self.total == 0
 
     def read(self, session: Session, count: int, name: str) -> Read:
@@ -148,7 +150,7 @@ class Inputs:
         if self._iterator is None:
             values, shown = self._values[first : first + count], self.shown[first : first + count]
             if not self.has_keys and are_plain(values):
-                read = Read(values, values, values, values, values, True, 0)
+                read = Read(values, values, values, values, None, True, 0)
             else:
                 read = self._encode(session, zip(shown, values, strict=True), name)
             self.is_exhausted = first + len(read.values) == self.total
@@ -169,7 +171,7 @@ class Inputs:
         for index, (shown, value) in enumerate(pairs, self.count):
             what = f"element {index} of {name}"
             item = value if type(value) is ObjectRef else self.repeats.check(encode, value, what)
-            identity = identity_of(value, item)
+            key = self.describe and self.describe(value)
             is_plain &= item is value and type(value) is not ObjectRef
             if type(item) is Item:
                 size += item.size
@@ -179,16 +181,12 @@ class Inputs:
                     item.buffers = [bytes(buffer) for buffer in item.buffers]  # the gateway may be away later
                 elif item.size >= INLINE_LIMIT:
                     item = session.writer.put_pickled(Packed(item.pickle, item.buffers, item.refs))
-            if self.has_keys:
-                identity = identity_of(shown, encode(shown, what)), identity
             is_described = self.has_keys or type(shown) is str and shown is not value
-            rows.append((value, shown, item, encode(shown, what) if is_described else item, identity))
+            rows.append((value, shown, item, encode(shown, what) if is_described else item, key))
             if size > CHUNK_BYTES or time.monotonic() > deadline:
                 break
-        values, shown_values, items, labels, identities = [list(one) for one in zip(*rows, strict=True)] or [
-            []
-        ] * 5
-        return Read(values, shown_values, items, labels, identities, is_plain, size)
+        values, shown_values, items, labels, keys = list(map(list, zip(*rows, strict=True))) or [[]] * 5
+        return Read(values, shown_values, items, labels, keys if self.describe else None, is_plain, size)
 
 
 def _kept(value: object, item: Item) -> object:

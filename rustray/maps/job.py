@@ -22,7 +22,6 @@ from rustray.client.records import ERROR, VALUE, Sink, Task
 from rustray.client.session import Session
 from rustray.errors import RustRayError, TaskTimeoutError
 from rustray.errors.error_packing import pack_system_error, read_summary, unpack_error
-from rustray.maps import reuse
 from rustray.maps.plan import Batch, Plan
 from rustray.maps.records import (
     STALL,
@@ -43,6 +42,8 @@ LOOK_EVERY_S = 0.1
 UNPLACED_S = 2.5
 """If a worker does not report the line of a long element for this many seconds, its node is asked."""
 OLDEST = 3
+AWAY_S = 2.0
+"""The program saves results in the cache. If a kernel asks for none for this long, the cell server does it."""
 
 
 @dataclass(eq=False)
@@ -79,7 +80,7 @@ class MapJob:
         self._session, self._output, self._on_end, self._keeps = session, output, on_end, keeps
         self.layout, self._options = request.layout, options
         self._observer = request.observer
-        self._cache = request.cache if request.host == os.uname().nodename else None
+        self._cache = request.cache if keeps and request.host == os.uname().nodename else None
         self._target = scheduling_class(
             session,
             request.code,
@@ -96,18 +97,20 @@ class MapJob:
         self._plan = Plan[Chunk](may_batch, not self.layout.keeps_errors)
         self._events: queue.SimpleQueue[Callable[[], object]] = queue.SimpleQueue()
         self._sent: dict[Batch[Chunk], _Sent] = {}
-        self._unsaved: list[reuse.Finished] = []
+        self._unsaved: list[tuple[int, Piece, Outcome, Chunk, slice]] = []
+        self._asked = time.monotonic()
         self._notes: dict[str, None] = {}
         self._is_complete = self._is_cut = self._must_stop = False
         self._new: list[Piece] = []
         self._changed = threading.Condition()  # guards the following attributes
         self._pieces: list[Piece] = []
         self._dropped = 0
+        self._received = 0
         self.labels: list[Sequence[object]] = []
         self.refs: list[ObjectRef] = []
         self.has_started = threading.Event()
         self._is_late = False
-        self.state = Report(saves=self._cache is not None)
+        self.state = Report()
         threading.Thread(target=self._run, name="rustray-map", daemon=True).start()
 
     def add(self, chunk: Chunk | None) -> None:
@@ -122,7 +125,10 @@ class MapJob:
 
     def report(self, received: int, timeout: float) -> Report:
         """Return the state, and the pieces after the first `received` ones. Wait up to `timeout` seconds for some."""
+        self._asked = time.monotonic()
         with self._changed:
+            # The program has saved the pieces that it has received.
+            self._received = received
             if not self._keeps:
                 del self._pieces[: received - self._dropped]
                 self._dropped = received
@@ -202,14 +208,24 @@ class MapJob:
             pass
 
     def _publish(self, **state: object) -> None:
-        if self._unsaved and self._cache is not None:
-            unsaved, self._unsaved = self._unsaved, []
-            self._notes |= dict.fromkeys(reuse.save(self._cache, unsaved))
+        self._save("status" in state)
         with self._changed:
             self._pieces += self._new
             self._new = []
             self.state = dataclasses.replace(self.state, notes=list(self._notes), **state)  # type: ignore[arg-type]
             self._changed.notify_all()
+
+    def _save(self, is_last: bool) -> None:
+        """Save the results that no kernel takes. At the end, nobody can wait to see whether one does."""
+        self._unsaved = [row for row in self._unsaved if row[0] >= self._received]
+        if self._cache is None or not (is_last or time.monotonic() > self._asked + AWAY_S):
+            return
+        try:
+            for _number, piece, outcome, chunk, part in self._unsaved:
+                self._cache.save([self._cache.records(piece, outcome, chunk.keys[part])[0]], chunk.addresses)
+        except RustRayError as error:
+            self._notes[f"Not saved in the cache: {str(error).rstrip('.')}."] = None
+        self._unsaved = []
 
     def _look(self) -> tuple[list[RunningElement], int, int]:
         """Return the elements that are known to run, the number of running batches, and the number of workers."""
@@ -366,8 +382,9 @@ class MapJob:
         }
         self._plan.on_errors({index: kind_of(error) for index, error in errors.items()})
         self._new.append(Piece(chunk.indices[part], ref or outcome, offset, errors))
-        if self._cache is not None:
-            self._unsaved += reuse.finished(self._new[-1], outcome, chunk.keys[part])
+        if self._cache is not None and outcome.reads is not None:
+            number = len(self._pieces) + len(self._new) - 1
+            self._unsaved.append((number, self._new[-1], outcome, chunk, part))
 
 
 def changed_note(name: str) -> str:

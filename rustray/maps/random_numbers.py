@@ -19,6 +19,7 @@ class Seeded(NamedTuple):
 
 
 class _Split(NamedTuple):
+    number: int
     generator: object
     seed: Seed
     restore: Callable[[], None]
@@ -42,6 +43,8 @@ class Splitter:
         self._splits: dict[int, _Split] = {}
         self.drawn: set[int] = set()
         """The numbers of the generators from which elements have drawn."""
+        self.seeds: dict[int, Seed] = {}
+        """The seed of each generator, by its id."""
 
     def split(self, taken: Taken) -> Seeded:
         count = 0 if self._total is None and self._block else self._total
@@ -49,13 +52,17 @@ class Splitter:
             if id(generator) not in self._splits:
                 restore = restorer(generator)
                 seed = take_seed(generator, count)
-                self._splits[id(generator)] = _Split(generator, seed, restore, state_of(generator))
-        return Seeded(taken.packed, [(id(one), self._splits[id(one)].seed) for one in taken.generators])
+                self.seeds[id(generator)] = seed
+                self._splits[id(generator)] = _Split(
+                    len(self._splits), generator, seed, restore, state_of(generator)
+                )
+        splits = (self._splits[id(one)] for one in taken.generators)
+        return Seeded(taken.packed, [(one.number, one.seed) for one in splits])
 
-    def end(self, count: int, is_known: bool) -> None:
-        """The map has ended after `count` inputs. `is_known`: whether `drawn` covers all elements."""
-        for number, (generator, seed, restore, state) in self._splits.items() if self._block else ():
-            if number not in self.drawn and is_known:
+    def end(self, count: int) -> None:
+        """The map has ended after `count` inputs."""
+        for number, generator, seed, restore, state in self._splits.values() if self._block else ():
+            if number not in self.drawn:
                 if state_of(generator) == state:
                     restore()
             elif self._total is None and isinstance(seed, dict):

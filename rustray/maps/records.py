@@ -17,10 +17,12 @@ from rustray.errors.short_values import short
 
 if TYPE_CHECKING:
     from rustray.api.functions import ClassEnvironment
-    from rustray.cache.results import FunctionCache, Key
+    from rustray.cache.fingerprints import Key
+    from rustray.cache.observer import Reads
     from rustray.client.cancellation import Stopped
     from rustray.client.surroundings import Changes
     from rustray.maps.random_numbers import Seeded
+    from rustray.maps.saved import Recorder
     from rustray.model.options import TaskOptions
 
 MAX_TEXT = 1000
@@ -126,7 +128,7 @@ class MapRequest:
     ----------
     code: the pickled `batch.BatchRunner`.
     content: the key of its run times. environment, surroundings: see `api.functions.scheduling_class`.
-    cache, host: where results are saved, and the name of the machine with this cache.
+    cache, host: where a cell server saves results while its kernel is away, and the machine of this cache.
     """
 
     id: str
@@ -136,7 +138,7 @@ class MapRequest:
     content: bytes | None
     environment: ClassEnvironment
     surroundings: Changes
-    cache: FunctionCache | None
+    cache: Recorder | None
     host: str
     observer: int = 0
 
@@ -151,7 +153,8 @@ class Outcome:
     errors: the packed errors, by position.
     has_raised: whether the last element has ended the task with its error, such as a time limit or an interrupt.
     changed: the name of a shared variable that the elements have changed, or "".
-    drawn: see `random_numbers.Splitter.drawn`.
+    drawn: the numbers of the generators from which an element has drawn, by its index.
+    reads: the files of the elements, or None if they were not observed.
     is_plain: whether it is known that no value needs `decode`.
     """
 
@@ -160,7 +163,8 @@ class Outcome:
     errors: dict[int, bytes] = field(default_factory=dict)
     has_raised: bool = False
     changed: str = ""
-    drawn: set[int] = field(default_factory=set)
+    drawn: dict[int, Sequence[int]] = field(default_factory=dict)
+    reads: Reads | None = None
     is_plain: bool = False
 
 
@@ -204,7 +208,8 @@ class Chunk:
     ----------
     labels: for each of these inputs, what a new kernel shows for it, encoded.
     known: the elements that have a value already.
-    indices, items, keys: the other elements, their encoded inputs, and their keys in the cache.
+    indices, items: the other elements, and their encoded inputs.
+    keys, addresses: only with the cache, see `saved.Recorder`.
     is_plain: whether no item needs `decode`.
     added: the variables for the code of own modules in the items.
     """
@@ -213,9 +218,10 @@ class Chunk:
     known: list[Piece]
     indices: Sequence[int]
     items: Sequence[object]
-    keys: Sequence[Key | None]
     is_plain: bool
     added: Seeded | None = None
+    keys: Sequence[Key] = ()
+    addresses: dict[int, bytes] = field(default_factory=dict)
 
 
 class Status(Enum):
@@ -246,7 +252,6 @@ class Report:
     batches: the number of running tasks. window: the number of tasks that should exist.
     room: how many more inputs keep the workers busy.
     notes: sentences for the user.
-    saves: whether the owner saves results in the cache. Otherwise the program must do it.
     expected_s: the run time of earlier runs of a cell without `--map`.
     """
 
@@ -259,5 +264,4 @@ class Report:
     room: int = 1
     notes: Sequence[str] = ()
     stopped: Stopped | None = None
-    saves: bool = True
     expected_s: float | None = None

@@ -5,32 +5,27 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import os
+import signal
 import sys
 import threading
 import time
 import uuid
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from types import CodeType
 from typing import Protocol
 
 from rustray.api.debug import unraised
 from rustray.api.functions import changed_surroundings, class_environment
-from rustray.cache import Uncacheable
-from rustray.cache.fingerprints import Fingerprint
-from rustray.cache.paths import FINE_TICK_S, Paths
-from rustray.cache.results import Key
-from rustray.cache.values import FileTimes
+from rustray.cache.fingerprints import Subject
 from rustray.client.cancellation import Stopped
 from rustray.client.functions import LimitedCalls
 from rustray.client.records import Task
 from rustray.client.repeated_parts import Keep
 from rustray.client.session import Session, current_or_none
 from rustray.console.output import output_of
-from rustray.errors import DurableStoreError, RustRayError
-from rustray.integrations import Settings
+from rustray.errors import RustRayError
 from rustray.integrations.ipykernel import is_restart, kernel_shell
-from rustray.maps import reuse
 from rustray.maps.batch import BatchRunner
 from rustray.maps.card import MapBar, MapCard
 from rustray.maps.inputs import MAX_CHUNK, Inputs, Read
@@ -38,19 +33,18 @@ from rustray.maps.job import MapJob
 from rustray.maps.random_numbers import Seeded, Splitter
 from rustray.maps.records import (
     Chunk,
-    Item,
     Layout,
     MapRequest,
     Origin,
     Report,
     Status,
     decode,
-    encode,
     refs_in,
 )
 from rustray.maps.results import MapResults
+from rustray.maps.reuse import Reuse, works_in_copy
 from rustray.maps.shared import Build
-from rustray.maps.state import MISSING, MapState
+from rustray.maps.state import MapState
 from rustray.model.options import TaskOptions
 from rustray.serialization import serialize_code
 from rustray.serialization.hooks import noted_code
@@ -61,11 +55,8 @@ AHEAD_BYTES = 256 << 20
 """How far an iterator is read ahead, unless workers would have nothing to do."""
 CACHED_CHUNK = 2000
 """Looking for this many inputs in the cache takes about 50 ms."""
-NO_RUN = "There is no failed or stopped run to resume."
-NO_RUN_OF_VARIANT = (
-    f"{NO_RUN} Another lambda, or a function with other bound values, counts as another map, unless both runs have the "
-    "same option `name`."
-)
+TERMINATE_S = 10.0
+"""After SIGTERM, a map has this long to save its run."""
 SAME_NUMBERS = (
     "Several inputs, or the methods of their class, use the same random generator. So elements may draw the same "
     "numbers. Use the generator in the mapped function, or give each input its own one, such as rng.spawn(n)."
@@ -79,6 +70,10 @@ class Owner(Protocol):
     def report(self, received: int, timeout: float) -> Report: ...
     def stop(self) -> Stopped: ...
     def drop_results(self) -> None: ...
+
+
+def _is_main_thread() -> bool:
+    return threading.current_thread() is threading.main_thread()
 
 
 def own_job(session: Session, request: MapRequest) -> Owner:
@@ -95,24 +90,15 @@ class Work:
 
     Attributes
     ----------
-    identity: the name under which the cache and `resume` find earlier runs.
-    code, values: the arguments of `Fingerprint`.
     shared, cell: the function, or the variables and the code of a cell. `build` gets a copy of `shared`.
-    content: the key of its run times. settings: the settings of libraries.
-    variant: separates functions with the same identity for `resume`.
-    arguments: the number of iterables. For `resume`, the pair (1, 2) is another input than the arguments 1 and 2.
+    content: the key of its run times.
     """
 
-    identity: str
-    code: object
-    values: Mapping[str, object]
+    subject: Subject
     shared: object
     build: Build
     content: bytes | None
-    settings: dict[str, Settings] = field(default_factory=dict)
     cell: CodeType | None = None
-    variant: str = ""
-    arguments: int = 1
 
 
 class Follower:
@@ -196,32 +182,23 @@ class MapRun(Follower):
         layout: Layout,
         options: TaskOptions,
         *,
-        resume: bool,
+        resume: bool | MapState,
         seed: int | None,
         block: bool,
         keep: Keep | None,
         card: MapCard | None = None,
     ) -> None:
-        self._session, self._identity, self._block = (
-            session,
-            " ".join((work.identity, *layout.outputs[1:], work.variant)).rstrip()
-            + (f" with {work.arguments} arguments" if work.arguments > 1 else ""),
-            block,
-        )
+        self._session = session
+        self._block = block
+        self._is_terminated = False
         self._inputs: Inputs | None = inputs
         state = self.state = card.state if card else MapState(layout, time.time())
         state.add_inputs(inputs.shown)
-        self._identities: list[Sequence[object]] = []
         self._large: dict[
             int, object
         ] = {}  # the unfinished inputs for which the results have only a description
         self._input_bytes = 0.0
-        self._keys: dict[int, Key | None] = {}
-        self._earlier, self._input_keys = reuse.recall(self._identity) if resume else {}, reuse.InputKeys()
-        if resume and not self._earlier:
-            state.notes[NO_RUN_OF_VARIANT if work.variant else NO_RUN] = None
         environment = class_environment(session, options.runtime_env, start_owner is not own_job)
-        self._fingerprint = self._open_cache(work, options, seed) if options.cache else None
         what = "variables of the cell" if work.cell else f"function {layout.name}"
         taken = session.code.take(work.shared, what, cell=work.cell, keep=keep)
         self._splitter = Splitter(inputs.total, block)
@@ -229,19 +206,32 @@ class MapRun(Follower):
         self._definitions: set[object] = set(taken.classes)
         self._added: Seeded | None = None
         id = card.id if card else uuid.uuid4().hex
+        shared = self._splitter.split(taken)
+        is_copy = works_in_copy(session, options)
+        self._reuse: Reuse | None = None
+        if not layout.is_plain_cell:
+            # Otherwise the code of an iterator, or the main thread, runs during the map.
+            is_lazy = block and inputs.total is not None and _is_main_thread()
+            self._reuse = Reuse(
+                work.subject, options, state, self._splitter, resume=resume, is_copy=is_copy, is_lazy=is_lazy
+            )
+            inputs.describe = self._reuse.describe
         runner = BatchRunner(
             id=id,
             name=layout.name,
-            shared=self._splitter.split(taken),
+            shared=shared,
             build=work.build,
             cell=work.cell,
-            settings=work.settings,
+            settings=dict(work.subject.settings),
             seed=seed,
             with_torch="torch" in sys.modules,
             is_plain_cell=layout.is_plain_cell,
+            is_cached=options.cache,
+            is_copy=is_copy,
         )
         code = serialize_code(LimitedCalls(runner, options.max_calls) if options.max_calls else runner, what)
-        cache, place = self._fingerprint.cache if self._fingerprint else None, changed_surroundings(session)
+        cache = self._reuse.cache if self._reuse and not is_copy else None
+        place = changed_surroundings(session)
         request = MapRequest(
             id,
             layout,
@@ -258,17 +248,6 @@ class MapRun(Follower):
             card = MapCard(state, id)
         super().__init__(state, start_owner(session, request), card or MapBar(state, session, block))
 
-    def _open_cache(self, work: Work, options: TaskOptions, seed: int | None) -> Fingerprint | None:
-        try:
-            values = {**work.values, "the seed": seed}
-            fingerprint = Fingerprint(work.identity, work.code, options, values, by_position=seed is not None)
-            if changes := fingerprint.cache.changes():
-                self.state.notes[f"Not from the cache: {', '.join(changes[:3])}."] = None
-        except (Uncacheable, DurableStoreError) as reason:
-            self.state.notes[f"The cache is not used: {str(reason).rstrip('.')}."] = None
-            return None
-        return fingerprint
-
     def run(self) -> None:
         """Run the map, or only start it. Errors of the program, such as an interrupt, get the attribute `results`."""
         state = self.state
@@ -279,7 +258,8 @@ class MapRun(Follower):
                 while state.layout.expected is not None and self._feed():
                     pass
                 return self.follow_in_thread()
-            self._follow()
+            with self._saving_at_sigterm():
+                self._follow()
         except BaseException as error:
             try:
                 if isinstance(error, KeyboardInterrupt) and self._session.backend.is_native and is_restart():
@@ -298,6 +278,34 @@ class MapRun(Follower):
             raise
         self._end()
 
+    @contextlib.contextmanager
+    def _saving_at_sigterm(self) -> Iterator[None]:
+        """Let SIGTERM end the program only after `_take` has saved the run. Slurm ends a job in this way."""
+
+        def on_signal(_number: int, _frame: object) -> None:
+            # The handler may have interrupted a save, so it cannot save itself.
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            if os.getpid() != pid:  # an iterator has forked
+                signal.raise_signal(signal.SIGTERM)
+            self._is_terminated = True
+            threading.Timer(TERMINATE_S, os.kill, (pid, signal.SIGTERM)).start()
+
+        pid = os.getpid()
+        is_ours = self._reuse and not self._session.is_worker and _is_main_thread()
+        if is_ours and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+            signal.signal(signal.SIGTERM, on_signal)
+        try:
+            yield
+        finally:
+            if signal.getsignal(signal.SIGTERM) is on_signal:
+                signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            self._end_if_terminated()
+
+    def _end_if_terminated(self) -> None:
+        if self._is_terminated and self._reuse is not None:
+            self._reuse.save()
+            signal.raise_signal(signal.SIGTERM)
+
     def _feed(self) -> bool:
         inputs, state = self._inputs, self.state
         if inputs is None:
@@ -306,7 +314,7 @@ class MapRun(Follower):
             self._owner.add(None)
             self._inputs = None
             return False
-        count = CACHED_CHUNK if self._fingerprint else MAX_CHUNK
+        count = CACHED_CHUNK if self._reuse and self._reuse.cache else MAX_CHUNK
         if inputs.expected is None or inputs.total is None and self._block:
             report, unfinished = state.report, inputs.count - state.done - len(state.errors)
             # Inputs with a length are sent early, so that the map survives a restart of the kernel.
@@ -330,9 +338,14 @@ class MapRun(Follower):
                     for index, (value, shown, item) in rows
                     if type(shown) is str and shown is not value
                 }
-        self._identities.append(read.identities)
-        chunk = self._chunk(range(first, inputs.count), read)
-        chunk.added = self._addition(definitions, read)
+        # This may add random generators, on which the look-up depends.
+        added = self._addition(definitions, read)
+        indices = range(first, inputs.count)
+        if self._reuse is None:
+            chunk = Chunk(read.labels, [], indices, read.items, read.is_plain)
+        else:
+            chunk = self._reuse.chunk(indices, read)
+        chunk.added = added
         self._owner.add(chunk)
         return True
 
@@ -348,92 +361,45 @@ class MapRun(Follower):
             self._added = self._splitter.split(taken)
         return self._added
 
-    def _chunk(self, indices: range, read: Read) -> Chunk:
-        if self._fingerprint is None and not self._earlier:
-            return Chunk(read.labels, [], indices, read.items, (), read.is_plain)
-        if self.state.layout.total is None:  # the iterator may have changed an object since it has yielded it
-            pairs = zip(read.values, read.items, strict=True)
-            read = read._replace(values=[one if one is item else decode(item) for one, item in pairs])
-        keys, cached = self._from_cache(indices, read)
-        earlier, files = {}, FileTimes(Paths())
-        elements = zip(indices, read.identities, read.values, strict=True)
-        for index, identity, value in elements if self._earlier else ():
-            found = self._earlier.get(self._input_keys.next(identity))
-            if found is not None and index not in cached and files.last_change(value) <= found[2]:
-                earlier[index] = encode(found[0], f"the earlier value of element {index}"), found[1]
-        known = reuse.known_piece(Origin.CACHE, cached) + reuse.known_piece(Origin.EARLIER, earlier)
-        rest = [at for at, index in enumerate(indices) if index not in cached and index not in earlier]
-        self._keys |= {indices[at]: keys[at] for at in rest}
-        parts = [[column[at] for at in rest] for column in (indices, read.items, keys)]
-        return Chunk(read.labels, known, parts[0], parts[1], parts[2], read.is_plain)  # type: ignore[arg-type]
-
-    def _from_cache(
-        self, indices: range, read: Read
-    ) -> tuple[list[Key | None], dict[int, tuple[object, float]]]:
-        """Return the key of each input, and the values that the cache has."""
-        if self._fingerprint is None:
-            return [None] * len(indices), {}
-        keys: dict[int, Key] = {}
-        for index, key in zip(indices, self._fingerprint.keys(read.values), strict=True):
-            if isinstance(key, Uncacheable):
-                self.state.notes[f"Not saved in the cache: {key}."] = None
-            else:
-                keys[index] = key
-        try:
-            results = dict(zip(keys, self._fingerprint.cache.load(list(keys.values())), strict=True))
-        except DurableStoreError as error:
-            self.state.notes[str(error)], results = None, {}
-        cached = {index: (Item(*one.value), one.seconds) for index, one in results.items() if one is not None}
-        return [keys.get(index) for index in indices], dict(cached)
-
     def _take(self, report: Report) -> None:
-        state, unsaved = self.state, []
-        for piece in report.pieces:
-            outcome = state.add_piece(piece)
-            self._splitter.drawn |= outcome.drawn
+        state = self.state
+        pieces = [(piece, decode(piece.outcome)) for piece in report.pieces]
+        if self._reuse is not None:
+            self._reuse.add([pair for pair in pieces if pair[0].origin is Origin.COMPUTED])
+        for piece, outcome in pieces:
+            state.add_piece(piece._replace(outcome=outcome))
+            self._splitter.drawn.update(*outcome.drawn.values())
             for index in piece.indices if self._large else ():
                 item = self._large.pop(index, None)
                 if item is not None and index in state.errors and isinstance(state.inputs, list):
                     with contextlib.suppress(RustRayError):  # the element has failed with this error
                         state.inputs[index] = decode(item)
-            if self._keys and piece.origin is Origin.COMPUTED:
-                keys = [self._keys.pop(index, None) for index in piece.indices]
-                unsaved += [] if report.saves else reuse.finished(piece, outcome, keys)
-        if unsaved and self._fingerprint is not None:
-            state.notes |= dict.fromkeys(reuse.save(self._fingerprint.cache, unsaved))
+        self._end_if_terminated()
 
     def _end(self) -> None:
         state = self.state
         try:
-            if state.is_success:
-                reuse.forget(self._identity)
-            elif state.done and state.report.status is not Status.LEFT and not state.layout.is_plain_cell:
-                self._remember()
+            if self._reuse is not None:
+                can_resume = self._reuse.end(state.is_success)
+                if state.done and not state.is_success and state.report.status is not Status.LEFT:
+                    self._add_resume_hint(can_resume)
             if self._block and state.report.status is not Status.LEFT:
                 self._owner.drop_results()
         finally:
-            self._inputs = self._added = None
-            self._splitter.end(len(state.values), is_known=state.counts[Origin.COMPUTED] == state.done)
-            self._identities, self._earlier, self._large = [], {}, {}  # a traceback keeps this object
+            # A traceback keeps this object.
+            self._inputs = self._added = self._reuse = None
+            self._large = {}
+            self._splitter.end(len(state.values))
             super()._end()
 
-    def _remember(self) -> None:
-        state, keys, now = self.state, reuse.InputKeys(), time.time()
-        time.sleep(FINE_TICK_S)  # the clock of files may be behind, and their next change must be after `now`
-        identities = (identity for chunk in self._identities for identity in chunk)
-        runs = zip(map(keys.next, identities), state.values, state.seconds, strict=False)
-        # A run that was stopped may not have reached all values that it could resume.
-        earlier = self._earlier | {
-            key: (value, seconds, now) for key, value, seconds in runs if value is not MISSING
-        }
-        state.notes |= dict.fromkeys(reuse.remember(self._identity, earlier))
+    def _add_resume_hint(self, can_resume: bool) -> None:
+        state = self.state
         where, option = "The attribute `results` of this error has", "resume=True"
         if names := state.layout.outputs[1:]:
             where = f"{', '.join(names)} {'have' if len(names) > 1 else 'has'}"
         elif state.layout.outputs:
             where = f"rustray_cells[{state.layout.name!r}] has"
         option = "--resume" if state.layout.outputs else option
-        state.resume_hint = (
-            f"{where} the {counted(state.done, 'finished value')}. To compute only the others, also after you have "
-            f"changed the code, run it again with {option}."
-        )
+        state.resume_hint = f"{where} the {counted(state.done, 'finished value')}."
+        if can_resume:
+            state.resume_hint += f" To compute only the others, also after you have changed the code, run it again with {option}."

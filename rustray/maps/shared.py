@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from time import perf_counter
+from collections.abc import Callable, Sequence
+from time import perf_counter, thread_time
 from types import CodeType
 from typing import Any
 
+from rustray.integrations import class_name
 from rustray.integrations.random_numbers import Seed, start_stream, state_of
 from rustray.maps.random_numbers import Seeded
 from rustray.serialization.changes import Watch
@@ -25,14 +26,14 @@ class SharedCopy:
     ----------
     call: runs an element.
     streams: the number, the copy and the seed of each random generator.
-    drawn: the numbers of the generators from which an element has drawn.
+    drawn: see `Outcome.drawn`. Each batch replaces it.
     """
 
     def __init__(self, shared: Seeded, build: Build, cell: CodeType | None, is_watched: bool) -> None:
         self.copy = Copy(shared.packed.pickle)
         self.call = build(self.copy.value)
         self.streams = self._own_streams = _streams(self.copy, shared)
-        self.drawn: set[int] = set()
+        self.drawn: dict[int, Sequence[int]] = {}
         self._additions: dict[bytes, Copy] = {}
         self._watch: Watch | None = None
         if is_watched:
@@ -40,6 +41,10 @@ class SharedCopy:
                 self.copy.value, self.copy.generators, cell=cell, is_plain=True, in_worker=True
             )
         self._next_search = 0.0
+
+    @property
+    def values(self) -> list[object]:
+        return [copy.value for copy in self._additions.values()]
 
     def add(self, added: Seeded | None) -> None:
         """Use the variables for the code in the inputs of the next batch."""
@@ -54,12 +59,12 @@ class SharedCopy:
         before = []
         for number, generator, seed in self.streams:
             start_stream(generator, seed, index)
-            if number not in self.drawn:
-                before.append((number, generator, state_of(generator)))
+            before.append((number, generator, state_of(generator)))
         try:
             return call(*args)
         finally:
-            self.drawn.update(number for number, generator, state in before if state_of(generator) != state)
+            if drawn := [number for number, generator, state in before if state_of(generator) != state]:
+                self.drawn[index] = drawn
 
     def change(self) -> str:
         """Return the name of a variable that the elements have changed, or "". It is only for a note."""
@@ -71,6 +76,57 @@ class SharedCopy:
         elif (seconds := perf_counter() - began) > QUICK_S:
             self._next_search = began + SLOW_SHARE * seconds
         return name or ""
+
+
+class Loads:
+    """Finds out whether elements may have loaded a file into a copy. Unlike `SharedCopy.change`, it must miss nothing.
+
+    Without `is_eager`, the variables are first hashed when a file was read, and that file counts as loaded.
+    """
+
+    def __init__(self, copy: SharedCopy, cell: CodeType | None, is_eager: bool) -> None:
+        self._copy = copy
+        self._cell = cell
+        self._watches: list[Watch] = []
+        self._next_search = 0.0
+        if is_eager:
+            self._start()
+
+    def _start(self) -> None:
+        copy = self._copy
+        generators = [generator for _number, generator, _seed in copy.streams]
+        self._watches = [Watch(copy.copy.value, generators, cell=self._cell)]
+        self._watches += [Watch(value, generators) for value in copy.values]
+        self._misses = self._count_misses()
+
+    def _count_misses(self) -> int:
+        """The results in a `functools.lru_cache` are not in any pickle."""
+        values = [
+            self._copy.copy.value,
+            *(one.value for watch in self._watches for one in watch.bindings.variables),
+        ]
+        return sum(
+            value.cache_info().misses
+            for value in values
+            if class_name(type(value)) == "functools._lru_cache_wrapper"
+        )
+
+    def has_changed(self) -> bool | None:
+        """Return whether the copy has changed since the last answer, or None if another search would be too slow."""
+        if perf_counter() < self._next_search:
+            return None
+        began = thread_time()
+        is_complete = len(self._watches) > len(self._copy.values)
+        changed = (
+            not is_complete
+            or self._misses != self._count_misses()
+            or any(one.change() for one in self._watches)
+        )
+        if changed:
+            self._start()
+        if (seconds := thread_time() - began) > 10 * QUICK_S:
+            self._next_search = perf_counter() + SLOW_SHARE * seconds
+        return changed
 
 
 def _streams(copy: Copy, seeded: Seeded) -> list[tuple[int, object, Seed]]:

@@ -16,7 +16,7 @@ from rustray.errors import RustRayError
 from rustray.errors.error_packing import pack_system_error
 from rustray.maps.failures import MAX_NAMED, FailureGroups, label
 from rustray.maps.records import Layout, Origin, Outcome, Piece, Report, Status, decode
-from rustray.text import duration, pace_left, rate_text, short_duration, time_left
+from rustray.text import counted, duration, pace_left, rate_text, short_duration, time_left
 
 MISSING: Any = object()
 """Stands for the value of an element that has failed or has not ended."""
@@ -34,6 +34,7 @@ class MapState:
     report: the last report of the owner, without pieces.
     problem: an error of the map as a whole, such as an error of the iterator.
     has_ended: whether nothing changes any more. `changed` is notified for this and for each piece.
+    watched: the number of files on which saved values depend.
     cancel: stops the map. repeat: runs it again for one input, for a debugger.
     """
 
@@ -53,6 +54,7 @@ class MapState:
         self.repeat: Callable[[Any], object] | None = None
         self.counts: Counter[Origin] = Counter()
         self.resume_hint = ""
+        self.watched = 0
         self.started = started
         self._ended = ended
         self._saved_s = 0.0
@@ -69,7 +71,7 @@ class MapState:
             assert isinstance(self.inputs, list)
             self.inputs += inputs
 
-    def add_piece(self, piece: Piece) -> Outcome:
+    def add_piece(self, piece: Piece) -> None:
         """Take finished elements. If an interrupt comes before `order` has grown, the call can be repeated."""
         indices, errors = piece.indices, dict(piece.errors)
         outcome: Outcome = decode(piece.outcome)
@@ -98,7 +100,6 @@ class MapState:
             self._saved_s += sum(seconds)
         elif not errors:
             self._recent += seconds[-50:]
-        return outcome
 
     def end(self) -> None:
         with self.changed:
@@ -143,6 +144,8 @@ class MapState:
         ]
         if self.total is None:
             parts[0] += " done"
+        if self.watched:
+            parts.append(f"{counted(self.watched, 'file')} watched")
         if self.has_ended and reused:
             saved = [f"saved {short_duration(self._saved_s)}"] if self._saved_s >= 0.1 else []
             return ", ".join([*reused, f"{computed:,} computed", *parts[1:], *saved])

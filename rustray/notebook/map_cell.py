@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
 from rustray.api.debug import cell_repeats
 from rustray.api.functions import KEY_BYTES
+from rustray.cache.fingerprints import Subject
 from rustray.client.session import Session
 from rustray.errors import OptionError
 from rustray.integrations.settings.cell_settings import read_settings
@@ -53,9 +54,7 @@ def add_map_options(parser: Parser) -> None:
     parser.add_argument(
         "--cache", action="store_true", help="compute only the elements that are not saved on disk"
     )
-    parser.add_argument(
-        "--resume", action="store_true", help="keep the values of the last failed or stopped run"
-    )
+    parser.add_argument("--resume", action="store_true", help="keep the values of failed or stopped runs")
     parser.add_argument(
         "--keep-errors", dest="keeps_errors", action="store_true", help="raise no error if elements fail"
     )
@@ -127,19 +126,30 @@ class Cell(NamedTuple):
     name: str
     variables: dict[str, object]
 
-    def work(self, identity: str, kind: Callable[..., Any], *arguments: object, target: str = "") -> Work:
+    def work(
+        self,
+        identity: str,
+        kind: Callable[..., Any],
+        *arguments: object,
+        target: str = "",
+        seed: int | None = None,
+    ) -> Work:
         """`kind` is the class in `worker_cell` that runs it, with its own `arguments`. `target` is that of `--map`."""
         source = self.code.source
-        values = {f"`{name}`": value for name, value in self.variables.items() if name != GLOBALS_NAME}
-        return Work(
-            identity=identity,
-            # Only the cache reads it, which needs `--map`.
+        subject = Subject(
+            name=identity or f"a cell with --map {target}",
+            is_resumable=bool(identity),
+            # Only a cell with `--map` is saved.
             code=target and ast.unparse(cell_tree(source, self.file, target)),
-            values=values | {"-o": " ".join(("-o", *self.wanted))},
+            variables={name: value for name, value in self.variables.items() if name != GLOBALS_NAME},
+            values={"-o": self.wanted, "the seed": seed},
+            settings=read_settings(),
+        )
+        return Work(
+            subject=subject,
             shared=self.variables,
             build=functools.partial(kind, source, self.file, self.wanted, *arguments),
             content=content_hash(source, self.wanted, target),
-            settings=read_settings(),
             cell=compiled(source, self.file, target),
         )
 
@@ -158,6 +168,12 @@ def _check_independent(loops: list[MapClause]) -> None:
                 f"%%remote: a second --map cannot use `{used[0]}` of an earlier --map. Make a list of all pairs, and "
                 f"write --map '{outer.target}, {inner.target} in pairs'."
             )
+
+
+def _cell_id(shell: Any) -> str:
+    """Return a name for the running cell, or "" if the frontend does not tell its id."""
+    id = shell.get_parent().get("metadata", {}).get("cellId") if hasattr(shell, "get_parent") else None
+    return f"cell {id}" if id else ""
 
 
 def run_map(
@@ -184,9 +200,10 @@ def run_map(
         name, inputs.total, tuple(columns), outputs, cell.code.may_skip, keeps_errors, inputs.expected
     )
     # The number of a cell changes with each run.
-    is_named = "name" in given or wanted
-    identity = name if is_named else " ".join(f"{loop.target} in {loop.iterable}" for loop in loops)
-    work = cell.work(identity, MappedCell, target, own, target=target)
+    identity = name if "name" in given or wanted else _cell_id(shell)
+    if not identity and resume:
+        raise OptionError("%%remote: --resume needs --name or -o here, to find the earlier run of this cell.")
+    work = cell.work(identity, MappedCell, target, own, target=target, seed=seed)
     named_cells(shell.user_ns).pop(name, None)
     run = MapRun(
         session,

@@ -158,18 +158,6 @@ class ProgramFiles:
     def _is_in_root(self, path: str) -> bool:
         return any(is_inside(path, os.path.join(root.folder, root.name)) for root in self._roots)
 
-    def fingerprint(self) -> list[object]:
-        """Return what the key of a cached result needs, besides the files that its code names on this machine."""
-        if not self._machines.exist:
-            return []
-        # On other machines, the folders of a `runtime_env` follow edits. And large written files exist only there.
-        named = folders.scan(folders.named_roots(self._session.info["runtime_env"]), lambda _folder: None)
-        stamps = [(path, stamp) for path, (stamp, _note) in named.items() if not path.endswith(".ipynb")]
-        return [
-            *stamps,
-            *sorted(item for item in list(self._kept.items()) if item[1].is_written and item[1].note),
-        ]
-
     # -- the thread ------------------------------------------------------------------------------------
 
     def receive(self) -> None:

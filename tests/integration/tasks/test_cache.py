@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import random
 import re
 from pathlib import Path
 from typing import Any
@@ -11,8 +12,7 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray.cache import Uncacheable
-from rustray.cache.fingerprints import Fingerprint
+from rustray.cache.fingerprints import Fingerprint, Subject
 from rustray.client.session import current
 from rustray.errors import OptionError
 from rustray.model.options import TaskOptions
@@ -87,7 +87,7 @@ def test_an_error_is_not_saved() -> None:
         (DRAW + "h\nh = rustray.remote(type('A', (), {})).remote()", "`h` contains an actor handle"),
         (DRAW + "rustray.put(1)", "the result contains an ObjectRef"),
         (DRAW + "rustray.put(1), bytes(200_000)", "the result contains an ObjectRef"),
-        (DRAW + "open(args[0], 'w').write('a')\nx = OUTPUT", "has changed during the run"),
+        (DRAW + "os.system('echo a > ' + args[0])\nx = OUTPUT", "has changed during the run"),
     ],
 )
 def test_in_doubt_the_element_runs_with_a_note(
@@ -138,14 +138,65 @@ print(result)
 
 
 def test_the_runtime_env_of_init_is_in_the_key(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    def digest(field: str, env: object) -> bytes:
+    def fingerprint(field: str, env: object) -> Fingerprint:
         monkeypatch.setitem(current().info, field, env)
-        return Fingerprint("f", abs, TaskOptions()).cache.digest
+        return Fingerprint(Subject("f", abs), TaskOptions(), {})
 
     copies = ["/one/runtime_envs/ab", "/two/runtime_envs/ab", "/two/runtime_envs/cd"]
-    first, same, other = (digest("runtime_env", {"cwd": copy}) for copy in copies)
+    first, same, other = (fingerprint("runtime_env", {"cwd": copy}).digest for copy in copies)
     assert first == same != other
     (tmp_path / "module.py").touch()
-    assert digest("engine_env", ({"working_dir": str(tmp_path)}, float("inf"))) != other
-    with pytest.raises(Uncacheable, match="has changed since init"):
-        digest("engine_env", ({"working_dir": str(tmp_path)}, 0.0))
+    assert fingerprint("engine_env", ({"working_dir": str(tmp_path)}, float("inf"))).digest != other
+    assert "has changed since init" in fingerprint("engine_env", ({"working_dir": str(tmp_path)}, 0.0)).doubt
+
+
+def test_equal_inputs_have_their_own_results_in_any_order() -> None:
+    f = run(DRAW + "'equal'")["f"]
+    first, again, other = rustray.map(f, [1, 1, 2], cache=True)
+    assert first != again
+    assert rustray.map(f, [2, 1, 1], cache=True) == [other, first, again]
+    seeded = [rustray.map(f, order, cache=True, seed=1) for order in ([1, 2], [2, 1])]
+    assert not {*seeded[0]} & {*seeded[1]}
+
+
+@pytest.mark.parametrize("inputs", [[0, 0], [0, 1]])
+def test_a_hit_moves_a_generator_as_the_computation_does(inputs: list[int]) -> None:
+    def sweep() -> tuple[list[object], float]:
+        names = run("import random\nrng = random.Random(1)\n" + DRAW + "args[0] and rng.random()")
+        return rustray.map(names["f"], inputs, cache=True), names["rng"].random()
+
+    first = sweep()
+    assert sweep() == first
+    assert (first[1] == random.Random(1).random()) == (1 not in inputs)
+
+
+def test_a_result_has_the_present_classes_and_markers() -> None:
+    program = "class A: pass\nclass B: pass\nNONE = object()\nx = B()\n" + DRAW + "A(), args[0], NONE"
+    numbers = set()
+    for names in (run(program), run(program)):
+        number, a, b, marker = call(names["f"], names["x"])
+        assert (type(a), type(b), marker) == (names["A"], names["B"], names["NONE"])
+        numbers.add(number)
+    assert len(numbers) == 1
+
+
+@pytest.mark.slow
+def test_an_import_is_no_change_of_the_settings(tmp_path: Path) -> None:
+    pytest.importorskip("sklearn")
+    program = (
+        DRAW + "1\nfirst = rustray.map(f, [0], cache=True)\nimport sklearn, numpy\n"
+        "assert rustray.map(f, [0], cache=True) == first\nnumpy.set_printoptions(precision=2)\n"
+        "assert rustray.map(f, [0], cache=True) != first"
+    )
+    run_program(program, folder=tmp_path)
+
+
+@pytest.mark.slow
+def test_a_variable_that_the_program_has_set_in_a_module(tmp_path: Path) -> None:
+    (tmp_path / "settings.py").write_text("GAIN = 1")
+    program = """
+import rustray, settings
+for settings.GAIN in (5, 1, 5):
+    assert rustray.map(lambda x: x * settings.GAIN, [2], cache=True) == [2 * settings.GAIN]
+"""
+    run_program(program, folder=tmp_path)

@@ -5,11 +5,13 @@ from __future__ import annotations
 import importlib
 import itertools
 import sys
+from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
-from rustray.cache.fingerprints import Fingerprint
-from rustray.cache.results import Key
+from rustray.cache.fingerprints import Fingerprint, Key, Subject
+from rustray.cache.paths import Paths, Search
+from rustray.integrations.settings.cell_settings import read_settings
 from rustray.model.options import TaskOptions
 
 _cells = itertools.count()
@@ -35,17 +37,22 @@ def write(files: dict[str, str]) -> None:
     importlib.invalidate_caches()
 
 
-def key_of(fingerprint: Fingerprint, value: object) -> Key:
-    (key,) = fingerprint.keys([value])
-    if not isinstance(key, Key):
-        raise key
-    return key
-
-
 def describe(source: str) -> tuple[Fingerprint, Key]:
     variables = run(source)
-    fingerprint = Fingerprint("f", variables["f"], TaskOptions.build(variables.get("options", {})))
-    return fingerprint, key_of(fingerprint, variables.get("x"))
+    options = TaskOptions.build({"cache": True, **variables.get("options", {})})
+    fingerprint = Fingerprint(Subject("f", variables["f"], settings=read_settings()), options, {})
+    return fingerprint, fingerprint.key(variables.get("x"))
+
+
+def digest_of(source: str) -> str:
+    """Return a hash of all that the cache compares, if it has seen no read of the element."""
+    fingerprint, key = describe(source)
+    assert not fingerprint.doubt and not key.doubt
+    searches = [
+        Search(sorted(texts), has_trees=True, is_input=False) for texts in (fingerprint.texts, key.texts)
+    ]
+    stamps = [(entry, one.value) for found in Paths("", False).find(searches) for entry, one in found.items()]
+    return sha256(ascii((fingerprint.digest, key.name, key.code, stamps)).encode()).hexdigest()
 
 
 RICH = """

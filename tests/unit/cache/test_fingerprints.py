@@ -8,16 +8,15 @@ import os
 import re
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
 
-from rustray.cache import Uncacheable, modules, paths
-from rustray.cache.fingerprints import Fingerprint
-from rustray.cache.results import Result
+from rustray.cache import modules, paths
+from rustray.cache.fingerprints import Fingerprint, Subject, differences
 from rustray.model.options import TaskOptions
-from rustray.serialization import serialize
-from tests.unit.cache.programs import describe, key_of, rich, run, write
+from tests.unit.cache.programs import describe, digest_of, rich, write
 
 OPTIONS = TaskOptions()
 F = "def f(x): return x\n"
@@ -42,11 +41,11 @@ edit("keyword", "`f`", "def f(x): return dict(«a|b»=x)")
 edit("indentation", "`f`", "def f(x):\n if x:\n  x += 1\n«| » x += 2\n return x")
 edit("extent of try", "`f`", "def f(x):\n« x()\n try:| try:\n  x()»\n  x.a\n except OSError: pass")
 edit("order of parameters", "`f`", "def f(«a, b|b, a»): return a - b")
-edit("default", "`f`", "def f(x, n=«1|2»): return n")
-edit("keyword default", "`f`", "def f(x, *, n=[«1|2»]): return n")
+edit("default", "`n`", "def f(x, n=«1|2»): return n")
+edit("keyword default", "`n`", "def f(x, *, n=[«1|2»]): return n")
 edit("inner function", "`f`", "def f(x): return [(lambda: «1|2»)() for _ in x]")
 edit("annotation", "`f`", "def f(x: «int|float»): return x")
-edit("attribute of the function", "`f`", "def f(x): return f.n\nf.n = «1|2»")
+edit("attribute of the function", "`f.n`", "def f(x): return f.n\nf.n = «1|2»")
 edit("helper", "`load`", "def load(): return «1|2»\ndef f(x): return load()")
 edit("helper of a helper", "`a`", "a = lambda: 0\ndef a(): return «1|2»\nb = lambda: a()\nf = lambda x: b()")
 edit("swapped helpers", "`a`", "a, b = «min, max|max, min»\ndef f(x): return a(x) - b(x)")
@@ -56,7 +55,7 @@ edit("entry of a large dict", "`d`", "d = dict.fromkeys(range(99), 0)\nd[50] = �
 edit("order of a dict", "`d`", "d = «{1: 0, 2: 0}|{2: 0, 1: 0}»\ndef f(x): return list(d)")
 edit("shared list", "`d`", "d = «[[]] * 2|[[], []]»\ndef f(x): return d")
 edit("marker", "`b`", "a = object(); b = «a|object()»\ndef f(x): return a is b")
-edit("closure", "`f`", "def make(n):\n def f(x): return n\n return f\nf = make(«1|2»)")
+edit("closure", "`n`", "def make(n):\n def f(x): return n\n return f\nf = make(«1|2»)")
 edit("partial", "`f`", "import functools\nf = functools.partial(pow, exp=«1|2»)")
 edit("callable object", "`f`", "class A:\n def __call__(s, x): return s.n\nf = A(); f.n = «1|2»")
 edit("bound method", "`A.m`", "class A:\n def m(s, x): return «1|2»\nf = A().m")
@@ -68,18 +67,20 @@ edit(
 edit(
     "method of a base", "`A.m`", "class A:\n def m(s): return «1|2»\nclass B(A): pass\nf = lambda x: B().m()"
 )
-edit("class attribute", "`A`", "class A: n = «1|2»\nf = lambda x: A.n")
+edit("class attribute", "`A.n`", "class A: n = «1|2»\nf = lambda x: A.n")
 edit("property", "`A.n`", "class A:\n @property\n def n(s): return «1|2»\nf = lambda x: A().n")
 edit("slot", "`a`", "class A: __slots__ = 'n',\na = A(); a.n = «1|2»\nf = lambda x: a.n")
-edit("enum", "`E`", "import enum\nclass E(enum.Enum): A = «1|2»\nf = lambda x: E.A.value")
-edit("dataclass", "`A`", "import dataclasses as d\n@d.dataclass\nclass A: n: int = «1|2»\nf = lambda x: A()")
+edit("enum", "`E.A`", "import enum\nclass E(enum.Enum): A = «1|2»\nf = lambda x: E.A.value")
+edit(
+    "dataclass", "`A.n`", "import dataclasses as d\n@d.dataclass\nclass A: n: int = «1|2»\nf = lambda x: A()"
+)
 edit("lru_cache", "`g`", "import functools\n@functools.cache\ndef g(): return «1|2»\nf = lambda x: g()")
 edit(
     "library's decorator",
     "`g`",
     "import contextlib as c\n@c.contextmanager\ndef g(): yield «1|2»\nf = lambda x: g()",
 )
-edit("dispatch", "`abs`", "import functools\nf = functools.singledispatch(abs)\nf.register(int, «min|max»)")
+edit("dispatch", "`f`", "import functools\nf = functools.singledispatch(abs)\nf.register(int, «min|max»)")
 edit(
     "generator's state", "`r`", "import random\nr = random.Random(0)\n«|r.random()»\nf = lambda x: r.random()"
 )
@@ -136,43 +137,6 @@ for built in (
     "'d/run[0-9].txt'",
 ):
     edit(built, "the path d/run1.txt", f"f = lambda x: {built}", d_IN_run1_txt="«1|2»")
-for built in ("f'run{x:d}.txt'", "'run{}.txt'.format(x)", "'run*'"):
-    edit(built, "the path run1.txt", f"f = lambda x: {built}", run1_txt="«1|2»")
-edit("numbered folder", "the path d_1", "f = lambda x: f'd_{x}/n.txt'", d_1_IN_n_txt="«1|2»")
-edit(
-    "stem in a variable",
-    "the path n.txt",
-    "A = 'n'\ng = lambda s: s + '.txt'\nf = lambda x: g(A)",
-    n_txt="«1|2»",
-)
-edit("stem as input", "", "f = lambda x: f'{x}.txt'\nx = 'n'", n_txt="«1|2»")
-edit("stem of a path as input", "", F + "x = 'd/n'", d_IN_n_txt="«1|2»")
-edit(
-    "file beside the input",
-    "",
-    "import pathlib\nf = lambda x: x.with_suffix('.hdr')\nx = pathlib.Path('n.img')",
-    n_img="",
-    n_hdr="«1|2»",
-)
-edit(
-    "file beside a module",
-    "the path p/n.txt",
-    "from p.m import f",
-    p_IN_m_py="from pathlib import Path\nf = lambda x: Path(__file__).parent / 'n.txt'",
-    p_IN_n_txt="«1|2»",
-)
-edit(
-    "parent folder",
-    "the path ../n.txt",
-    "import os\nf = lambda x: os.path.join('..', 'n.txt')",
-    **{"../n_txt": "«1|2»"},
-)
-edit(
-    "home",
-    "the path h/n.txt",
-    "from pathlib import Path\nf = lambda x: Path.home() / 'n.txt'",
-    h_IN_n_txt="«1|2»",
-)
 edit("log of SQLite", "", F + "x = 'n.db'", n_db="", **{"n.db-wal": "«1|2»"})
 edit("record array", "", F + "import numpy\nx = numpy.rec.array([('n.txt', 1)])", n_txt="«1|2»")
 edit("record", "", F + "import numpy\nx = numpy.array([('n.txt', 1)], 'U9,i4')[0]", n_txt="«1|2»")
@@ -201,22 +165,21 @@ def version(text: str, which: int) -> str:
 def test_an_edit_gives_no_stale_hit(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     part, program, files = EDITS[name]
     monkeypatch.setenv("MODE", "")
-    monkeypatch.setenv("HOME", os.path.abspath("h"))
     monkeypatch.setattr(modules, "STARTED", float("inf"))  # each version stands for a new process
     with decimal.localcontext():
         write({path: version(text, 1) for path, text in files.items()})
-        fingerprint, key = describe(version(program, 1))
+        time.sleep(paths.FINE_TICK_S * bool(files))
+        before = describe(version(program, 1))[0]
+        digest = digest_of(version(program, 1)) if "chdir" not in program else ""
         write({})
-        assert describe("# a comment\n\n" + version(program, 1))[1].digest == key.digest
-        if part:
-            assert fingerprint.cache.save([(key, Result(serialize(0), 1.0))]) == []
+        assert not digest or digest_of("# a comment\n\n" + version(program, 1)) == digest
         write({path: version(text, 2) for path, text in files.items()})
-        edited, other = describe(version(program, 2))
-    assert other.digest != key.digest
-    if part:
-        assert f"{part} has changed" in edited.cache.changes()
+        edited = describe(version(program, 2))[0]
+        assert digest_of(version(program, 2)) != digest
+    if part and not part.startswith("the path"):
+        assert f"{part} has changed" in differences(before.parts, edited.parts)
     else:
-        assert edited.cache.digest == fingerprint.cache.digest
+        assert edited.digest == before.digest
 
 
 def install(name: str, release: str, requires: str = "") -> None:
@@ -235,14 +198,14 @@ def test_versions_of_used_packages_and_of_their_requirements(
     monkeypatch.syspath_prepend(Path("site").absolute())
     install("algebra", "1")
     install("solver", "2", "algebra>=1")
-    parts = describe(program)[0].cache.parts
+    parts = describe(program)[0].parts
     for name, release, expected in (
         ("unused", "3", []),
         ("algebra", "4", ["algebra"]),
         ("solver", "5", ["solver"]),
     ):
         install(name, release, "algebra>=1")
-        before, parts = parts, describe(program)[0].cache.parts
+        before, parts = parts, describe(program)[0].parts
         assert [part for part in parts if parts[part] != before[part]] == [
             f"the version of {e}" for e in expected
         ]
@@ -256,44 +219,60 @@ def test_an_own_part_of_an_installed_namespace_package(monkeypatch: pytest.Monke
     digests = set()
     for number in (1, 2):
         write({"lab/tools.py": f"N = {number}"})
-        digests.add(describe("def f(x):\n import lab.tools")[1].digest)
+        digests.add(digest_of("def f(x):\n import lab.tools"))
     assert len(digests) == 2
 
 
 def test_only_the_edited_part_is_named() -> None:
     program = "def load(): return «1|2»\ndef clean(): return load()\ndef f(x): return clean()"
-    fingerprint, key = describe(version(program, 1))
-    assert fingerprint.cache.changes() == []
-    fingerprint.cache.save([(key, Result(serialize(0), 1.0))])
-    assert describe(version(program, 2))[0].cache.changes() == ["`load` has changed"]
-    assert describe(version(program, 1))[0].cache.changes() == []
+    before, after = (describe(version(program, which))[0] for which in (1, 2))
+    assert differences(before.parts, after.parts) == ["`load` has changed"]
+    assert before.variables == after.variables
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        *(
+            "default",
+            "keyword default",
+            "attribute of the function",
+            "swapped helpers",
+            "variable",
+            "closure",
+        ),
+        *("partial", "callable object", "class attribute", "enum", "dataclass", "environment", "setting"),
+        *("runtime_env", "module's variable, set later", "module's data"),
+    ],
+)
+def test_resume_sees_an_edit_that_is_not_code(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    _part, program, files = EDITS[name]
+    monkeypatch.setenv("MODE", "")
+    variables = []
+    with decimal.localcontext():
+        for which in (1, 2):
+            write({path: version(text, which) for path, text in files.items()})
+            variables.append(describe(version(program, which))[0].variables)
+    assert differences(*variables)
 
 
 def test_comments_and_other_variables_change_nothing() -> None:
-    assert describe(rich(False))[1].digest == describe("unused = 1\n" + rich(True))[1].digest
+    assert digest_of(rich(False)) == digest_of("unused = 1\n" + rich(True))
 
 
 def test_comments_in_a_module_change_nothing() -> None:
     digests = set()
     for moved in (False, True):
         write({"m.py": rich(moved)})
-        digests.add(describe("from m import f, x")[1].digest)
+        digests.add(digest_of("from m import f, x"))
     assert len(digests) == 1
 
 
 def test_keys_and_columns_are_not_folders() -> None:
     program = "d = {'data': 1}\nf = lambda x: (x['data'], dict(data=d), x.split('/'), x.split('.'))"
-    before = describe(program)[1].digest
+    before = digest_of(program)
     write({"data/new.txt": ""})
-    assert describe(program)[1].digest == before
-
-
-def test_files_that_the_code_cannot_build_change_nothing() -> None:
-    write({"d/run1.csv": ""})
-    program = "f = lambda x: (open(f'{x}.csv', 'r'), f'fit_{x}', 'table')\nx = 'd/run1'"
-    before = describe(program)[1].digest
-    write(dict.fromkeys(["d/run10.csv", "d/run2.csv", "results.csv", "table.png", "fit_all.ipynb"], ""))
-    assert describe(program)[1].digest == before
+    assert digest_of(program) == before
 
 
 @pytest.mark.slow
@@ -302,17 +281,15 @@ def test_paths_in_polars(value: str) -> None:
     pytest.importorskip("polars")
     digests = set()
     for text in "12":
-        write({"n.txt": text})
-        digests.add(describe(F + f"import polars\nx = polars.{value}")[1].digest)
+        write({"n.txt": text * int(text)})
+        digests.add(digest_of(F + f"import polars\nx = polars.{value}"))
     assert len(digests) == 2
 
 
 @pytest.mark.slow
 def test_dates_in_a_table_count_but_a_look_at_them_does_not() -> None:
-    def digest(dates: str, look: str = "") -> bytes:
-        return describe(F + f"import pandas as p\nx = p.DataFrame({{'a': 1, 'b': p.{dates}}})\n{look}")[
-            1
-        ].digest
+    def digest(dates: str, look: str = "") -> str:
+        return digest_of(F + f"import pandas as p\nx = p.DataFrame({{'a': 1, 'b': p.{dates}}})\n{look}")
 
     assert digest("to_datetime(['2020'])") == digest("to_datetime(['2020'])", "x.loc[0], x.values")
     others = ("(['2020'])", "(['2021'])", "(['2020'], utc=True)", "(['2020'], utc=True).tz_convert('CET')")
@@ -327,7 +304,7 @@ def test_a_link_to_another_file_with_the_same_size_and_times(monkeypatch: pytest
         patch.setattr(os, "stat", lambda path: os.stat_result(stat(path), times))
         for target in "ab":
             os.symlink(target, "latest")
-            stamps.add(paths.Paths().stamp("latest"))
+            stamps.add(paths.Paths("", False).stamp((paths.READ, "latest")).value)
             os.remove("latest")
     assert len(stamps) == 2
 
@@ -335,9 +312,9 @@ def test_a_link_to_another_file_with_the_same_size_and_times(monkeypatch: pytest
 def test_a_new_input_file_leaves_the_keys_of_the_others() -> None:
     write({"data/a.txt": ""})
     program = F + "import pathlib\nx = pathlib.Path('data/a.txt')"
-    before = describe(program)[1].digest
+    before = digest_of(program)
     write({"data/b.txt": ""})
-    assert describe(program)[1].digest == before
+    assert digest_of(program) == before
 
 
 LIBRARIES = """
@@ -346,6 +323,18 @@ from numpy.random import normal
 table = pd.DataFrame({"a": [1.5, 2], "b": ["u", None], "c": pd.to_datetime(["2020", "2021"])})
 x = [x, table, table.groupby("b").get_group("u"), np.random.default_rng(1), np.eye(3)[::2], normal, np.sin]
 x += [scipy.special.erf, np.vectorize(lambda a: a)]
+"""
+MODELS = """
+import numpy as np, scipy.spatial, sklearn.ensemble, sklearn.neighbors
+points = np.random.default_rng(1).random((99, 2))
+forest = sklearn.ensemble.RandomForestRegressor(3, random_state=1).fit(points, points[:, 0])
+x = [forest, scipy.spatial.KDTree(points), scipy.spatial.cKDTree(points), sklearn.neighbors.KDTree(points)]
+"""
+DATASET = """
+import xarray
+if not os.path.exists("a.nc"):
+    xarray.Dataset({"rain": ("day", [1.0, 2.0])}).to_netcdf("a.nc")
+x = xarray.open_dataset("a.nc")
 """
 NUMBA = "import numba\nx = numba.njit(lambda a: a + 1)"
 
@@ -356,24 +345,22 @@ NUMBA = "import numba\nx = numba.njit(lambda a: a + 1)"
         ("os", ""),
         *(
             pytest.param(*row, marks=pytest.mark.slow, id=row[0])
-            for row in (("scipy", LIBRARIES), ("numba", NUMBA))
+            for row in (("scipy", LIBRARIES), ("numba", NUMBA), ("sklearn", MODELS), ("xarray", DATASET))
         ),
     ],
 )
 def test_another_process_has_the_same_key(package: str, more: str) -> None:
     pytest.importorskip(package)
     root = str(Path(__file__).parents[3])
-    program = (
-        f"from tests.unit.cache.programs import *; print(describe(rich(True) + {more!r})[1].digest.hex())"
-    )
+    program = f"from tests.unit.cache.programs import *; print(digest_of(rich(True) + {more!r}))"
     variables = {**os.environ, "PYTHONHASHSEED": "7", "PYTHONPATH": root}
     printed = subprocess.check_output([sys.executable, "-c", program], env=variables, text=True)
-    assert printed.strip() == describe(rich(False) + more)[1].digest.hex()
+    assert printed.strip() == digest_of(rich(False) + more)
 
 
 def test_cells() -> None:
     def digest(source: str, n: int = 1) -> bytes:
-        return Fingerprint("fits", source, OPTIONS, {"`n`": n}).cache.digest
+        return Fingerprint(Subject("fits", source, {"n": n}), OPTIONS, {}).digest
 
     assert digest("y = x * n\ny") == digest("# scale\n\ny = x*n  # here\n\ny\n")
     edits = [
@@ -387,73 +374,40 @@ def test_cells() -> None:
     assert len(set(edits)) == len(edits)
 
 
-def test_equal_inputs_have_their_own_results_in_any_order() -> None:
-    def keys(*batches: list[int], by_position: bool = False) -> list[bytes]:
-        fingerprint = Fingerprint("f", abs, OPTIONS, by_position=by_position)
-        return [key_of(fingerprint, value).digest for batch in batches for value in batch]
-
-    first, again, other = keys([1], [1, 2])
-    assert first != again
-    assert keys([2, 1, 1]) == [other, first, again]
-    assert not set(keys([1, 2], by_position=True)) & set(keys([2, 1], by_position=True))
-
-
-@pytest.mark.parametrize(("value", "name"), [("random.Random(1)", "`r`"), ("random.random", "")])
-def test_a_random_generator_ties_keys_to_positions(value: str, name: str) -> None:
-    function = run(f"import random\nr = {value}\nf = lambda x: r")["f"]
-    first, second = Fingerprint("f", function, OPTIONS), Fingerprint("f", function, OPTIONS)
-    key_of(second, 0)
-    assert first.generator == name
-    assert (key_of(first, 1) == key_of(second, 1)) == (not name)
-
-
 @pytest.mark.parametrize(
     ("program", "reason"),
     [
         ("g = (n for n in [1])\nf = lambda x: next(g)", "`g` cannot be hashed"),
         (F + "x = iter(n for n in [1])", "the input cannot be hashed"),
-        (F + "x = '/dev/urandom'", "is a device"),
         (F + "import numpy\nx = numpy.memmap('m', 'f8', 'w+', shape=3)", "writable memory map"),
     ],
 )
 def test_values_without_a_stable_hash(program: str, reason: str) -> None:
-    with pytest.raises(Uncacheable, match=reason):
-        describe(program)
+    fingerprint, key = describe(program)
+    assert reason in fingerprint.doubt + key.doubt
+    other, other_key = describe(program)
+    assert (fingerprint.variables, key.name) != (other.variables, other_key.name)
 
 
-@pytest.mark.parametrize(
-    ("seen", "text"), [(True, "N = 2\ndef f(x): return N"), (False, "N = 1\ndef f(x): return -N")]
-)
-def test_a_module_that_was_edited_but_not_reloaded(seen: bool, text: str) -> None:
+def test_a_module_counts_as_it_is_in_memory() -> None:
     write({"m.py": "N = 1\ndef f(x): return N"})
-    module = importlib.import_module("m")
-    if seen:
-        describe("from m import f")
-    Path("m.py").write_text(text)
-    with pytest.raises(Uncacheable, match=r"m.py was edited after its import. Call importlib.reload\(m\)"):
-        describe("from m import f")
-    importlib.reload(module)
-    describe("from m import f")
+    before = digest_of("from m import f")
+    Path("m.py").write_text("N = 1\ndef f(x): return -N")
+    assert digest_of("from m import f") == before
+    importlib.reload(sys.modules["m"])
+    assert digest_of("from m import f") != before
 
 
 def test_an_edited_module_that_only_workers_have_imported() -> None:
     write({"m.py": ""})
-    with pytest.raises(Uncacheable, match="only tasks import it"):
-        describe("def f(x):\n import m")
-
-
-def test_a_key_waits_until_the_clock_of_a_new_file_has_moved(monkeypatch: pytest.MonkeyPatch) -> None:
-    write({"n.txt": ""})
-    waits: list[float] = []
-    monkeypatch.setattr(paths.time, "time", lambda: os.stat("n.txt").st_ctime)
-    monkeypatch.setattr(paths.time, "sleep", waits.append)
-    describe(F + "x = 'n.txt'")
-    assert len(waits) == 1 and waits[0] > 0.01
+    assert "only tasks import it" in describe("def f(x):\n import m")[0].doubt
 
 
 def test_a_replaced_file_with_the_same_size_and_time() -> None:
     write({"n.txt": "1"})
-    status, before = os.stat("n.txt"), describe(F + "x = 'n.txt'")[1]
+    status = os.stat("n.txt")
+    before = digest_of(F + "x = 'n.txt'")
+    time.sleep(paths.FINE_TICK_S)
     write({"n.txt": "2"})
     os.utime("n.txt", ns=(status.st_atime_ns, status.st_mtime_ns))
-    assert describe(F + "x = 'n.txt'")[1].digest != before.digest
+    assert digest_of(F + "x = 'n.txt'") != before

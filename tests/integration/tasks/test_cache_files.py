@@ -1,0 +1,204 @@
+"""The cache watches the files of each element. Each function also returns random bytes, so equal results show a hit."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+import zipfile
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import rustray
+from rustray.maps.reuse import UNSEEN
+from tests.unit.cache.programs import run
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def write(name: str, number: int) -> None:
+    """Write a number in the format that the name asks for."""
+    path = Path(name)
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.unlink(missing_ok=True)
+    match path.suffix:
+        case ".parquet" | ".feather":
+            getattr(pytest.importorskip("pandas").DataFrame({"n": [number]}), f"to_{path.suffix[1:]}")(path)
+        case ".h5":
+            with pytest.importorskip("h5py").File(path, "w") as file:
+                file["n"] = [number]
+        case ".nc":
+            pytest.importorskip("xarray").Dataset({"n": ("i", [number])}).to_netcdf(path)
+        case ".npy":
+            pytest.importorskip("numpy").save(path, number)
+        case ".png":
+            pytest.importorskip("PIL.Image").new("L", (1, 1), number).save(path)
+        case ".zip":
+            with zipfile.ZipFile(path, "w") as archive:
+                archive.writestr("n", str(number))
+        case ".db":
+            with closing(sqlite3.connect(path)) as database:
+                database.execute(f"PRAGMA user_version = {number}")
+        case _:
+            path.write_text(str(number))
+
+
+def way(file: str, given: object, expression: str, modules: str = "", is_watched: bool = True) -> Any:
+    """`expression` reads `file` for the input `x`. If it is not watched, there must be a note."""
+    marks = [pytest.mark.slow] * bool(modules)
+    return pytest.param(file, given, expression, modules, is_watched, id=expression, marks=marks)
+
+
+WAYS = [
+    way("a.txt", "a.txt", "open(x).read()"),
+    way("runs/1/params", "runs/1/out", "(Path(x).parent / 'params').read_text()"),
+    way("masks/1", "images/1", "open(x.replace('images', 'masks')).read()"),
+    way("s_R2.fastq", "s_R1.fastq", "open(x.replace('_R1', '_R2')).read()"),
+    way("case3/out", 3, "open(f'case{x}/out').read()"),
+    way("chrX.vcf", "X", "open(f'chr{x}.vcf').read()"),
+    way("2020_sales", 2020, "open('%d_sales' % x).read()"),
+    way("007", 7, "open(str(x).zfill(3)).read()"),
+    way("abc", "CBA", "open(x.lower()[::-1]).read()"),
+    way("raw", b"raw", "open(x, 'rb').read()"),
+    way("a/b/c", ("a", "b", "c"), "open(os.path.join(*x)).read()"),
+    way("5", 5, "open(os.path.abspath(str(x))).read()"),
+    way("d/5", 5, "open(f'd/../d/{x}').read()"),
+    way("5", 5, "os.read(os.open(str(x), os.O_RDONLY), 9)"),
+    way("5", 5, "open(str(x), 'r+').read()"),
+    way("d5/a", 5, "next(Path(f'd{x}').iterdir()).read_text()"),
+    way("d/e/5.dat", 5, "next(Path().rglob(f'{x}.dat')).read_text()"),
+    way("5.dat", 5, "open(glob.glob(f'{x}.d?t')[0]).read()", "glob"),
+    way("5", 5, "mmap.mmap(os.open(str(x), os.O_RDONLY), 0, prot=mmap.PROT_READ)[:]", "mmap"),
+    way("5", 5, "open(shutil.copy(str(x), 'copy')).read()", "shutil"),
+    way(
+        "5",
+        5,
+        "concurrent.futures.ThreadPoolExecutor().submit(Path(str(x)).read_text).result()",
+        "concurrent.futures",
+    ),
+    way("5", 5, "linecache.checkcache() or linecache.getline(os.path.abspath(str(x)), 1)", "linecache"),
+    way("5.zip", 5, "zipfile.ZipFile(f'{x}.zip').read('n')", "zipfile"),
+    way("5.db", 5, "sqlite3.connect(f'{x}.db').execute('PRAGMA user_version').fetchone()[0]", "sqlite3"),
+    way(
+        "5.db",
+        5,
+        "[*sqlite3.connect(f'file:{x}.db?mode=ro', uri=True).execute('PRAGMA user_version')][0][0]",
+        "sqlite3",
+    ),
+    way("5.npy", 5, "numpy.load(f'{x}.npy')", "numpy"),
+    way("5.txt", 5, "numpy.loadtxt(f'{x}.txt')", "numpy"),
+    way("5.png", 5, "PIL.Image.open(f'{x}.png').getpixel((0, 0))", "PIL.Image"),
+    way("5.csv", 5, "pandas.read_csv(f'{x}.csv').columns[0]", "pandas"),
+    way("d/5", 5, "subprocess.check_output(['cat', f'd/{x}'])", "subprocess"),
+    way("5", 5, "os.popen(f'cat {x}').read()", "subprocess", is_watched=False),
+    way("a.parquet", "a.parquet", "pandas.read_parquet(x).n[0]", "pandas"),
+    way("d5/a.parquet", 5, "pandas.read_parquet(f'd{x}').n[0]", "pandas", is_watched=False),
+    way("d/5.parquet", 5, "pyarrow.parquet.read_table(f'd/{x}.parquet')['n'][0].as_py()", "pyarrow.parquet"),
+    way(
+        "a.feather",
+        Path("a.feather"),
+        "pyarrow.feather.read_table(x, memory_map=True)['n'][0].as_py()",
+        "pyarrow.feather",
+    ),
+    way("d/a.parquet", "d", "polars.read_parquet(x + '/a.parquet')['n'][0]", "polars"),
+    way("a.parquet", 5, "polars.scan_parquet('*.parquet').collect()['n'][0]", "polars"),
+    way("5.csv", 5, "polars.read_csv(f'{x}.csv', has_header=False).item()", "polars", is_watched=False),
+    way("d/run_5.h5", 5, "h5py.File('d/run_{}.h5'.format(x))['n'][0]", "h5py"),
+    way("5.h5", 5, "h5py.File(f'{x}.h5')['n'][0]", "h5py", is_watched=False),
+    way("a.nc", {"file": "a.nc"}, "xarray.load_dataset(x['file']).n[0]", "xarray, netCDF4"),
+    way("5.nc", 5, "xarray.load_dataset(f'{x}.nc').n[0]", "xarray, netCDF4", is_watched=False),
+]
+
+
+@pytest.mark.parametrize(("file", "given", "expression", "modules", "is_watched"), WAYS)
+def test_a_changed_file_gives_no_old_value_without_a_note(
+    file: str, given: object, expression: str, modules: str, is_watched: bool
+) -> None:
+    for module in filter(None, modules.split(", ")):
+        pytest.importorskip(module)
+    source = f"import {modules or 'os'}, os\nfrom pathlib import Path\ndef f(x): return int({expression}), os.urandom(8)"
+    f = run(source)["f"]
+    write(file, 1)
+    first = rustray.map(f, [given], cache=True)
+    assert first[0][0] == 1
+    assert rustray.map(f, [given], cache=True) == first
+    write(file, 2)
+    last = rustray.map(f, [given], cache=True)
+    assert last[0][0] == 2 or not is_watched and UNSEEN in last._state.sentences()
+
+
+def sweep(source: str, inputs: Any = (0, 1, 2), **options: Any) -> Any:
+    return rustray.map(
+        run(f"import functools, os\n{source}, os.urandom(8)")["f"], inputs, cache=True, **options
+    )
+
+
+def test_only_the_readers_of_a_changed_file_run_again() -> None:
+    source = "ROOT = os.getcwd()\ndef f(x): return open(f'{ROOT}/data/{x}').read()"
+    for x in range(3):
+        write(f"data/{x}", x)
+    first = sweep(source)
+    assert "3 files watched" in first._state.summary() and not first._state.sentences()
+    for name in ("data/0", "data/new", "analysis.ipynb"):
+        write(name, 5)
+    second = sweep(source)
+    assert second[0][0] == "5" and second[1:] == first[1:]
+    assert second._state.sentences() == ["Not from the cache: data/0 has changed."]
+
+
+@pytest.mark.slow
+def test_a_table_from_pandas_needs_no_note_and_no_whole_folder() -> None:
+    pytest.importorskip("pandas")
+    source = "import pandas\ndef f(x): return pandas.read_csv(f'data/{x}.csv').columns[0]"
+    for x in range(3):
+        write(f"data/{x}.csv", x)
+    first = sweep(source)
+    write("data/new.csv", 0)
+    assert sweep(source) == first and not first._state.sentences()
+
+
+def test_a_listing_and_a_missing_file() -> None:
+    source = "def f(x):\n try: return open(str(x)).read()\n except OSError: return len(os.listdir())"
+    assert sweep(source, [0])[0][0] == 0
+    write("1", 1)
+    assert sweep(source, [0])[0][0] == 1
+    Path("1").rename("0")
+    assert sweep(source, [0])[0] == "1"
+
+
+@pytest.mark.parametrize(
+    "load",
+    [
+        "@functools.cache\ndef load(): return open(str(9)).read()",
+        "M = None\ndef load():\n global M\n M = M or open(str(9)).read()\n return M",
+        "M = {}\ndef load(): return M.get(0) or M.setdefault(0, open(str(9)).read())",
+        "import io\nM = io.StringIO()\ndef load(): return M.getvalue() or M.write(open(str(9)).read()) and M.getvalue()",
+        "class M:\n def __reduce__(self): return lambda: open(str(9)).read(), ()\nm = M()\ndef load(): return m",
+    ],
+)
+def test_a_file_in_the_copy_of_a_worker_counts_for_later_elements(load: str) -> None:
+    for number in (1, 2):
+        write("9", number)
+        assert {text for text, _ in sweep(f"{load}\ndef f(x): return load()", range(40))} == {str(number)}
+
+
+def test_an_output_must_exist() -> None:
+    source = (
+        "import tempfile\ndef f(x):\n with tempfile.NamedTemporaryFile('w', dir='.', delete=False) as file: pass\n"
+        " os.replace(file.name, x)\n return x"
+    )
+    first = sweep(source, ["a.out", "b.out"])
+    assert sweep(source, ["a.out", "b.out"]) == first
+    os.remove("a.out")
+    assert sweep(source, ["a.out", "b.out"])[1] == first[1] and os.path.exists("a.out")
+
+
+def test_a_file_that_changes_during_the_element() -> None:
+    write("0", 1)
+    source = "def f(x):\n text = open(str(x)).read()\n with open(str(x), 'w') as file: file.write('2')\n return text"
+    assert [sweep(source, [0])[0][0] for _ in range(2)] == ["1", "2"]

@@ -1,0 +1,121 @@
+"""`resume` keeps a value only if nothing but the code has changed."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import rustray
+from rustray.errors import OptionError
+from tests.support import eventually, ticks
+from tests.unit.cache.programs import run
+
+
+@pytest.fixture(autouse=True)
+def store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path / "store"))
+    return tmp_path / "store"
+
+
+def sweep(body: str, inputs: Any = (1, 2, 0), setup: str = "", **options: Any) -> Any:
+    return rustray.map(
+        run(f"import random\n{setup}\ndef f(x): return {body}")["f"], inputs, errors="keep", **options
+    )
+
+
+def test_a_changed_variable_is_named_and_its_run_stays() -> None:
+    sweep("A // x", setup="A = 2")
+    other = sweep("-A", setup="A = 100", resume=True)
+    assert other == [-100] * 3 and other._state.sentences() == ["Not from the earlier run: `A` has changed."]
+    assert sweep("-A * B", setup="A = 2; B = 3", resume=True) == [2, 1, -6]
+
+
+def test_results_are_kept_on_the_word_of_the_user() -> None:
+    earlier = sweep("A // x", setup="A = 2")
+    assert sweep("-A", [0, 2, 1], setup="A = 100", resume=earlier) == [-100, 1, 2]
+    with pytest.raises(OptionError, match="resume must be"):
+        sweep("x", resume=[1, 2])
+
+
+def test_a_value_stays_with_its_random_stream() -> None:
+    first = sweep("random.random() / x", seed=1)
+    assert sweep("-1", seed=2, resume=True) == [-1] * 3
+    assert sweep("-1", [1, 3, 2], seed=1, resume=True) == [first[0], -1, -1]
+
+
+@pytest.mark.parametrize("trial", [[0], [1, "text"]])
+def test_a_trial_of_the_fix_erases_nothing(trial: list[object]) -> None:
+    sweep("6 // x")
+    sweep("x + 6", trial)
+    assert sweep("-1", resume=True) == [7 if 1 in trial else 6, 3, -1]
+
+
+def test_a_success_finishes_the_run() -> None:
+    sweep("6 // x")
+    sweep("x")
+    assert sweep("-1", resume=True) == [-1] * 3
+
+
+def test_values_from_the_cache_survive_a_fix() -> None:
+    sweep("6 // x", [1, 2], cache=True)
+    sweep("6 // x", cache=True)
+    assert sweep("-1", resume=True, cache=True) == [6, 3, -1]
+    assert sweep("-1", cache=True) == [-1] * 3
+
+
+def test_refs_are_the_same_while_their_cluster_runs() -> None:
+    inputs = [rustray.put(1), rustray.put(0)]
+    sweep("6 // x", inputs)
+    assert sweep("-1", [rustray.put(2), *inputs], resume=True) == [-1, 6, -1]
+
+
+def test_a_quick_success_does_not_touch_the_disk(store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("rustray.maps.reuse.SAVE_S", 1000.0)
+    assert sweep("x", ["a", "b"]) == ["a", "b"]
+    assert not store.exists()
+
+
+SCRIPT = """
+import os, sys, time, rustray
+from rustray.maps import reuse
+reuse.SAVE_S = float(sys.argv[1])
+def fit(x):
+    with open("started", "a") as file:
+        file.write("x")
+    while x == 5 and not os.path.exists("second"):
+        time.sleep(0.05)
+    return x
+take = reuse.Reuse.add
+def add(self, pieces):
+    take(self, pieces)
+    if self._state.done == 5 and (reuse.SAVE_S > 99 or not (self._unsaved or self._tiny)):
+        open("ready", "w").close()
+reuse.Reuse.add = add
+rustray.init(num_cpus=1)
+assert rustray.map(fit, range(6), resume=os.path.exists("second"), max_retries=0) == [*range(6)]
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("number", "interval"), [(signal.SIGTERM, "1000"), (signal.SIGKILL, "0.75")])
+def test_the_next_start_of_a_script_computes_only_the_rest(
+    number: int, interval: str, tmp_path: Path
+) -> None:
+    (tmp_path / "sweep.py").write_text(SCRIPT)
+    command = [sys.executable, "sweep.py", interval]
+    env = {name: value for name, value in os.environ.items() if name != "RUSTRAY_ADDRESS"}
+    with subprocess.Popen(command, cwd=tmp_path, env=env) as first:
+        try:
+            eventually(lambda: (tmp_path / "ready").exists() and ticks(tmp_path / "started") == 6)
+        finally:
+            first.send_signal(number)
+    assert first.returncode == -number
+    (tmp_path / "second").touch()
+    subprocess.run(command, cwd=tmp_path, env=env, check=True)
+    assert ticks(tmp_path / "started") == 7
