@@ -9,7 +9,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from hashlib import sha256
 from types import FunctionType, ModuleType
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from rustray import runtime_env
 from rustray.cache.parts import PartHasher
@@ -62,7 +62,7 @@ class Key(NamedTuple):
     doubt: the reason why the cache cannot have its result, or "".
     """
 
-    name: object
+    name: Any
     code: bytes = b""
     texts: Collection[str] = ()
     identities: Mapping[bytes, bytes] | None = None
@@ -135,7 +135,7 @@ def _add_surroundings(hasher: PartHasher, options: TaskOptions, settings: Mappin
         "a setting of a library", {name: one for name, one in settings.items() if one and name not in unused}
     )
     session = current_or_none()
-    info = session.info if session else {}
+    info: Mapping[str, Any] = session.info if session else {}
     job = info.get("runtime_env") or {}
     engine = dict(info["engine_env"][0]) if "engine_env" in info else {}
     own = dict(runtime_env.RuntimeEnv(options.runtime_env))

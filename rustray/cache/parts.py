@@ -107,15 +107,23 @@ class PartHasher(ValueHasher):
             self._bound += len(new)
             for one in new:
                 is_global = isinstance(one.owner, dict | ModuleType) and one.owner is not sys.modules
-                if is_global and one.value is not ABSENT:
+                # A missing name in a cell may be the fault that the user fixes. In a module, code may test for it.
+                if is_global and (one.value is not ABSENT or isinstance(one.owner, ModuleType)):
                     self._add_global(namespace_of(one.owner), str(one.key))
             if not self._waiting:
+                # A new attribute may replace a default of `getattr`, or the attribute of a base class.
+                for owner in self._bindings.namespaces:
+                    if isinstance(owner, type | ModuleType):
+                        self.add_plain(
+                            f"`{owner.__name__}`\nnames in {getattr(owner, '__module__', '')}",
+                            sorted(_data_names(owner)),
+                        )
                 return sha256(ascii(sorted(self.parts.items())).encode()).digest()
-            name, value, is_code = self._waiting.popleft()
-            self._set(name, self.digest(name, value), is_code)
+            name, value, is_code_part = self._waiting.popleft()
+            self._set(name, self.digest(name, value), is_code_part)
 
     def _add_global(self, variables: dict[str, Any], name: str) -> str:
-        value = variables[name]
+        value = variables.get(name, _Body(lambda: None))
         if name == "__file__":
             value = repr(value)
         elif isinstance(value, ModuleType):  # `Bindings` knows which of its variables the code reads
@@ -177,7 +185,11 @@ class PartHasher(ValueHasher):
         code, variables = function.__code__, function.__globals__
         special = reduce_dispatcher(function) if code is DISPATCHER else reduce_annotate(function)
         if special is not None:
-            return self._add(special)
+            return (
+                self._add_attribute(function, function.__name__, special)
+                if code is DISPATCHER
+                else self._add(special)
+            )
         self._write(function.__module__, function.__name__, function.__doc__)
         self._add_bytecode(code, variables)
         defaults = zip(
@@ -273,6 +285,10 @@ class PartHasher(ValueHasher):
         version = getattr(sys.modules.get(top), "__dict__", {}).get("__version__")
         if isinstance(version, str) and not self._is_own[top]:
             self.add_plain(f"the version of {top}\nloaded", version, is_code=True)
+
+
+def _data_names(owner: object) -> list[str]:
+    return [name for name, value in vars(owner).items() if not (is_internal(name) or is_code(value))]
 
 
 def _imported(facts: CodeFacts, package: str) -> list[str]:

@@ -282,5 +282,5 @@ class _Run:
         if any(type(value) is Item and (value.refs or value.size >= INLINE_LIMIT) for value in values):
             return None
         seconds = outcome.seconds + array("d", [0.0]) * GROUP  # the last group has no time yet
-        reads = self._observer and self._observer.reads()
+        reads = self._observer.reads() if self._observer else None
         return Outcome(values, seconds[:count], dict(outcome.errors), drawn=outcome.drawn.copy(), reads=reads)

@@ -223,6 +223,8 @@ class MapJob:
         try:
             for _number, piece, outcome, chunk, part in self._unsaved:
                 self._cache.save([self._cache.records(piece, outcome, chunk.keys[part])[0]], chunk.addresses)
+            if is_last:
+                self._cache.flush()
         except RustRayError as error:
             self._notes[f"Not saved in the cache: {str(error).rstrip('.')}."] = None
         self._unsaved = []

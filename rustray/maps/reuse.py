@@ -88,7 +88,7 @@ class _Inputs:
         return self.keys is None and (type(self.values) is range or set(map(type, self.values)) <= NUMBERS)
 
 
-def _addresses(streams: bytes, indices: Iterable[int], names: Iterable[object]) -> list[bytes]:
+def _addresses(streams: bytes, indices: Iterable[int], names: Iterable[Any]) -> list[bytes]:
     """Return what must be the same for each element. Later formats of `marshal` depend on reference counts."""
     return [
         marshal.dumps((streams, streams and index, name), 2)
@@ -102,7 +102,7 @@ def _saved_addresses(segment: bytes) -> dict[int, bytes]:
     return dict(zip(indices, _addresses(streams, indices, names), strict=True))
 
 
-_Row = tuple[_Inputs, Sequence[object], Records]
+_Row = tuple[_Inputs, Sequence[Any], Records]
 """Finished elements: their chunk, the `Key.name` of each, and their records."""
 
 
@@ -367,6 +367,12 @@ class Reuse:
         """Save all finished elements."""
         self._save(self._unsaved)
         self._save(self._tiny)
+        self._flush_cache()
+
+    def _flush_cache(self) -> None:
+        if self.cache is not None:
+            with self._noting(self._state.notes, "Not saved in the cache"):
+                self.cache.flush()
 
     def _save(self, waiting: list[Callable[[], _Row]]) -> None:
         if not self._subject.is_resumable:
@@ -383,6 +389,7 @@ class Reuse:
                     self._store, self._folder, self._subject.name, variables
                 )
                 self._run.add(segments)
+                self._recorder.flush()
         waiting.clear()
 
     def end(self, is_success: bool) -> bool:
@@ -391,6 +398,7 @@ class Reuse:
             self.save()
             self._state.notes |= self._problems
             return self._run is not None or bool(self._state.counts[Origin.EARLIER])
+        self._flush_cache()
         with self._noting(self._state.notes, "An earlier run could not be removed"):
             if self._run is not None:
                 self._run.finish()

@@ -53,7 +53,7 @@ def with_identities(value: object, identities: Mapping[bytes, bytes], is_saved: 
 
 @dataclass(frozen=True)
 class Recorder:
-    """Makes the records of a run. With a `digest`, it has a cache. Another process of the machine can use a copy.
+    """Makes the records of a run. Another process of the machine can use a copy.
 
     The methods raise DurableStoreError. The caller should then report this, and continue without saving.
     """
@@ -105,6 +105,10 @@ class Recorder:
         ]
         if entries:
             ResultTable(self.store).save(self.name, self.digest, self.parts, entries, size_limit().total)
+
+    def flush(self) -> None:
+        """Write the saved records to the disk, where other processes see them."""
+        ResultTable(self.store).flush()
 
     def load(self, addresses: Mapping[int, bytes]) -> dict[int, Record]:
         """Return the records that the cache has, by index. Their files are not checked yet."""

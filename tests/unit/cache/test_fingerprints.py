@@ -80,7 +80,7 @@ edit(
     "`g`",
     "import contextlib as c\n@c.contextmanager\ndef g(): yield «1|2»\nf = lambda x: g()",
 )
-edit("dispatch", "`f`", "import functools\nf = functools.singledispatch(abs)\nf.register(int, «min|max»)")
+edit("dispatch", "`abs`", "import functools\nf = functools.singledispatch(abs)\nf.register(int, «min|max»)")
 edit(
     "generator's state", "`r`", "import random\nr = random.Random(0)\n«|r.random()»\nf = lambda x: r.random()"
 )
