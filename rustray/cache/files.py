@@ -14,7 +14,7 @@ from hashlib import sha256
 from typing import Any, NamedTuple
 
 from rustray.cache.observer import BYTES, PROGRAM, Reads, inherit
-from rustray.cache.paths import NAMED, TREE, WRITTEN, Entry, Paths, Search, Stamp, Stamps
+from rustray.cache.paths import EXISTS, NAMED, WRITTEN, Entry, Paths, Search, Stamp, Stamps
 from rustray.durable.results import CacheEntry, ResultTable, size_limit
 
 _INDIRECT = frozenset({"concurrent", "ctypes", "dbm", "importlib", "multiprocessing", "shelve"})
@@ -160,7 +160,7 @@ class Files:
 
     def _watch(self, stamps: Stamps) -> None:
         for (use, path), stamp in stamps.items():
-            if stamp and (use != TREE or "*" in path):
+            if stamp and (use, stamp) != (NAMED, EXISTS):
                 self.watched.add(path)
 
 

@@ -402,4 +402,5 @@ class MapRun(Follower):
         option = "--resume" if state.layout.outputs else option
         state.resume_hint = f"{where} the {counted(state.done, 'finished value')}."
         if can_resume:
-            state.resume_hint += f" To compute only the others, also after you have changed the code, run it again with {option}."
+            state.resume_hint += " To compute only the others, also after you have changed the code, "
+            state.resume_hint += f"run it again with {option}."

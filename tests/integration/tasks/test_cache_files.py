@@ -121,8 +121,8 @@ def test_a_changed_file_gives_no_old_value_without_a_note(
 ) -> None:
     for module in filter(None, modules.split(", ")):
         pytest.importorskip(module)
-    source = f"import {modules or 'os'}, os\nfrom pathlib import Path\ndef f(x): return int({expression}), os.urandom(8)"
-    f = run(source)["f"]
+    imports = f"import {modules or 'os'}, os\nfrom pathlib import Path\n"
+    f = run(f"{imports}def f(x): return int({expression}), os.urandom(8)")["f"]
     write(file, 1)
     first = rustray.map(f, [given], cache=True)
     assert first[0][0] == 1
@@ -177,7 +177,7 @@ def test_a_listing_and_a_missing_file() -> None:
         "@functools.cache\ndef load(): return open(str(9)).read()",
         "M = None\ndef load():\n global M\n M = M or open(str(9)).read()\n return M",
         "M = {}\ndef load(): return M.get(0) or M.setdefault(0, open(str(9)).read())",
-        "import io\nM = io.StringIO()\ndef load(): return M.getvalue() or M.write(open(str(9)).read()) and M.getvalue()",
+        "import io\nM = io.StringIO()\ndef load():\n M.tell() or M.write(open(str(9)).read())\n return M.getvalue()",
         "class M:\n def __reduce__(self): return lambda: open(str(9)).read(), ()\nm = M()\ndef load(): return m",
     ],
 )

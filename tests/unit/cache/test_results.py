@@ -3,34 +3,47 @@
 from __future__ import annotations
 
 import os
-import pickle
+from array import array
+from collections.abc import Iterable
+from hashlib import sha256
 from pathlib import Path
 
 import pytest
 
-from rustray.cache.fingerprints import Fingerprint
-from rustray.cache.results import Result
+from rustray.cache.files import Files
+from rustray.cache.fingerprints import Key
+from rustray.cache.observer import Reads
 from rustray.cli import main
 from rustray.durable import store_folder
 from rustray.durable.results import FILE_NAME, LIMIT_VARIABLE, ResultTable
 from rustray.durable.store import DurableStore
 from rustray.errors import DurableStoreError
-from rustray.model.options import TaskOptions
-from rustray.serialization import deserialize, serialize
-from tests.unit.cache.programs import describe, key_of, run, write
+from rustray.maps.records import Outcome, Piece, decode, encode
+from rustray.maps.saved import Recorder
+
+
+def recorder(name: str) -> Recorder:
+    files = Files(store_folder(), (), set(), print)
+    return Recorder(store_folder(), name, name.encode(), {}, {}, files)
+
+
+def addresses(name: str, inputs: Iterable[int]) -> dict[int, bytes]:
+    return {x: sha256(f"{name} {x}".encode()).digest()[:20] for x in inputs}
 
 
 def save(values: dict[int, object], name: str = "f", seconds: float = 1.0) -> list[str]:
-    fingerprint = Fingerprint(name, abs, TaskOptions())
-    results = [(key_of(fingerprint, x), Result(serialize(value), seconds)) for x, value in values.items()]
-    return fingerprint.cache.save(results)
+    encoded = [encode(value, "a value") for value in values.values()]
+    outcome = Outcome(encoded, array("d", [seconds] * len(values)), reads=Reads(0.0, {}, {}, False))
+    records, reasons = recorder(name).records(
+        Piece(list(values), outcome, 0, {}), outcome, [*map(Key, values)]
+    )
+    recorder(name).save([records], addresses(name, values))
+    return list(reasons)
 
 
 def load(*inputs: int, name: str = "f") -> list[object]:
-    fingerprint = Fingerprint(name, abs, TaskOptions())
-    cache = pickle.loads(pickle.dumps(fingerprint.cache))
-    hits = cache.load([key_of(fingerprint, x) for x in inputs])
-    return [hit and deserialize(hit.value.pickle, hit.value.buffers) for hit in hits]
+    records = recorder(name).load(addresses(name, inputs))
+    return [decode(records[x].value) if x in records else None for x in inputs]
 
 
 def table_files() -> list[Path]:
@@ -43,38 +56,6 @@ def test_values_come_back_from_a_private_file() -> None:
     assert load(2, 3, 1) == [b"x" * 100_000, None, "one"]
     assert {file.stat().st_mode & 0o777 for file in table_files()} == {0o600}
     assert DurableStore(store_folder()).changes() == []
-
-
-def test_a_result_has_the_present_classes_and_markers() -> None:
-    program = "class A: pass\nclass B: pass\nNONE = object()\nx = B()\ndef f(x): return A(), x, NONE"
-    for is_first in (True, False):
-        names = run(program)
-        fingerprint = Fingerprint("f", names["f"], TaskOptions())
-        key = key_of(fingerprint, names["x"])
-        if is_first:
-            fingerprint.cache.save([(key, Result(serialize(names["f"](names["x"])), 2.5))])
-    (hit,) = fingerprint.cache.load([key])
-    assert hit is not None and hit.seconds == 2.5
-    a, b, marker = deserialize(hit.value.pickle)
-    assert (type(a), type(b), marker) == (names["A"], names["B"], names["NONE"])
-
-
-@pytest.mark.parametrize(
-    ("program", "changed"),
-    [
-        ("f = abs\nx = 'a.txt'", "a.txt"),
-        ("f = abs\nx = 'output.txt'", "output.txt"),
-        ("f = lambda x: open('a.txt')", "a.txt"),
-        ("from m import f", "m.py"),
-    ],
-)
-def test_a_file_that_changes_during_the_run(program: str, changed: str) -> None:
-    write({"a.txt": "1", "m.py": "def f(x): pass"})
-    fingerprint, key = describe(program)
-    write({changed: "2"})
-    reasons = fingerprint.cache.save([(key, Result(serialize(0), 1.0))])
-    assert reasons == [f"{os.path.abspath(changed)} has changed during the run"]
-    assert fingerprint.cache.load([key]) == [None]
 
 
 def test_a_folder_that_cannot_be_used(monkeypatch: pytest.MonkeyPatch) -> None:
