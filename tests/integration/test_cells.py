@@ -90,6 +90,18 @@ def test_failures_name_their_inputs_and_a_fixed_cell_resumes(notebook: Notebook)
     assert shown.value == "[0, 6, 3, -3, 6, 3]" and "4 from earlier code, 2 computed" in shown.card
 
 
+def test_resume_needs_to_know_which_cell_it_is(notebook: Notebook) -> None:
+    assert "--resume" not in notebook.run("%%remote --map 'x in [1, 0]'\n12 // x").error
+    assert "needs --name or -o" in notebook.run("%%remote --map 'x in [1, 0]' --resume\nx").error
+
+
+def test_a_cached_cell_follows_the_settings(notebook: Notebook) -> None:
+    cell = "%%remote --map 'n in [3]' --cache\nlen(str(decimal.Decimal(1) / n))"
+    for digits in (5, 28):
+        notebook.run(f"import decimal\ndecimal.getcontext().prec = {digits}")
+        assert notebook.run(cell).value == f"[{digits + 2}]"
+
+
 def test_a_grid_with_skipped_elements(notebook: Notebook) -> None:
     loops = "%%remote --map 'a in (1, 2)' --map 'b, c in [(1, 0), (2, 0)]' -o total\n"
     shown = notebook.run(loops + "for _ in 'x':\n    continue\nif a == b:\n    continue\ntotal = 10 * a + b")
