@@ -102,7 +102,7 @@ def _saved_addresses(segment: bytes) -> dict[int, bytes]:
     return dict(zip(indices, _addresses(streams, indices, names), strict=True))
 
 
-_Row = tuple[_Inputs, Sequence[Any], Records]
+_Row = tuple[_Inputs, list[Any], Records]
 """Finished elements: their chunk, the `Key.name` of each, and their records."""
 
 
@@ -191,7 +191,7 @@ class Reuse:
             if changes := differences(run.variables, self._fingerprint.variables):
                 note = f"Not from the earlier run: {', '.join(changes[:3])}."
                 continue
-            rows = {}
+            rows: dict[int, tuple[bytes, Record]] = {}
             for inputs, data in run.read(runs.INPUTS, runs.RECORDS):
                 addresses = _saved_addresses(inputs)
                 rows.update(

@@ -18,7 +18,9 @@ from tests.unit.cache.programs import run
 
 @pytest.fixture(autouse=True)
 def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(tmp_path)
+    (tmp_path / "project").mkdir()
+    monkeypatch.chdir(tmp_path / "project")
+    monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path / "store"))
 
 
 def write(name: str, number: int) -> None:
