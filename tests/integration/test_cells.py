@@ -92,7 +92,7 @@ def test_failures_name_their_inputs_and_a_fixed_cell_resumes(notebook: Notebook)
 
 def test_resume_needs_to_know_which_cell_it_is(notebook: Notebook) -> None:
     assert "--resume" not in notebook.run("%%remote --map 'x in [1, 0]'\n12 // x").error
-    assert "needs --name or -o" in notebook.run("%%remote --map 'x in [1, 0]' --resume\nx").error
+    assert "needs --name or -o" in notebook.run("%%remote --map 'x in [1, 0]' --resume\nx").text["stderr"]
 
 
 def test_a_cached_cell_follows_the_settings(notebook: Notebook) -> None:
