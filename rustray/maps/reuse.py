@@ -328,13 +328,15 @@ class Reuse:
             at = bisect_right(self._inputs, piece.indices[0], key=lambda inputs: inputs.indices.start)
             row = functools.cache(functools.partial(self._of_piece, self._inputs[at - 1], piece, outcome))
             rows.append(row)
-            is_tiny = outcome.is_plain and sum(outcome.seconds) < TINY_S * len(outcome.seconds)
+            # A long element ends its batch.
+            is_tiny = outcome.is_plain and outcome.seconds[-1] < TINY_S
             (self._tiny if is_tiny and self._interval else self._unsaved).append(row)
         if self.cache is not None and rows:
             with self._noting(self._state.notes, "Not saved in the cache"):
                 self.cache.save([row()[2] for row in rows], self._in_cache)
             self._show_files()
-        if time.monotonic() >= self._due:
+        # As long as all values come from the cache, it has them too.
+        if (rows or self._state.counts[Origin.COMPUTED]) and time.monotonic() >= self._due:
             self._due = time.monotonic() + self._interval
             self._save(self._unsaved)
         while self._tiny and (began := time.monotonic()) >= self._tiny_due:
