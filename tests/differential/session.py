@@ -19,6 +19,7 @@ WEIGHTS = {
     "reload": 1.5,
     "map": 15,
     "mapped_cell": 8,
+    "resume": 6,
     "cell": 6,
     "tasks": 10,
     "arguments": 4,
@@ -105,12 +106,34 @@ class Session:
     def map(self) -> None:
         inputs = self._chance.choice(INPUTS)
         function = self._chance.choice(["f", "lambda x: f(x)", "task"])
-        self._compare(f"got = rustray.map({function}, {inputs})", f"[f(x) for x in {inputs}]")
+        cache = self._chance.random() < 0.5
+        self._compare(f"got = rustray.map({function}, {inputs}, cache={cache})", f"[f(x) for x in {inputs}]")
 
     def mapped_cell(self) -> None:
         inputs = self._chance.choice(INPUTS)
         body = self._chance.choice([self._body, "f(x)"])
-        self._compare(f"%%remote --map 'x in {inputs}' -o got\n{body}", f"[f(x) for x in {inputs}]")
+        cache = self._chance.choice(["", "--cache"])
+        self._compare(f"%%remote --map 'x in {inputs}' -o got {cache}\n{body}", f"[f(x) for x in {inputs}]")
+
+    def resume(self) -> None:
+        """A map fails for one input. Before the fix, anything but the code may change."""
+        inputs = self._chance.choice(INPUTS)
+        options = f"name='run {self._seed} {self._counts.total()}', cache={self._chance.random() < 0.3}"
+        broken = f"rustray.map(lambda x: f(x) + 0 // (x - 3), {inputs}, errors='keep', {options})"
+        assert not self._notebook.run(broken).error
+        event = self._chance.choices(["nothing", "change", "edit_file", "restart"], [4, 10, 5, 0.3])[0]
+        if event == "change":
+            change = self._change()
+            if "def " not in change and "lambda" not in change:
+                self._run(change)
+        elif event == "edit_file":
+            self.edit_file()
+        elif event == "restart":
+            self.restart()
+        source = f"got = rustray.map(lambda x: f(x), {inputs}, resume=True, {options})"
+        if event == "nothing":
+            source += "\nassert 'from earlier code' in got._state.summary(), got._state.sentences()"
+        self._compare(source, f"[f(x) for x in {inputs}]")
 
     def cell(self) -> None:
         body = self._chance.choice([self._body, "f(x)"])
