@@ -17,13 +17,14 @@ from rustray.cache.observer import BYTES, PROGRAM, Reads, inherit
 from rustray.cache.paths import EXISTS, NAMED, WRITTEN, Entry, Paths, Search, Stamp, Stamps
 from rustray.durable.results import CacheEntry, ResultTable, size_limit
 
-_INDIRECT = frozenset({"concurrent", "ctypes", "dbm", "importlib", "multiprocessing", "shelve"})
+# The event of SQLite shows only the first file of a connection, and not those of ATTACH.
+_INDIRECT = frozenset({"concurrent", "ctypes", "dbm", "importlib", "multiprocessing", "shelve", "sqlite3"})
 _SEEN = sys.stdlib_module_names - _INDIRECT | {"numpy", "PIL"}
 """These libraries open all files with Python."""
 _COUNTED = _SEEN | {"concurrent", "matplotlib", "pandas", "scipy", "sklearn", "xarray", "zarr"}
 """If these libraries open a file in another way, the number of read bytes shows it."""
 _HIDDEN = frozenset(
-    {"duckdb", "joblib", "lmdb", "multiprocessing", "polars", "pyarrow", "rustray", "safetensors"}
+    {"ctypes", "duckdb", "joblib", "lmdb", "multiprocessing", "polars", "pyarrow", "rustray", "safetensors"}
 )
 """These libraries may map files into memory, or let other processes read them. No counter shows that."""
 LISTS = "(lists of files)"

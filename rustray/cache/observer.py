@@ -18,7 +18,9 @@ from collections.abc import Callable, Iterator
 from types import FrameType
 from typing import Any, NamedTuple
 
-from rustray.cache.paths import EXISTS, FINE_TICK_S, READ, WRITTEN, Paths, Stamps, is_virtual
+from rustray.cache.paths import EXISTS, FINE_TICK_S, LINK, READ, TREE, WRITTEN, Paths, Stamps
+from rustray.integrations.links import READ_LINK, audit_links
+from rustray.system.files import is_virtual, read_counter
 
 PROGRAM = "unseen", "a program"
 BYTES = "unseen", "bytes"
@@ -27,7 +29,15 @@ MAX_INHERITED = 1000
 _SLACK = 64
 """The threads of a worker wake each other with a few bytes."""
 _STARTS = frozenset({"os.exec", "os.fork", "os.forkpty", "os.posix_spawn", "os.system", "subprocess.Popen"})
-_EVENTS = _STARTS | {"open", "os.listdir", "os.mkdir", "os.rename", "os.scandir", "sqlite3.connect"}
+_EVENTS = _STARTS | {
+    READ_LINK,
+    "open",
+    "os.listdir",
+    "os.mkdir",
+    "os.rename",
+    "os.scandir",
+    "sqlite3.connect",
+}
 _STANDARD = os.path.dirname(os.__file__) + os.sep
 _READERS_OF_CODE = frozenset({"importlib", "linecache", "rustray", "tokenize", "zipimport"})
 
@@ -133,10 +143,14 @@ class Observer:
             flags = args[2]
             is_new = bool(flags & (os.O_TRUNC | os.O_EXCL))
             if flags & os.O_ACCMODE != os.O_WRONLY and not is_new:
-                self._add(READ, args[0])
+                # The event does not show `dir_fd`. So with the descriptor of a folder, any file in it may be read.
+                is_folder = flags & os.O_ACCMODE == os.O_RDONLY and os.path.isdir(args[0])
+                self._add(TREE if is_folder else READ, args[0])
             if flags & os.O_ACCMODE != os.O_RDONLY:
                 # `tempfile` opens a file under the name of its folder.
                 self._add(WRITTEN, args[0], is_new and not os.path.isdir(args[0]))
+        elif event == READ_LINK:
+            self._add(LINK, args[0])
         elif event == "os.mkdir":
             self._add(WRITTEN, args[0], is_new=not os.path.exists(args[0]))
         elif event == "os.rename":
@@ -174,6 +188,7 @@ class Observer:
 def _install() -> None:
     """A hook cannot be removed, and it slows some libraries down. So only a worker that runs a map gets it."""
     sys.addaudithook(_on_event)
+    audit_links()
 
 
 def _on_event(event: str, args: tuple[Any, ...]) -> None:
@@ -183,7 +198,8 @@ def _on_event(event: str, args: tuple[Any, ...]) -> None:
     if event == "open" and not isinstance(args[0], int) and args[2] & os.O_ACCMODE == os.O_RDONLY:
         with contextlib.suppress(OSError, TypeError, ValueError):
             size = os.stat(args[0]).st_size
-    is_ignored = _reads_code(sys._getframe().f_back)
+    caller = sys._getframe().f_back
+    is_ignored = _reads_code(caller.f_back if caller and event == READ_LINK else caller)
     for observer in _observers.copy():
         observer.expected += size
         if not is_ignored:
@@ -222,11 +238,7 @@ def _is_installed(path: str) -> bool:
 
 def _bytes_read() -> int:
     """Return how many bytes this process has read, or 0 if it is unknown. It includes this very read."""
-    try:
-        with open("/proc/self/io", "rb", buffering=0) as file:
-            text = file.read(1000)
-    except OSError:
-        return 0
+    total, own = read_counter()
     for observer in _observers:
-        observer.expected += len(text)
-    return int(text.split()[1]) + len(text)
+        observer.expected += own
+    return total

@@ -36,7 +36,7 @@ _IMMUTABLE = 1 << 8
 """The flag of compiled classes (Py_TPFLAGS_IMMUTABLETYPE)."""
 _ADDRESS = re.compile(r" at 0x\w+")
 _DYNAMIC = frozenset({"__import__", "eval", "exec"})
-_SUBMITTERS = "rustray.api.", "rustray.maps.function"
+_SUBMITTERS = "rustray.api.", "rustray.maps."
 
 
 class _Body:

@@ -7,11 +7,14 @@ import functools
 import glob
 import hashlib
 import os
+import posix
 import re
 import stat
 import time
 from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
+
+from rustray.system.files import is_virtual
 
 READ = "read"
 """A file that an element has read, or a folder that it has listed."""
@@ -21,9 +24,11 @@ NAMED = "named"
 """A whole path in a value or in the code. Of a folder, only its existence counts."""
 TREE = "tree"
 """A folder with all files in it, or all matches of a pattern."""
+LINK = "link"
+"""A symbolic link whose target an element has read, as `realpath` does."""
 
 Entry = tuple[str, str]
-"""One of these four uses, and a path. A path inside the working directory is relative."""
+"""One of these uses, and a path. A path inside the working directory is relative."""
 Stamps = dict[Entry, bytes | str]
 """A text in place of a stamp is the reason why the path cannot be watched."""
 
@@ -59,10 +64,6 @@ class Search(NamedTuple):
     is_input: bool
 
 
-def is_virtual(path: str) -> bool:
-    return f"{path}/".startswith(("/proc/", "/sys/", "/dev/")) and not path.startswith("/dev/shm/")
-
-
 class Paths:
     """Looks at paths from the working directory `folder`, by default the present one.
 
@@ -86,6 +87,8 @@ class Paths:
         if use == TREE:
             return self._stamp_tree(path, whole)
         try:
+            if use == LINK:
+                return Stamp(_digest(posix.readlink(whole)))  # `os.readlink` is observed
             status = os.stat(whole)
             if use == WRITTEN or use == NAMED and stat.S_ISDIR(status.st_mode):
                 return Stamp(EXISTS)

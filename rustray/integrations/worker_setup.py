@@ -47,7 +47,8 @@ def _after_library(name: str) -> None:
         integration(name).set_up_worker()
     if name in LIBRARIES:
         task_settings.on_import(name)
-    cell_settings.on_import(name)
+    if name in cell_settings.MODULES:
+        cell_settings.on_import(name)
 
 
 def display(*objects: Any, **options: Any) -> Any:

@@ -162,10 +162,11 @@ class Bindings:
                 classes = [
                     one for one in self.code.values() if isinstance(one, type) and modules.home_of(one)
                 ]
-                subclasses = (one for cls in classes for one in type.__subclasses__(cls))
-                self._waiting += [
-                    one for one in subclasses if id(one) not in self.code and modules.home_of(one)
-                ]
+                for cls in classes:
+                    subclasses: list[type] = type.__subclasses__(cls)
+                    self._waiting += [
+                        one for one in subclasses if id(one) not in self.code and modules.home_of(one)
+                    ]
 
     def add_cell(self, code: CodeType, variables: dict[str, object]) -> None:
         """Add the variables of a cell, and all that its code uses."""

@@ -161,6 +161,7 @@ class Watch:
         self._ignored = {id(one): one for one in ignored}
         self._is_plain = is_plain
         self._on_hashed = on_hashed
+        self._generation = None if in_worker else modules.generation
         self._mutable: list[tuple[str, object]] = []
         self._digests: list[bytes | None] = []
         if cell is None:
@@ -232,6 +233,8 @@ class Watch:
             for (name, _value), before, now in zip(self._mutable, self._digests, self._hash(), strict=True):
                 if now != before:
                     return name
+        if self._generation is not None and self._generation != modules.generation:
+            return "a reloaded module"
         return None
 
 

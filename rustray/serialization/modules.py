@@ -268,6 +268,10 @@ def all_own() -> list[OwnModule]:
     return [own for name, own in _own.copy().items() if find(name) is own]
 
 
+def reloaded() -> list[OwnModule]:
+    return [own for own in _own.copy().values() if own.source.reloads] if generation else []
+
+
 def definition(module: str, path: Path) -> Any:
     """Return a definition of an own module, which is imported if necessary."""
     importlib.import_module(module)

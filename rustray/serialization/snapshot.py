@@ -111,8 +111,10 @@ def take(value: object, name: str, cell: CodeType | None = None, is_shared: bool
         constants=pickler.constants,
         is_shared=is_shared,
     )
-    if bindings.modules or pickler.imported:
-        snapshot.sources = modules.pack_sources([*bindings.modules, *pickler.needed])
+    # Any task may have imported the old version of a reloaded module, also by a name that is only in its data.
+    reloaded = modules.reloaded()
+    if bindings.modules or pickler.imported or reloaded:
+        snapshot.sources = modules.pack_sources([*bindings.modules, *pickler.needed, *reloaded])
     for code in bindings.code.values():
         if _is_compiled(code) and (home := modules.home_of(code)) is not None:
             snapshot.compiled.setdefault(home[0].name, {})[home[1]] = _short_hash(code)

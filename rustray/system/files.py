@@ -18,6 +18,21 @@ def module_path() -> list[str]:
     return [os.fsdecode(entry) for entry in sys.path if isinstance(entry, str | bytes | os.PathLike)]
 
 
+def is_virtual(path: str) -> bool:
+    """Return whether a path is a device, or a view into the system."""
+    return f"{path}/".startswith(("/proc/", "/sys/", "/dev/")) and not path.startswith("/dev/shm/")
+
+
+def read_counter() -> tuple[int, int]:
+    """Return how many bytes this process has read, and how many of them this call has read. (0, 0) means unknown."""
+    try:
+        with open("/proc/self/io", "rb", buffering=0) as file:
+            text = file.read(1000)
+    except OSError:
+        return 0, 0
+    return int(text.split()[1]) + len(text), len(text)
+
+
 # Files with secrets: tokens, keys and connection files. No other code writes such files.
 #
 # The folder must belong to this user, and no other user may write to it. Otherwise another user could replace the

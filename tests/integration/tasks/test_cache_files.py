@@ -72,6 +72,14 @@ WAYS = [
     way("d/5", 5, "open(f'd/../d/{x}').read()"),
     way("5", 5, "os.read(os.open(str(x), os.O_RDONLY), 9)"),
     way("5", 5, "open(str(x), 'r+').read()"),
+    way("d5/a", 5, "os.read(os.open('a', os.O_RDONLY, dir_fd=os.open(f'd{x}', os.O_RDONLY)), 9)"),
+    way(
+        "d/5.db",
+        5,
+        "[*(c := sqlite3.connect('')).execute('ATTACH ? AS o', [f'd/{x}.db']),"
+        "*c.execute('PRAGMA o.user_version')][0][0]",
+        "sqlite3",
+    ),
     way("d5/a", 5, "next(Path(f'd{x}').iterdir()).read_text()"),
     way("d/e/5.dat", 5, "next(Path().rglob(f'{x}.dat')).read_text()"),
     way("5.dat", 5, "open(glob.glob(f'{x}.d?t')[0]).read()", "glob"),
@@ -162,6 +170,18 @@ def test_a_table_from_pandas_needs_no_note_and_no_whole_folder() -> None:
     first = sweep(source)
     write("data/new.csv", 0)
     assert sweep(source) == first and not first._state.sentences()
+
+
+def test_a_resolved_link_with_a_new_target() -> None:
+    source = "def f(x): return open(os.path.realpath(f'latest{x}/a')).read()"
+    write("v1/a", 1)
+    write("v2/a", 2)
+    os.symlink("v1", "latest0")
+    first = sweep(source, [0])
+    assert sweep(source, [0]) == first
+    os.remove("latest0")
+    os.symlink("v2", "latest0")
+    assert [first[0][0], sweep(source, [0])[0][0]] == ["1", "2"]
 
 
 def test_a_listing_and_a_missing_file() -> None:

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import collections
+import contextlib
 import copy
 import ctypes
 import functools
+import importlib
+import io
 import itertools
 import json
 import os
@@ -387,3 +390,15 @@ def test_tables() -> None:
 @pytest.mark.slow
 def test_a_map_in_a_task() -> None:
     assert rustray.map(lambda n: sum(rustray.map(abs, range(n))), range(5)) == [0, 0, 1, 3, 6]
+
+
+def test_an_import_of_a_library_without_settings_prints_nothing() -> None:
+    def notes(_item: int) -> str:
+        from rustray.integrations import worker_setup
+
+        with contextlib.redirect_stderr(io.StringIO()) as printed:
+            importlib.import_module("loguru")
+            worker_setup._after_library("loguru")  # an earlier test may have imported it in this worker
+        return printed.getvalue()
+
+    assert rustray.map(notes, [0]) == [""]

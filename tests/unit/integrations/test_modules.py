@@ -93,7 +93,7 @@ def loops_over_modules(node: ast.AST) -> bool:
             pass
         case ast.Attribute(value=value, attr="items" | "keys" | "values"):
             pass
-        case ast.Call(func=ast.Name(id=function), args=[value, *_]) if function != "len":
+        case ast.Call(func=ast.Name(id=function), args=[value, *_]) if function not in ("len", "id"):
             pass
         case _:
             return False

@@ -122,7 +122,7 @@ def test_a_helper_that_is_defined_later_is_noticed() -> None:
 def test_only_values_that_can_change_are_hashed() -> None:
     names = program("import numpy\na, b, c, d = 1, (1, 'x'), numpy.sin, [1]\nf = lambda: (a, b, c, d, numpy)")
     hashed: list[str] = []
-    Watch(names["f"], on_hashed=lambda name, _seconds: hashed.append(name))
+    Watch(names["f"], on_hashed=lambda name, _seconds: hashed.append(name)).change()
     assert hashed == ["d"]
 
 
