@@ -41,6 +41,17 @@ python benchmarks/compare.py                        # all rows, in about 7 minut
 python benchmarks/compare.py --only chain,stencil   # some rows; the others keep their values
 ```
 """
+CACHED_MAP = """\
+## A cached map
+
+[cached_map.py](cached_map.py) runs a map of 10,000 small results twice, with `cache=True` and with `joblib.Memory`.
+The ratio is the median of the pairs.
+
+| run | RustRay | joblib | ratio | pairs |
+| --- | ---: | ---: | ---: | ---: |
+| first run | 0.32 s | 4.47 s | 15.8x | 3 |
+| second run | 0.31 s | 2.18 s | 10.1x | 3 |
+"""
 SLOW_LINKS = """\
 ## Slow links
 
@@ -170,7 +181,7 @@ def results_page(results: Results) -> str:
     parts = [INTRODUCTION, tables(results, ROWS)]
     for title, lines in (("Targets that are not met", short), ("Where RustRay loses", lost)):
         parts += [f"## {title}\n", "".join(lines)] if lines else []
-    return "\n".join([*parts, SLOW_LINKS, METHOD])
+    return "\n".join([*parts, CACHED_MAP, SLOW_LINKS, METHOD])
 
 
 def pages(results: Results) -> dict[Path, str]:
