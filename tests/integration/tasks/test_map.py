@@ -397,8 +397,8 @@ def test_an_import_of_a_library_without_settings_prints_nothing() -> None:
         from rustray.integrations import worker_setup
 
         with contextlib.redirect_stderr(io.StringIO()) as printed:
-            importlib.import_module("loguru")
-            worker_setup._after_library("loguru")  # an earlier test may have imported it in this worker
+            importlib.import_module("joblib.parallel")
+            worker_setup._after_library("joblib.parallel")  # the worker may have imported it earlier
         return printed.getvalue()
 
     assert rustray.map(notes, [0]) == [""]
