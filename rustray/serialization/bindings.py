@@ -196,7 +196,8 @@ class Bindings:
         elif home is not None and modules.with_variables(value.__globals__) is None:
             # A library has made this function, so its closure has the library's state.
             self._waiting += [*map(_content, value.__closure__ or ()), *vars(value).values()]
-        elif home is not None or not travels_by_name(value):
+        elif home is not None or modules.find(value.__module__) or not travels_by_name(value):
+            # A function of an own module travels by value unless the import has defined it, whatever its name is.
             self._visit_function(value)
 
     def _visit_namespace(self, owner: Any) -> None:

@@ -41,6 +41,7 @@ from rustray.integrations.cloudpickle import (
     travels_by_name,
 )
 from rustray.integrations.registry import check_class, integration
+from rustray.serialization import modules
 from rustray.serialization.annotations import add_class_annotations
 from rustray.serialization.class_states import (
     GENERATED,
@@ -166,6 +167,8 @@ def received_classes() -> list[type]:
 
 
 def travels_by_value(cls: type) -> bool:
+    if modules.home_of(cls) is None and modules.find(cls.__module__):
+        return True  # the worker's import of this own module gives another class, even if the name is the same
     return cls.__module__ != "builtins" and not travels_by_name(cls)
 
 

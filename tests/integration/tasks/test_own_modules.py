@@ -63,6 +63,17 @@ def test_variables_arrive_and_an_edit_arrives_only_with_a_reload(load: Load) -> 
         assert everywhere(module.run) == [eval(text)] * 2
 
 
+def test_old_definitions_under_their_own_names_see_the_variables_of_their_module(load: Load) -> None:
+    source = "RATE = 1\ndef run(x): return RATE + {0}\nclass Model:\n    def run(self): return RATE + {0}"
+    module = load(source.format(0))
+    old = {"run": module.run, "Model": module.Model}
+    Path(module.__file__).write_text(source.format(100))
+    importlib.reload(module)
+    vars(module).update(old, RATE=5)
+    assert everywhere(lambda x: module.run(x)) == [5, 5]
+    assert everywhere(lambda x: module.Model().run()) == [5, 5]
+
+
 @pytest.mark.parametrize(
     "use",
     [
