@@ -340,8 +340,10 @@ class Bindings:
 def _named_classes(cls: type, module: ModuleType) -> list[object]:
     """Return the classes in the annotations of a class. Libraries such as pydantic create their instances."""
     annotate = vars(cls).get("__annotate_func__")  # since Python 3.14
-    names = re.findall(r"\w+", str(vars(cls).get("__annotations__", "")))
-    names += code_names(annotate.__code__) if type(annotate) is FunctionType else ()
+    annotations = vars(cls).get("__annotations__", "")
+    if type(annotate) is FunctionType:
+        annotations = code_names(annotate.__code__), annotate.__code__.co_consts
+    names = re.findall(r"\w+", str(annotations))
     return [value for value in map(vars(module).get, names) if issubclass(type(value), type)]
 
 
