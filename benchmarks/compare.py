@@ -1,4 +1,4 @@
-"""Compares RustRay with other systems and with an earlier commit, and prints the ratios and the targets.
+"""Compares RustRay with other systems, and prints the ratios and the targets.
 
     python benchmarks/compare.py
     python benchmarks/compare.py --only chain,stencil --rounds 5
@@ -25,12 +25,11 @@ import tempfile
 import time
 from collections import defaultdict
 from importlib import metadata
-from pathlib import Path
 
 import psutil
 import report
 from report import HERE, Results
-from rows import EARLIER, ROWS, Row
+from rows import ROWS, Row
 
 ONCE = {"rest", "store"}
 """These groups take long, and vary little or have no target. So they have one round."""
@@ -46,21 +45,9 @@ def machine() -> str:
     return ", ".join(texts)
 
 
-def earlier_source(given: Path | None) -> Path:
-    """Return the folder with the earlier version of the package. By default, take it from git."""
-    folder = given or HERE.parent / "build" / EARLIER
-    if given is None and not folder.exists():
-        archive = subprocess.check_output(["git", "archive", EARLIER, "rustray"], cwd=HERE.parent)
-        folder.mkdir(parents=True)
-        subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True)
-    if not (folder / "rustray" / "__init__.py").exists():
-        sys.exit(f"{folder} does not contain the package rustray. Pass the folder of a clone.")
-    return folder.resolve()
-
-
-def measure(side: str, rows: list[Row], source: Path, size: float) -> dict[str, float]:
+def measure(side: str, rows: list[Row], size: float) -> dict[str, float]:
     """Run one side of these rows in a new process. After a failure, print its output and return the finished rows."""
-    variables = dict(os.environ, PYTHONPATH=str(source), OMP_NUM_THREADS="1", OPENBLAS_NUM_THREADS="1")
+    variables = dict(os.environ, PYTHONPATH=str(HERE.parent), OMP_NUM_THREADS="1", OPENBLAS_NUM_THREADS="1")
     # By default, Ray gives its workers a low priority.
     variables |= {"RAY_USAGE_STATS_ENABLED": "0", "RAY_worker_niceness": "0"}
     variables.pop("PYTHONDONTWRITEBYTECODE", None)
@@ -83,7 +70,7 @@ def plan(rows: list[Row], rounds: int) -> list[list[tuple[str, list[Row]]]]:
         for group in dict.fromkeys(row.group for row in rows if number == 0 or row.group not in ONCE):
             by_side = defaultdict(list)
             for row in rows:
-                paired = row.sides[: 2 if row.target or row.sides[1:2] == ["loky"] else 1]
+                paired = row.sides[: 1 if row.sides[1:2] == ["ray"] else 2]
                 for side in () if row.group != group else paired if number else row.sides:
                     by_side[side].append(row)
             steps.append(list(by_side.items())[:: -1 if number % 2 else 1])
@@ -101,9 +88,6 @@ def main() -> None:
         "--minutes", type=float, default=math.inf, help="start no further pair after this time"
     )
     parser.add_argument(
-        "--earlier", type=Path, help=f"a clone at commit {EARLIER} (default: take it from git)"
-    )
-    parser.add_argument(
         "--size", type=float, default=1.0, help="a factor for the work. Then nothing is saved"
     )
     options = parser.parse_args()
@@ -112,11 +96,7 @@ def main() -> None:
         parser.error(f"unknown rows: {', '.join(sorted(unknown))}")
     rows = [row for row in ROWS if row.key in wanted]
     steps = plan(rows, options.rounds)
-    sources = defaultdict(lambda: HERE.parent)
-    if any(side == "earlier" for step in steps for side, _rows in step):
-        sources["earlier"] = earlier_source(options.earlier)
-    for source in (HERE.parent, *sources.values()):  # so that no side compiles while it starts
-        compileall.compile_dir(source / "rustray", quiet=2)
+    compileall.compile_dir(HERE.parent / "rustray", quiet=2)  # so that it does not compile while it starts
 
     results: Results = json.loads((HERE / "results.json").read_text())
     loads: dict[str, list[float]] = defaultdict(list)
@@ -126,7 +106,7 @@ def main() -> None:
             break
         for side, its_rows in step:
             load = sum(psutil.cpu_percent(0.1, percpu=True)) / 100
-            values = measure(side, its_rows, sources[side], options.size)
+            values = measure(side, its_rows, options.size)
             has_failed |= len(values) < len(its_rows)
             shown = ", ".join(f"{key} {value:.4g}" for key, value in values.items())
             print(f"{time.monotonic() - began:4.0f} s  {side}: {shown}", file=sys.stderr)

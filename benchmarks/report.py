@@ -7,7 +7,7 @@ import statistics
 from pathlib import Path
 from typing import TypedDict
 
-from rows import EARLIER, ROWS, SIDES, Row
+from rows import ROWS, SIDES, Row
 
 HERE = Path(__file__).resolve().parent
 QUIET_CORES = 0.25
@@ -37,7 +37,7 @@ INTRODUCTION = """\
 
 ```
 pip install -e ".[bench]"
-python benchmarks/compare.py                        # all rows, in about 7 minutes
+python benchmarks/compare.py                        # all rows, in about 25 minutes
 python benchmarks/compare.py --only chain,stencil   # some rows; the others keep their values
 ```
 """
@@ -73,7 +73,7 @@ Other programs kept both cores busy, with a load of 8 to 27. So the last four ro
 machine, both versions run the same code. A fast link between overloaded machines can look slow, and then compression
 costs time.
 """
-METHOD = f"""\
+METHOD = """\
 ## Method
 
 - Each system has two workers and runs in a new process. Libraries use one thread. [workloads.py](workloads.py) has
@@ -81,8 +81,10 @@ METHOD = f"""\
 - RustRay and the first system under "others" run in turns. The ratio is the median of these pairs, and shows how many
   times better RustRay is. The other systems run once. Short work is repeated for 0.6 s in each process. All values
   are medians.
-- "RustRay {EARLIER}" is an earlier commit, with the same packages. "joblib" is its default backend, loky. `Pool` is
-  `multiprocessing.Pool` with forks.
+- "joblib" is its default backend, loky. `Pool` is `multiprocessing.Pool` with forks.
+- [shapes.py](shapes.py) has the maps. `Pool` has started before the clock runs, and has inherited the global data. Rows
+  and groups are its inputs, too. It is faster if you pass it indices into an inherited array.
+- The matrices and the images use the programs in `examples/`. Their ratio is the speed-up of two workers.
 - Before the first fits and the grid search, the program has imported its libraries, and all workers have run an empty
   task. RustRay then gets 6 s for its [warm workers](../docs/scheduling.md#warm-workers), as while a user writes the
   next cell. Without this pause, its workers import the libraries, too. With other systems, you can do these imports
@@ -176,7 +178,7 @@ def results_page(results: Results) -> str:
         f"- {row.title}: {SIDES[side]} is {_number(1 / times)} times better.\n"
         for row in ROWS
         for side in row.sides[1:]
-        if side != "earlier" and (times := ratio(results, row, side)) and times < 0.95
+        if side != "script" and (times := ratio(results, row, side)) and times < 0.95
     ]
     parts = [INTRODUCTION, tables(results, ROWS)]
     for title, lines in (("Targets that are not met", short), ("Where RustRay loses", lost)):

@@ -1,14 +1,16 @@
-"""The rows of the tables: what is compared with what, and the targets. `workloads.py` has a function for each key."""
+"""The rows of the tables: what is compared with what, and the targets.
+
+For each key, `workloads.py` has a function. For a row that is its own group, `shapes.py` has it.
+"""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-EARLIER = "8ddd0ff4"
-"""The commit of RustRay that some targets refer to."""
 SIDES = {
     "rustray": "RustRay",
-    "earlier": f"RustRay {EARLIER}",
+    "script": "a script",
+    "one_core": "one core",
     "loky": "joblib",
     "pool": "`Pool`",
     "dask": "Dask",
@@ -16,7 +18,9 @@ SIDES = {
     "frisky": "Frisky",
 }
 REAL, OVERHEAD, LIMITS = "Real work", "The cost of a task", "Large data and limits"
-WITHIN_10_PERCENT = 0.9
+MAPS = "Maps"
+MATRICES = "Products of matrices"
+IMAGES = "A filter on images"
 
 
 @dataclass(frozen=True)
@@ -50,12 +54,38 @@ class Row:
         return self.unit.endswith("/s")
 
 
-def _unchanged(key: str, title: str, unit: str, rivals: str) -> Row:
-    return Row(key, OVERHEAD, title, unit, "tasks", f"earlier {rivals}", WITHIN_10_PERCENT, in_readme=True)
+def _task(key: str, title: str, unit: str, rivals: str) -> Row:
+    return Row(key, OVERHEAD, title, unit, "tasks", rivals, in_readme=True)
+
+
+def _map(key: str, title: str, target: float) -> Row:
+    return Row(key, MAPS, title, "s", group=key, rivals="pool", target=target)
+
+
+def _example(key: str, section: str, title: str, target: float = 0.0) -> Row:
+    return Row(key, section, title, "s", group=key, rivals="one_core", target=target)
 
 
 # fmt: off
 ROWS = [
+    _map("small_maps", "300 maps of 32 tiny calls, as an optimiser makes them", 0.7),
+    Row("small_maps_in_kernel", MAPS, "the same in a Jupyter kernel", "s", "small_maps_in_kernel", "script", 0.33),
+    _map("small_maps_with_array", "100 such maps that read a global array of 8 MB", 0.9),
+    _map("array_rows", "200,000 rows of 50 numbers as inputs", 2.5),
+    _map("table_groups", "10,000 groups of a DataFrame with 2 million rows", 1.3),
+    _map("large_results", "4,000 results of 200 KB, then `np.stack`", 2),
+    _map("dict_results", "200,000 small dicts as results, then a DataFrame", 0.8),
+    _map("large_dict", "400 elements of 10 ms that read a dict of 2 million keys", 0.35),
+    _map("large_table", "the same with a DataFrame of 5 million rows", 0.7),
+    _map("uneven_sleeps", "2,000 sleeps of very different lengths, 16 workers", 0.95),
+    _map("many_workers", "20,000 sleeps of 10 ms, 64 workers", 0.8),
+    Row("program_cpu", MAPS, "the program's CPU for one of these sleeps", "µs", "program_cpu", "pool", at_most=25),
+    _example("matrices_1000", MATRICES, "1,000 rows"),
+    _example("matrices_2000", MATRICES, "2,000 rows"),
+    _example("matrices_4000", MATRICES, "4,000 rows", 1.8),
+    _example("image_1080p", IMAGES, "1080p: 1,920 x 1,080 pixels"),
+    _example("image_2k", IMAGES, "2K: 2,560 x 1,440 pixels"),
+    _example("image_4k", IMAGES, "4K: 3,840 x 2,160 pixels", 1.8),
     Row("first_fits", REAL, "the first four small fits with pandas and scikit-learn", "s", "fits",
         "loky pool dask ray", 10, in_readme=True),
     Row("worker_memory", REAL, "private memory of each of these workers", "MiB", "fits",
@@ -64,26 +94,24 @@ ROWS = [
         "loky dask ray", 1.5, in_readme=True),
     Row("joblib_calls", REAL, "5,000 tiny calls through joblib", "s", "joblib", "loky"),
     Row("tiny_map", REAL, "a map of 500,000 tiny calls", "s", "maps", "pool", 1, in_readme=True),
-    Row("cell_map", REAL, "`%%remote --map` of 50,000 tiny elements", "s", "cells", "earlier pool", 50),
+    Row("cell_map", REAL, "`%%remote --map` of 50,000 tiny elements", "s", "cells", "pool"),
     Row("look_ups", REAL, "`--map` of 200 look-ups in a dict of 200,000", "s", "cells", "loky", 4, in_readme=True),
     Row("look_ups_by_hand", REAL, "the same, and joblib with `batch_size=100`", "s", "cells", "loky", in_readme=True),
-    _unchanged("first_result", "from `import` to the first result", "s", "pool dask ray frisky"),
+    _task("first_result", "from `import` to the first result", "s", "pool dask ray frisky"),
     Row("idle_memory", OVERHEAD, "memory of all idle processes", "MiB", "tasks", "ray pool dask frisky"),
-    _unchanged("one_by_one", "empty tasks, one at a time", "/s", "pool dask ray frisky"),
-    _unchanged("many_at_once", "empty tasks, many at once", "/s", "pool dask ray frisky"),
-    _unchanged("calls_one_by_one", "empty actor calls, one at a time", "/s", "ray"),
-    _unchanged("calls_at_once", "empty actor calls, many at once", "/s", "ray"),
-    Row("wait_loop", OVERHEAD, "`done, rest = wait(rest)` over 3,000 refs", "s", "tasks", "earlier ray", 15),
-    Row("chain", OVERHEAD, "a chain of 2,000 dependent tasks", "s", "tasks", "earlier frisky"),
-    Row("stencil", OVERHEAD, "a stencil of 2 x 1,000 tasks of 100 µs (ideal: 0.1 s)", "s", "tasks",
-        "earlier frisky"),
+    _task("one_by_one", "empty tasks, one at a time", "/s", "pool dask ray frisky"),
+    _task("many_at_once", "empty tasks, many at once", "/s", "pool dask ray frisky"),
+    _task("calls_one_by_one", "empty actor calls, one at a time", "/s", "ray"),
+    _task("calls_at_once", "empty actor calls, many at once", "/s", "ray"),
+    Row("wait_loop", OVERHEAD, "`done, rest = wait(rest)` over 3,000 refs", "s", "tasks", "ray"),
+    Row("chain", OVERHEAD, "a chain of 2,000 dependent tasks", "s", "tasks", "frisky"),
+    Row("stencil", OVERHEAD, "a stencil of 2 x 1,000 tasks of 100 µs (ideal: 0.1 s)", "s", "tasks", "frisky"),
     Row("metg", OVERHEAD, "the smallest task at which the stencil reaches 50 % efficiency (METG)", "µs", "tasks",
         "frisky ray"),
     Row("quick_beside_long", OVERHEAD, "an empty task while all cores run tasks of 1 s", "ms", "tasks", "ray"),
-    Row("other_node", OVERHEAD, "empty tasks on another node, one at a time", "/s", "nodes", "earlier", 3),
-    Row("same_argument", LIMITS, "stored for 120 calls with the same table of 4 MiB", "MiB", "rest",
-        "earlier", at_most=5),
-    Row("idle_actors", LIMITS, "CPU of 300 idle actors and their node", "% of a core", "rest", "earlier", at_most=2),
+    Row("other_node", OVERHEAD, "empty tasks on another node, one at a time", "/s", "nodes"),
+    Row("same_argument", LIMITS, "stored for 120 calls with the same table of 4 MiB", "MiB", "rest", at_most=5),
+    Row("idle_actors", LIMITS, "CPU of 300 idle actors and their node", "% of a core", "rest", at_most=2),
     Row("many_arguments", LIMITS, "a task with 10,000 refs as arguments", "s", "store", "ray"),
     Row("many_results", LIMITS, "a task with 3,000 results", "s", "store", "ray"),
     Row("million_tasks", LIMITS, "a million queued tasks", "s", "store"),

@@ -52,9 +52,9 @@ def _backend(name: str) -> AbstractContextManager[object]:
 class RayApi(System):
     """RustRay or Ray."""
 
-    def __init__(self, library: str, **options: object) -> None:
+    def __init__(self, library: str, workers: int = WORKERS, **options: object) -> None:
         self.api = importlib.import_module(library)
-        self.api.init("local", num_cpus=WORKERS, include_dashboard=False, **options)
+        self.api.init("local", num_cpus=workers, include_dashboard=False, **options)
 
     def submitter(self, function: Function) -> Function:
         submit: Function = self.api.remote(function).remote
@@ -107,8 +107,8 @@ class DaskApi(System):
 class Pool(System):
     """`multiprocessing.Pool` with forks, which is its fastest start. Its workers are copies of the program."""
 
-    def __init__(self) -> None:
-        self.api = multiprocessing.get_context("fork").Pool(WORKERS)
+    def __init__(self, workers: int = WORKERS) -> None:
+        self.api = multiprocessing.get_context("fork").Pool(workers)
 
     def submitter(self, function: Function) -> Function:
         return lambda *arguments: self.api.apply_async(function, arguments)
@@ -158,6 +158,23 @@ class Notebook(System):
         self.run("%rustray shutdown")
 
 
+class Kernel:
+    """RustRay in a real Jupyter kernel, where a cell server owns the tasks of maps."""
+
+    def __init__(self) -> None:
+        self._manager, self._client = importlib.import_module("jupyter_client.manager").start_new_kernel()
+        self.run(f"%load_ext rustray\n%rustray init local --num-cpus {WORKERS}\nimport rustray")
+
+    def run(self, source: str) -> None:
+        reply = self._client.execute_interactive(source, output_hook=lambda _message: None)
+        assert reply["content"]["status"] == "ok", reply["content"]
+
+    def close(self) -> None:
+        self.run("%rustray shutdown")
+        self._client.stop_channels()
+        self._manager.shutdown_kernel()
+
+
 class OtherNode(RayApi):
     """RustRay with a head and two nodes on this machine. Tasks run on the node that is not the driver's."""
 
@@ -183,12 +200,12 @@ def start(side: str, group: str) -> System:
     """Start a system for the rows of a group: see `rows.Row`."""
     options = {"object_store_memory": 500_000_000} if group == "store" else {}
     match side, group:
-        case "rustray" | "earlier", "cells":
+        case "rustray", "cells":
             return Notebook()
-        case "rustray" | "earlier", "nodes":
+        case "rustray", "nodes":
             return OtherNode()
-        case "rustray" | "earlier" | "ray", _:
-            return RayApi("ray" if side == "ray" else "rustray", **options)
+        case "rustray" | "ray", _:
+            return RayApi(side, WORKERS, **options)
         case "dask", _:
             return DaskApi("distributed", dashboard_address=None, silence_logs=logging.ERROR)
         case "frisky", _:

@@ -358,6 +358,11 @@ def main(side: str, keys: list[str]) -> None:
     results = os.fdopen(os.dup(1), "w", buffering=1)
     os.dup2(2, 1)  # libraries and progress bars print, too
     (group,) = {row.group for row in ROWS if row.key in keys}
+    if group in keys:
+        shapes: Any = importlib.import_module("shapes")
+        shapes.size = size
+        print(group, getattr(shapes, group)(side), file=results)
+        return
     if group in ("fits", "joblib"):  # as in the first cell of a notebook
         for name in ("pandas", "sklearn.linear_model", *(["sklearn.ensemble"] * (group == "joblib"))):
             importlib.import_module(name)

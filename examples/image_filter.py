@@ -56,11 +56,11 @@ def filter_tile(image: Image, top: int, left: int, side: int) -> Image:
 
 
 def filter_image(image: Image, tasks: int) -> Image:
-    """Filter an image on the cluster, in about `tasks` square tiles."""
-    size = len(image)
-    side = math.ceil(size / max(1, math.isqrt(tasks)))
+    """Filter an image on the cluster, in at most `tasks` square tiles."""
+    height, width = image.shape[:2]
+    side = math.ceil(max(height, width) / max(1, math.isqrt(tasks)))
     image_ref = rustray.put(image)
-    corners = [(top, left) for top in range(0, size, side) for left in range(0, size, side)]
+    corners = [(top, left) for top in range(0, height, side) for left in range(0, width, side)]
     refs = [filter_tile.remote(image_ref, top, left, side) for top, left in corners]
     filtered = np.empty_like(image)
     for (top, left), ref in zip(corners, tqdm(refs, unit="tile"), strict=True):

@@ -30,9 +30,19 @@ from rustray.integrations import Settings
 from rustray.integrations.modules import imported
 from rustray.integrations.random_numbers import global_seeder
 from rustray.integrations.settings.cell_settings import use_settings
-from rustray.maps.plan import BATCH_S
 from rustray.maps.random_numbers import Seeded
-from rustray.maps.records import STALL, Item, Outcome, Point, Stall, decode, encode, items_text
+from rustray.maps.records import (
+    COPIED_BYTES,
+    STALL,
+    Elements,
+    Item,
+    Outcome,
+    Point,
+    Stall,
+    decode,
+    encode,
+    items_text,
+)
 from rustray.maps.shared import Build, Loads, SharedCopy
 from rustray.serialization.hooks import opened_files
 from rustray.text.code import place_of
@@ -44,7 +54,10 @@ from rustray.worker.time_limits import frame_of
 STALL_S = 0.2
 """An element that runs for this many seconds is reported."""
 REPORT_EVERY_S = 1.0
-TINY_S, GROUP = 2e-6, 256
+BATCH_BYTES = 8 << 20
+"""A batch ends when its values have this size."""
+TINY_S = 2e-5
+GROUP = 256
 """Reading the clock takes longer than a tiny call. If the first `GROUP` elements of a batch take less than `TINY_S`
 seconds on average, later ones are timed in groups of this size."""
 _PLOTS = "rustray.integrations.matplotlib_backend"
@@ -70,8 +83,10 @@ class FunctionCaller:
 
 
 class _Loaded(NamedTuple):
-    """A copy of the variables. A cell without `--map` is never saved, so nothing observes its files."""
+    """The variables and settings of a `map`. A cell without `--map` is never saved, so nothing observes its files."""
 
+    map: str
+    settings: dict[str, Settings]
     copy: SharedCopy
     observer: Observer | None = None
     loads: Loads | None = None
@@ -83,7 +98,8 @@ class BatchRunner:
 
     Attributes
     ----------
-    id: makes the pickle of each map different.
+    id: "", or a text that makes the pickle different. Maps with equal pickles have one scheduling class, so a map can
+        use the leases of the map before. Maps that run at once must not share it, or workers would load them in turns.
     seed, with_torch: the option `seed`, and whether the program has imported PyTorch.
     is_plain_cell: see `Layout`. is_cached: the option `cache`. is_copy: see `cache.paths.Paths`.
     """
@@ -101,25 +117,27 @@ class BatchRunner:
     is_copy: bool
     _copies: dict[int, _Loaded] = field(default_factory=dict)  # by thread, because Dask has several
 
-    def __call__(
-        self, indices: Sequence[int], items: Sequence[object], is_plain: bool, added: Seeded | None
-    ) -> tuple[object, ...]:
-        """Run elements until the time of the batch is over. `added` has the variables for the code in the items."""
+    def __call__(self, elements: Elements, source: Any) -> tuple[object, ...]:
+        """Run elements until the time of the batch is over. `source` is described at `Chunk`."""
         task = running.get()
         assert task is not None
         if task.clock is not None:
             task.clock.stop()  # the limit is for each element
         files = opened_files.count
         loaded = self._copies.pop(threading.get_ident(), None)
-        if loaded is None or not loaded.copy.copy.enter():
-            loaded = self._load()
-        copy, observer, loads = loaded
-        with observer.loading() if observer and added else contextlib.nullcontext():
-            copy.add(added)
-        run = _Run(self.name, task, observer)
+        if loaded is None or loaded.map != elements.map or not loaded.copy.copy.enter():
+            del loaded  # free the old variables before the new ones need memory
+            loaded = self._load(elements.map)
+        _map, settings, copy, observer, loads = loaded
+        with observer.loading() if observer and elements.added else contextlib.nullcontext():
+            copy.add(elements.added)
+        items = elements.items
+        if source is not None:
+            items = list(map(decode(source).__getitem__, items))
+        run = _Run(self.name, task, observer, elements)
         copy.drawn = run.outcome.drawn
-        with use_settings(self.settings):
-            call = self._caller(task, copy, indices, is_plain)
+        with use_settings(settings):
+            call = self._caller(task, copy, elements.indices, elements.is_plain)
             if observer is None or loads is None:
                 error = run.run(call, items)
             else:
@@ -139,15 +157,16 @@ class BatchRunner:
             raise PartialFailure(error, results)
         return tuple(results.values())
 
-    def _load(self) -> _Loaded:
+    def _load(self, map: str) -> _Loaded:
+        settings = self.settings.copy()  # `use_settings` writes the changes of elements into it
         if self.is_plain_cell:
-            return _Loaded(SharedCopy(self.shared, self.build, self.cell, is_watched=False))
+            return _Loaded(map, settings, SharedCopy(self.shared, self.build, self.cell, is_watched=False))
         observer = Observer(self.is_copy, waits=self.is_cached)
         with observer.loading():
             copy = SharedCopy(self.shared, self.build, self.cell, is_watched=True)
         # Large variables are objects of the store.
         is_eager = self.is_cached or not self.shared.packed.refs
-        return _Loaded(copy, observer, Loads(copy, self.cell, is_eager))
+        return _Loaded(map, settings, copy, observer, Loads(copy, self.cell, is_eager))
 
     def _caller(
         self, task: Running, copy: SharedCopy, indices: Sequence[int], is_plain: bool
@@ -176,13 +195,14 @@ class BatchRunner:
 class _Run:
     """The elements of one batch. Another thread calls `_tick`, and reports an element that takes long."""
 
-    def __init__(self, name: str, task: Running, observer: Observer | None) -> None:
+    def __init__(self, name: str, task: Running, observer: Observer | None, elements: Elements) -> None:
         self._observer = observer
+        self._is_trial = elements.is_trial
         self._name = name
         self._task = task
         self._thread = threading.get_ident()
         self._lock = threading.Lock()  # no report is being prepared after the end of `run`
-        self._deadline = perf_counter() + 2 * BATCH_S
+        self._deadline = perf_counter() + elements.seconds
         self._seen = 0
         self._due = perf_counter() + STALL_S
         self._has_reported = False
@@ -190,9 +210,13 @@ class _Run:
 
     def run(self, call: Callable[[Any], object], items: Sequence[object]) -> BaseException | None:
         """Fill `outcome`. Return the error that ends the task, if there is one."""
-        outcome, ticks, what = self.outcome, current().on_tick, f"the result of {self._name}()"
-        values, size, untimed = outcome.values, 0, 0
-        self._items, self._task.input = items, items_text(items)
+        outcome = self.outcome
+        values = outcome.values
+        ticks = current().on_tick
+        what = f"the result of {self._name}()"
+        untimed = 0
+        self._items = items
+        self._task.input = items_text(items)
         ticks.append(self._tick)
         began = last = perf_counter()
         try:
@@ -200,14 +224,13 @@ class _Run:
                 try:
                     value = call(item)
                     if type(value) not in NUMBERS and type(value := encode(value, what)) is Item:
-                        size += value.size
-                        if size >= INLINE_LIMIT:  # the next element may overwrite the memory of a large value
-                            self._deadline = 0.0
+                        self._add_size(value.size)
                 except Exception as error:
-                    if (
-                        len(items) == 1
-                    ):  # the task fails, so `retry_exceptions` and the dashboard see the error
+                    # The task of one element fails, so that `retry_exceptions` and the dashboard see the error.
+                    if len(items) == 1:
                         raise
+                    if self._is_trial and not values:
+                        self._deadline = 0.0
                     outcome.errors[len(outcome.values)] = self._pack(error)
                     value = None
                 values.append(value)
@@ -229,8 +252,14 @@ class _Run:
                 self._due = float("inf")
                 ticks.remove(self._tick)
             self._record_time(last)
-            outcome.is_plain = not size
+            outcome.is_plain = {Item, dict, list}.isdisjoint(map(type, values))
         return None
+
+    def _add_size(self, size: int) -> None:
+        self.outcome.size += size
+        # The next element may overwrite the memory of a value that was not copied.
+        if size >= COPIED_BYTES or self.outcome.size >= BATCH_BYTES:
+            self._deadline = 0.0
 
     def _record_time(self, since: float) -> float:
         """Divide the time among the elements that have ended since then. Return the present time."""
@@ -254,7 +283,10 @@ class _Run:
 
     def _tick(self) -> None:
         with self._lock:
-            now, count = perf_counter(), len(self.outcome.values)
+            now = perf_counter()
+            count = len(self.outcome.values)
+            if now > self._deadline:
+                self._deadline = 0.0  # it also ends a group
             if count != self._seen and self._due != float("inf"):
                 self._seen, self._due = count, now + STALL_S
             if now < self._due:
@@ -279,7 +311,7 @@ class _Run:
         """Return the first elements, if they need nothing from the object store."""
         outcome = self.outcome
         values = outcome.values[:count]
-        if any(type(value) is Item and (value.refs or value.size >= INLINE_LIMIT) for value in values):
+        if outcome.size >= INLINE_LIMIT or any(type(value) is Item and value.refs for value in values):
             return None
         seconds = outcome.seconds + array("d", [0.0]) * GROUP  # the last group has no time yet
         reads = self._observer.reads() if self._observer else None

@@ -1,7 +1,8 @@
 """The inputs of a map: what iterables mean, and how they are read and pickled in chunks.
 
 An iterable may change an object and yield it again. So each input is pickled before the next one is read. Only the
-items of a built-in container or of an array exist all at once, and can be read ahead.
+items of a built-in container or of an array exist all at once, and can be read ahead. Consecutive rows of an array, and
+consecutive groups of a table, are stored as one object. A worker takes its inputs from this `Chunk.source`.
 """
 
 from __future__ import annotations
@@ -16,13 +17,16 @@ from typing import Any, NamedTuple
 from rustray.cache.fingerprints import Key
 from rustray.client.objects import ObjectRef
 from rustray.client.records import INLINE_LIMIT
+from rustray.client.repeated_parts import Keep
 from rustray.client.session import Session
 from rustray.errors import OptionError, RustRayError
+from rustray.integrations import class_name
+from rustray.integrations.registry import integration
 from rustray.maps.failures import label
 from rustray.maps.random_numbers import Repeats
-from rustray.maps.records import Item, Point, are_plain, decode, encode
+from rustray.maps.records import Item, Point, Rows, are_plain, decode, encode
 from rustray.model.option_checks import type_text
-from rustray.serialization import Packed
+from rustray.serialization import Packed, serialize
 
 MAX_CHUNK = 65_536
 CHUNK_BYTES = 4 << 20
@@ -60,10 +64,11 @@ def combinations(iterables: Iterable[Iterable[object]]) -> list[tuple[object, ..
 
 
 def _copy(value: object) -> object:
-    item = value if type(value) is ObjectRef else encode(value, "a value of the grid")
-    if type(item) is not Item:
+    if type(value) is ObjectRef:
         return value
-    item.buffers = [bytearray(buffer) for buffer in item.buffers]
+    item = encode(value, "a value of the grid")
+    if type(item) is Item:
+        item.buffers = [bytearray(buffer) for buffer in item.buffers]
     return decode(item)
 
 
@@ -88,6 +93,16 @@ def _is_stored(iterable: object) -> bool:
     return any(iterate is kind.__iter__ for kind in (*_CONTAINERS, *arrays))
 
 
+def _has_rows(iterable: Any) -> bool:
+    """Return whether this is an array of numbers or texts with several dimensions."""
+    is_array = class_name(type(iterable)) == "numpy.ndarray"
+    return is_array and iterable.ndim > 1 and iterable.size and not iterable.dtype.hasobject
+
+
+class _Groups(list[tuple[object, object]]):
+    """The pairs of key and `integrations.pandas.Group` from one groupby."""
+
+
 def _length(iterable: Any) -> int | None:
     try:
         return len(iterable)
@@ -103,15 +118,17 @@ class Read(NamedTuple):
     values: the inputs. shown: what the results have for them, which may be their keys or descriptions.
     items, labels: `values` and `shown`, encoded. `labels` are only for a new kernel.
     keys: the results of `describe`, or None if the values can be described later. size: the bytes of the items.
+    source: see `Chunk`.
     """
 
     values: Sequence[object]
     shown: Sequence[object]
     items: Sequence[object]
-    labels: Sequence[object]
+    labels: Sequence[object] | Rows
     keys: list[Key] | None
     is_plain: bool
     size: int
+    source: object = None
 
 
 class Inputs:
@@ -132,6 +149,8 @@ class Inputs:
         self._values: Sequence[Any] = ()
         self._iterator: Iterator[Any] | None = None
         self.shown: Sequence[object] = ()
+        self._array = iterable if _has_rows(iterable) else None
+        self._are_groups = type(iterable) is _Groups
         if _is_stored(iterable):
             rows: Sequence[Any] = iterable if isinstance(iterable, range) else list(iterable)
             self.shown = [key for key, _value in rows] if has_keys else rows
@@ -144,13 +163,17 @@ class Inputs:
         self.describe: Callable[[object], Key] | None = None
         self.is_exhausted = self.total == 0
 
-    def read(self, session: Session, count: int, name: str) -> Read:
+    def read(self, session: Session, count: int, name: str, keep: Keep | None) -> Read:
         """Read at most `count` inputs. Raises SerializationError, and the errors of the iterator."""
-        first, count = self.count, min(count, MAX_CHUNK)
+        first = self.count
+        count = min(count, MAX_CHUNK)
         if self._iterator is None:
-            values, shown = self._values[first : first + count], self.shown[first : first + count]
-            if not self.has_keys and are_plain(values):
-                read = Read(values, values, values, values, None, True, 0)
+            values = self._values[first : first + count]
+            shown = self.shown[first : first + count]
+            if (joined := self._join(values)) is not None:
+                read = self._store(joined, keep or session.writer.put_pickled, name)
+            elif not self.has_keys and are_plain(values):
+                read = Read(values, values, values, values, keys=None, is_plain=True, size=0)
             else:
                 read = self._encode(session, zip(shown, values, strict=True), name)
             self.is_exhausted = first + len(read.values) == self.total
@@ -158,6 +181,31 @@ class Inputs:
             read = self._encode(session, self._next_pairs(self._iterator, count), name)
         self.count += len(read.values)
         return read
+
+    def _join(self, values: Sequence[Any]) -> Sequence[object] | None:
+        """Return the first of these inputs as one value, if its elements are equal to them."""
+        if self._array is not None:
+            count = max(1, CHUNK_BYTES // values[0].nbytes)
+            return self._array[self.count : self.count + min(count, len(values))]  # type: ignore[index,no-any-return]
+        joined = integration("pandas").join_groups(values, CHUNK_BYTES) if self._are_groups else None
+        self._are_groups = joined is not None  # another attempt would probably fail, too
+        return joined
+
+    def _store(self, joined: Sequence[object], keep: Keep, name: str) -> Read:
+        values = self._values[self.count : self.count + len(joined)]
+        shown = self.shown[self.count : self.count + len(joined)]
+        what = f"the inputs of {name}"
+        source = keep(serialize(joined, what))
+        return Read(
+            values,
+            shown,
+            items=range(len(joined)),
+            labels=[encode(key, what) for key in shown] if self.has_keys else Rows(source, len(joined)),
+            keys=list(map(self.describe, values)) if self.describe else None,
+            is_plain=True,
+            size=0,
+            source=source,
+        )
 
     def _next_pairs(self, iterator: Iterator[Any], count: int) -> Iterator[tuple[object, object]]:
         for value in itertools.islice(iterator, count):
@@ -167,13 +215,17 @@ class Inputs:
 
     def _encode(self, session: Session, pairs: Iterable[tuple[object, object]], name: str) -> Read:
         rows: list[tuple[object, ...]] = []
-        size, is_plain, deadline = 0, True, time.monotonic() + READ_S
+        size = 0
+        is_plain = True
+        deadline = time.monotonic() + READ_S
         for index, (shown, value) in enumerate(pairs, self.count):
             what = f"element {index} of {name}"
             item = value if type(value) is ObjectRef else self.repeats.check(encode, value, what)
             key = self.describe and self.describe(value)
             is_plain &= item is value and type(value) is not ObjectRef
-            if type(item) is Item:
+            if type(item) is dict and self._iterator is not None and not self.has_keys:
+                shown = decode(item)
+            elif type(item) is Item:
                 size += item.size
                 if self._iterator is not None and not self.has_keys:
                     shown = label(value) if item.size > KEPT_BYTES else _kept(value, item)
@@ -259,5 +311,7 @@ def _keyed(iterable: Any) -> tuple[Iterable[tuple[object, object]], tuple[str, .
         is_named = isinstance(names, list | tuple) and all(isinstance(name, str) for name in names)
         # With a list of one name, each key is a tuple of one part.
         pairs = [(key[0] if type(key) is tuple and len(key) == 1 else key, group) for key, group in iterable]
+        if type(iterable).__module__.startswith("pandas."):
+            pairs = _Groups((key, integration("pandas").Group(key, group)) for key, group in pairs)
         return pairs, tuple(names) if is_named and names else ("key",)
     return None

@@ -10,10 +10,12 @@ import queue
 import threading
 import time
 from array import array
+from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
+from typing import NamedTuple
 
 from rustray.api.functions import scheduling_class
 from rustray.client.cancellation import Stop, Stopped, finish_stop
@@ -26,10 +28,12 @@ from rustray.maps.plan import Batch, Plan
 from rustray.maps.records import (
     STALL,
     Chunk,
+    Elements,
     MapRequest,
     Outcome,
     Piece,
     Report,
+    Rows,
     RunningElement,
     Stall,
     Status,
@@ -39,6 +43,12 @@ from rustray.model.ids import task_id
 from rustray.text.code import kind_of
 
 LOOK_EVERY_S = 0.1
+GROWING_S = 0.01
+"""The time between two looks while further workers take batches."""
+MANY_BATCHES = 16
+"""With more batches, the thread collects their ends for a moment. Waiting batches keep the workers busy meanwhile."""
+RECENT_S = 1.0
+"""A map expects the speed of the last map with the same code, if that one has ended within this time."""
 UNPLACED_S = 2.5
 """If a worker does not report the line of a long element for this many seconds, its node is asked."""
 OLDEST = 3
@@ -59,6 +69,22 @@ class _Sent:
     placed: float = field(default_factory=time.monotonic)
 
 
+class _Pace(NamedTuple):
+    content: bytes | None
+    element_s: float | None
+    ended: float
+
+
+_recent: deque[_Pace] = deque(maxlen=8)
+"""The last maps of this process. An optimiser runs the same few functions again and again."""
+
+
+def _recent_element_s(content: bytes | None) -> float | None:
+    earliest = time.monotonic() - RECENT_S
+    paces = [pace for pace in list(_recent) if content and pace.content == content and pace.ended > earliest]
+    return paces[-1].element_s if paces else None
+
+
 class MapJob:
     """Runs one map. Any thread may call the public methods.
 
@@ -77,8 +103,14 @@ class MapJob:
         self, session: Session, request: MapRequest, output: Sink, on_end: Callable[[], object], keeps: bool
     ) -> None:
         options = request.options
-        self._session, self._output, self._on_end, self._keeps = session, output, on_end, keeps
-        self.layout, self._options = request.layout, options
+        self._session = session
+        self._output = output
+        self._on_end = on_end
+        self._keeps = keeps
+        self._options = options
+        self._id = request.id
+        self._content = request.content
+        self.layout = request.layout
         self._observer = request.observer
         self._cache = request.cache if keeps and request.host == os.uname().nodename else None
         self._target = scheduling_class(
@@ -94,7 +126,7 @@ class MapJob:
         self._limit = session.tasks.limit_of(request.id, options.max_concurrency)
         # These options count or repeat single calls, or forbid a second run after a crash.
         may_batch = options.max_retries != 0 and not (options.retry_exceptions or options.max_calls)
-        self._plan = Plan[Chunk](may_batch, not self.layout.keeps_errors)
+        self._plan = Plan[Chunk](may_batch, not self.layout.keeps_errors, _recent_element_s(request.content))
         self._events: queue.SimpleQueue[Callable[[], object]] = queue.SimpleQueue()
         self._sent: dict[Batch[Chunk], _Sent] = {}
         self._unsaved: list[tuple[int, Piece, Outcome, Chunk, slice]] = []
@@ -106,7 +138,7 @@ class MapJob:
         self._pieces: list[Piece] = []
         self._dropped = 0
         self._received = 0
-        self.labels: list[Sequence[object]] = []
+        self.labels: list[Sequence[object] | Rows] = []
         self.refs: list[ObjectRef] = []
         self.has_started = threading.Event()
         self._is_late = False
@@ -164,10 +196,13 @@ class MapJob:
     # -- the thread ------------------------------------------------------------------------------------
 
     def _run(self) -> None:
-        status, running = Status.STOPPED, list[RunningElement]()
+        status = Status.STOPPED
+        running: list[RunningElement] = []
         try:
             while not (self._must_stop or self._plan.gives_up or self._session.ended):
                 running, batches, workers = self._look()
+                self._plan.on_workers(workers, time.monotonic())
+                count = len(self._sent)
                 while (batch := self._plan.next_batch(workers)) is not None:
                     self._submit(batch)
                 if self._is_complete and not self._sent:
@@ -179,7 +214,10 @@ class MapJob:
                     window=Plan.window(workers),
                     room=self._plan.room(workers),
                 )
-                self._handle_events(LOOK_EVERY_S)
+                if count > MANY_BATCHES:
+                    time.sleep(GROWING_S)
+                is_growing = self._plan.waiting and len(self._sent) > count
+                self._handle_events(GROWING_S if is_growing else LOOK_EVERY_S)
             if self._plan.gives_up:
                 status = Status.GAVE_UP
             running = self._look()[0]
@@ -192,7 +230,9 @@ class MapJob:
                 status = Status.DONE
             if self._is_late:
                 status = Status.TIMED_OUT
-            self._sent, self._plan = {}, Plan(False, False)
+            _recent.append(_Pace(self._content, self._plan.element_s, time.monotonic()))
+            self._sent = {}
+            self._plan = Plan(may_batch=False, may_give_up=False)
             del self._target  # its code keeps the shared variables
             running = [one for one in running if one.element not in ended]
             self._publish(status=status, running=running, tasks=(), batches=0, stopped=stopped)
@@ -259,8 +299,17 @@ class MapJob:
         return tasks
 
     def _submit(self, batch: Batch[Chunk]) -> None:
-        chunk, part, options = batch.chunk, slice(batch.start, batch.stop), self._options
-        args = chunk.indices[part], chunk.items[part], chunk.is_plain, chunk.added
+        chunk = batch.chunk
+        options = self._options
+        elements = Elements(
+            map=self._id,
+            indices=chunk.indices[batch.start : batch.stop],
+            items=chunk.items[batch.start : batch.stop],
+            is_plain=chunk.is_plain,
+            added=chunk.added,
+            seconds=batch.seconds,
+            is_trial=self._plan.may_give_up,
+        )
 
         def output(kind: str, text: str, name: str, pid: int, task: Task | None) -> None:
             if kind == STALL:
@@ -272,7 +321,7 @@ class MapJob:
         refs = self._session.tasks.submit(
             self._target,
             "",
-            args,
+            (elements, chunk.source),
             {},
             1 + len(self.layout.outputs) if self.layout.is_plain_cell else 2,
             retries,
@@ -289,13 +338,15 @@ class MapJob:
             self.has_started.set()
         if sent.task is not None:
             # Only the worker of a cell can read its variables.
-            sent.task.input = "" if self.layout.is_plain_cell else items_text(args[1])
+            sent.task.input = "" if self.layout.is_plain_cell else _text(chunk, batch.start, batch.stop)
         self._session.objects.when_ready(
             refs[1]._entry, lambda: self._events.put(partial(self._on_ended, batch))
         )
 
     def _stop_tasks(self) -> Stopped:
         self._must_stop = True
+        if not (self._sent or self._plan.waiting):
+            return Stopped()
         unfinished = self._plan.waiting + sum(batch.stop - batch.start for batch in self._plan.batches)
         tasks = [sent.task for sent in self._sent.values() if sent.task is not None]
         stopped = finish_stop(Stop(self._session, tasks), time.monotonic())
@@ -345,15 +396,14 @@ class MapJob:
                 task := sent.task
             ) is not None:  # the task has succeeded, but the dashboard must show these errors
                 for at, packed in outcome.errors.items():
-                    text = items_text([batch.chunk.items[batch.first + at]])
+                    text = _text(batch.chunk, batch.first + at, batch.first + at + 1)
                     self._session.tasks.failures.append((task, packed, text))
             if outcome.has_raised and error is not None:
                 outcome.errors[len(outcome.values) - 1] = error
             if count > len(outcome.errors):
                 self._plan.on_success()
             positions = self._plan.on_outcome(batch, count, sum(outcome.seconds))
-            is_passed_on = self._keeps and ref._entry.state != VALUE
-            self._finish(batch, positions, outcome, ref if is_passed_on else None)
+            self._finish(batch, positions, outcome, None if ref._entry.state == VALUE else ref)
             if outcome.changed:
                 self._notes[changed_note(outcome.changed)] = None
         elif not is_cancelled:
@@ -369,7 +419,7 @@ class MapJob:
     def _finish(
         self, batch: Batch[Chunk], positions: range, outcome: Outcome, ref: ObjectRef | None = None
     ) -> None:
-        """Publish final results. A cell server passes a large outcome on as its `ref`."""
+        """Publish final results. A large outcome is passed on as its `ref`."""
         if not positions:
             return
         chunk, part, offset = (
@@ -387,6 +437,13 @@ class MapJob:
         if self._cache is not None and outcome.reads is not None:
             number = len(self._pieces) + len(self._new) - 1
             self._unsaved.append((number, self._new[-1], outcome, chunk, part))
+
+
+def _text(chunk: Chunk, start: int, stop: int) -> str:
+    """Describe some inputs of a chunk, for `Task.input`."""
+    if chunk.source is None:
+        return items_text(chunk.items[start:stop])
+    return f"element {items_text(chunk.indices[start:stop])}"
 
 
 def changed_note(name: str) -> str:

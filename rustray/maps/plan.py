@@ -1,6 +1,7 @@
 """Decides which elements of a map go into which batch. It has no I/O and no clock.
 
-1. A batch has about `BATCH_S` of work. Its worker ends it early if the elements are slower, and the rest waits again.
+1. A batch has one worker's share of the waiting work, between `shortest_s` and `longest_s`. So batches shrink towards
+   the end. Its worker ends it early if the elements are slower than expected, and the rest waits again.
 2. If one element takes long, the elements behind it go to other workers at once.
 3. If a batch is lost with its worker, it runs again in parts. So an element is only blamed for a crash if it ran alone.
 4. If the first elements all fail in the same way, the map gives up.
@@ -15,16 +16,26 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-BATCH_S = 0.05
-"""A task costs 0.1 ms on RustRay's clusters and 5 ms on engines. A crash repeats at most twice this much work."""
-SMALLEST_S = 0.002
-"""The last elements are not divided into batches with less work than this."""
+FIRST_S = 0.05
+"""The longest batch at the start, when it is not yet known how many workers the cluster has."""
+SLACK_S = 0.02
+"""A batch may take this much longer than expected, because a busy machine delays it."""
 MAX_BATCH = 65_536
 PARTS = 256
 """A lost batch is divided into this many parts, so two divisions find the element."""
 FIRST_ELEMENTS = 10
 
 C = TypeVar("C")
+
+
+def shortest_s(workers: int) -> float:
+    """The program needs about 1 ms for each batch. So shorter batches could not keep all workers busy."""
+    return 0.001 * max(workers, 2)
+
+
+def longest_s(workers: int) -> float:
+    """Results arrive at the end of their batch, and a crash repeats its work. Only many workers need long batches."""
+    return min(max(workers / 50, 0.15), 0.7)
 
 
 @dataclass(eq=False)
@@ -37,6 +48,7 @@ class Batch(Generic[C]):
     first: the position of the first element that the worker has received.
     is_alone: whether the worker has received only one element.
     stalled: the position of the element that takes long, if the worker has reported one.
+    seconds: after this time, the worker starts no further element.
     """
 
     chunk: C
@@ -46,6 +58,7 @@ class Batch(Generic[C]):
     first: int = 0
     is_alone: bool = False
     stalled: int | None = None
+    seconds: float = 0.0
 
 
 class Plan(Generic[C]):
@@ -54,13 +67,18 @@ class Plan(Generic[C]):
     Attributes
     ----------
     waiting: the number of elements that are in no batch.
+    element_s: the expected seconds of an element. While it is unknown, each batch has one element.
+    may_give_up: whether the map stops if its first elements fail in the same way. A value ends this trial.
     """
 
-    def __init__(self, may_batch: bool, may_give_up: bool) -> None:
+    def __init__(self, may_batch: bool, may_give_up: bool, element_s: float | None = None) -> None:
         self._largest = MAX_BATCH if may_batch else 1
-        self._may_give_up = may_give_up
+        self.may_give_up = may_give_up
         self._queue: deque[Batch[C]] = deque()
-        self._size = self._smallest = 1
+        self.element_s = element_s
+        self._workers = 0
+        self._grown = 0.0
+        self._has_all_workers = False
         self._first_errors: dict[int, object] = {}
         self.batches: set[Batch[C]] = set()
         self.waiting = 0
@@ -76,7 +94,16 @@ class Plan(Generic[C]):
         return 2 * max(workers, 1) + 2
 
     def room(self, workers: int) -> int:
-        return max(0, self.window(workers) * self._size - self.waiting)
+        return max(0, self.window(workers) * self._count(self._longest_s(workers)) - self.waiting)
+
+    def _longest_s(self, workers: int) -> float:
+        return longest_s(workers) if self._has_all_workers else FIRST_S
+
+    def _count(self, seconds: float) -> int:
+        """Return how many elements fit into this time."""
+        if self.element_s is None or self.may_give_up and self._first_errors:
+            return 1
+        return max(1, min(self._largest, int(seconds / self.element_s)))
 
     def next_batch(self, workers: int) -> Batch[C] | None:
         """Return a batch to submit, if there should be another one. `workers` is the number of busy workers."""
@@ -84,8 +111,19 @@ class Plan(Generic[C]):
             return None
         rest = self._queue[0]
         share = -(-self.waiting // max(2, workers))  # at the end, all workers should still have work
-        count = min(self._size, max(share, self._smallest), rest.largest, rest.stop - rest.start)
-        batch = Batch(rest.chunk, rest.start, rest.start + count, rest.largest, rest.start, count == 1)
+        longest = self._longest_s(workers)
+        count = max(share, self._count(shortest_s(workers)))
+        count = min(count, self._count(longest), rest.largest, rest.stop - rest.start)
+        expected_s = count * (self.element_s or 0.0)
+        batch = Batch(
+            rest.chunk,
+            start=rest.start,
+            stop=rest.start + count,
+            largest=rest.largest,
+            first=rest.start,
+            is_alone=count == 1,
+            seconds=min(1.3 * longest, 1.3 * expected_s + SLACK_S),
+        )
         rest.start += count
         if rest.start == rest.stop:
             self._queue.popleft()
@@ -95,7 +133,10 @@ class Plan(Generic[C]):
 
     def on_stall(self, batch: Batch[C], finished: int, has_results: bool) -> range:
         """The element after the `finished` ones takes long. `has_results`: the results of those have arrived."""
-        start, position = batch.start, min(batch.first + finished, batch.stop - 1)
+        start = batch.start
+        position = min(batch.first + finished, batch.stop - 1)
+        if batch.stalled is None:
+            self.element_s = None  # the next elements may be long, too
         batch.stalled = position
         self._return(batch, position + 1, batch.largest)
         if has_results:
@@ -106,10 +147,8 @@ class Plan(Generic[C]):
         """The worker has run the first `finished` elements in `seconds`."""
         self.batches.remove(batch)
         self._return(batch, max(batch.start, batch.first + finished), batch.largest)
-        if finished and not self._may_give_up:
-            rate = finished / max(seconds, 1e-9)
-            self._size = max(1, min(self._largest, int(BATCH_S * rate)))
-            self._smallest = int(SMALLEST_S * rate)
+        if finished:
+            self.element_s = max(seconds / finished, 1e-9)
         return range(batch.start, batch.stop)
 
     def on_lost(self, batch: Batch[C], overdue: int | None = None) -> range:
@@ -135,16 +174,24 @@ class Plan(Generic[C]):
             self.waiting += batch.stop - position
             batch.stop = position
 
+    def on_workers(self, workers: int, now: float) -> None:
+        """`workers` have a batch at the monotonic time `now`."""
+        if workers > self._workers:
+            self._workers = workers
+            self._grown = now
+        # The window has offered more batches for some time, and no further worker has taken one.
+        self._has_all_workers |= bool(self._workers) and now - self._grown > FIRST_S
+
     def on_success(self) -> None:
-        """An element has a value. Until then, each batch has one element."""
-        self._may_give_up = False
+        """An element has a value."""
+        self.may_give_up = False
 
     def on_errors(self, kinds: Mapping[int, object]) -> None:
         """Elements have failed. `kinds` has the kind of each error, by the index of its element."""
         self._first_errors |= {index: kind for index, kind in kinds.items() if index < FIRST_ELEMENTS}
-        self._may_give_up &= len(set(self._first_errors.values())) <= 1
+        self.may_give_up &= len(set(self._first_errors.values())) <= 1
 
     @property
     def gives_up(self) -> bool:
-        is_hopeless = self._may_give_up and len(self._first_errors) == FIRST_ELEMENTS
+        is_hopeless = self.may_give_up and len(self._first_errors) == FIRST_ELEMENTS
         return is_hopeless and bool(self.waiting or self.batches)

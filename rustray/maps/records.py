@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import functools
+import importlib
 from array import array
-from collections.abc import Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from pickle import PickleBuffer
@@ -14,6 +16,8 @@ from rustray.client.inputs import outline
 from rustray.client.objects import ObjectRef
 from rustray.client.records import INLINE_LIMIT, NUMBERS
 from rustray.errors.short_values import short
+from rustray.integrations import class_name
+from rustray.serialization.hooks import reducers
 
 if TYPE_CHECKING:
     from rustray.api.functions import ClassEnvironment
@@ -27,23 +31,67 @@ if TYPE_CHECKING:
 
 MAX_TEXT = 1000
 """Longer texts are pickled, so that their size counts."""
+MAX_PARTS = 100
+"""A longer tuple or dict is pickled."""
+COPIED_BYTES = 1 << 20
+"""The buffers of a smaller value are copied, so that the code that runs next cannot change them."""
+_SCALARS = {"numpy.bool": bool, "numpy.float32": float, "numpy.float64": float, "numpy.int64": int}
+"""These scalars of NumPy keep their value on the way through a number of Python."""
+
+
+class _Scalar(NamedTuple):
+    name: str
+    to_python: type
+
+
+_scalars: dict[type, _Scalar] = {}
+"""The types of `_SCALARS` that have occurred. Reading the name of a compiled class is slow."""
 
 
 class Item:
-    """A pickled input or value. Numbers, short texts and tuples of these travel as they are."""
+    """A pickled input or value. Simple values travel in other forms: see `encode`."""
 
     __slots__ = ("buffers", "pickle", "refs")
 
     def __init__(self, pickle: bytes, buffers: Sequence[Any], refs: Sequence[Any]) -> None:
-        self.pickle, self.buffers, self.refs = pickle, buffers, refs
+        self.pickle = pickle
+        self.buffers = buffers
+        self.refs = refs
 
     @property
     def size(self) -> int:
         return len(self.pickle) + sum(map(len, self.buffers))
 
     def __reduce__(self) -> tuple[object, ...]:
+        # A reader of the object store does not copy a `PickleBuffer`.
+        data = PickleBuffer(self.pickle) if len(self.pickle) >= INLINE_LIMIT else self.pickle
         buffers = [one if type(one) is bytes else PickleBuffer(one) for one in self.buffers]
-        return Item, (self.pickle, buffers, self.refs)
+        return Item, (data, buffers, self.refs)
+
+
+@dataclass(frozen=True, slots=True)
+class StoredValue:
+    """A large value that stays in the object store until it is used. It is at `position` of an outcome."""
+
+    outcome: ObjectRef[Outcome]
+    position: int
+
+    def load(self) -> Any:
+        return decode(decode(self.outcome).values[self.position])
+
+
+@dataclass(frozen=True)
+class Rows:
+    """The `count` rows of an encoded array, as `Chunk.labels`. Only a loop over them unpickles the array."""
+
+    array: object
+    count: int
+
+    def __len__(self) -> int:
+        return self.count
+
+    def __iter__(self) -> Iterator[object]:
+        return iter(decode(self.array))
 
 
 def are_plain(values: Sequence[Any]) -> bool:
@@ -53,37 +101,71 @@ def are_plain(values: Sequence[Any]) -> bool:
 
 
 def encode(value: Any, name: str) -> object:
-    """Return a value as it travels. Only a large value still shares memory with the result. `name` is for errors."""
+    """Return a value as it travels. `name` is for errors.
+
+    One pickle for each tiny value would take longer than its element. So numbers, short texts, and small tuples and
+    dicts of them travel as they are. A scalar of NumPy is the list of its type's name and its number. All other values
+    are items. Only an item with more than `COPIED_BYTES` still shares memory with the value.
+    """
     kind = type(value)
+    if (scalar := _scalars.get(kind)) and kind not in reducers:
+        return [scalar.name, scalar.to_python(value)]
     if kind in NUMBERS or kind is Item or kind is str and len(value) <= MAX_TEXT:
         return value
-    if kind is tuple and len(value) < 100:
-        for part in value:
-            if type(part) not in NUMBERS and (type(part) is not str or len(part) > MAX_TEXT // 10):
-                break
-        else:
-            return value
+    if kind is tuple and _is_flat(value):
+        return value
+    if kind is dict and _is_flat(value) and _is_flat(value.values()):
+        return value.copy()
+    if kind not in _scalars and (to_python := _SCALARS.get(class_name(kind))):
+        _scalars[kind] = _Scalar(kind.__name__, to_python)
+        return encode(value, name)
     item = Item(*serialization.serialize(value, name))
-    if item.buffers and item.size < INLINE_LIMIT:
-        item.buffers = [bytes(buffer) for buffer in item.buffers]
+    if item.buffers and item.size < COPIED_BYTES:
+        # Bytes become a part of the outer pickle. The reader of a larger value maps it from the object store.
+        copy = bytes if item.size < INLINE_LIMIT else bytearray
+        item.buffers = list(map(copy, item.buffers))
     return item
 
 
-def decode(item: object) -> Any:
-    """Return the value from `encode`. A ref stands for a large input in the object store."""
-    if type(item) is Item:
+def _is_flat(parts: Collection[Any]) -> bool:
+    if len(parts) >= MAX_PARTS:
+        return False
+    for part in parts:
+        if type(part) not in NUMBERS and (type(part) is not str or len(part) > MAX_TEXT // 10):
+            return False
+    return True
+
+
+def decode(item: Any) -> Any:
+    """Return a new copy of the value from `encode`. A ref stands for a large value in the object store."""
+    kind = type(item)
+    if kind is dict:
+        return item.copy()
+    if kind is list:
+        return _scalar_type(item[0])(item[1])
+    if kind is Item:
         return serialization.deserialize(item.pickle, item.buffers)
-    return item._table.read(item._entry) if type(item) is ObjectRef else item
+    return item._table.read(item._entry) if kind is ObjectRef else item
+
+
+@functools.cache
+def _scalar_type(name: str) -> Any:
+    return getattr(importlib.import_module("numpy"), name)
 
 
 def items_text(items: Sequence[object]) -> str:
     """Return the encoded inputs of a batch as `Task.input`."""
     first = items[0]
-    first = outline(first.pickle) if isinstance(first, Item) else first
+    if isinstance(first, Item):
+        first = outline(first.pickle)
+    elif type(first) is list:
+        first = first[1]
     return short(first) + (f" and {len(items) - 1:,} more" if len(items) > 1 else "")
 
 
-def refs_in(items: Sequence[Any]) -> list[ObjectRef]:
+def refs_in(items: Sequence[Any] | Rows) -> list[ObjectRef]:
+    if isinstance(items, Rows):
+        items = [items.array]
     if not {Item, ObjectRef} & set(map(type, items)):
         return []
     groups = (
@@ -155,7 +237,7 @@ class Outcome:
     changed: the name of a shared variable that the elements have changed, or "".
     drawn: the numbers of the generators from which an element has drawn, by its index.
     reads: the files of the elements, or None if they were not observed.
-    is_plain: whether it is known that no value needs `decode`.
+    is_plain: whether it is known that no value needs `decode`. size: the bytes of the values that are items.
     """
 
     values: list[object] = field(default_factory=list)
@@ -166,6 +248,25 @@ class Outcome:
     drawn: dict[int, Sequence[int]] = field(default_factory=dict)
     reads: Reads | None = None
     is_plain: bool = False
+    size: int = 0
+
+
+class Elements(NamedTuple):
+    """The argument of a batch's task. The attributes without a description are as in `Chunk`.
+
+    Attributes
+    ----------
+    map: the id of the map. seconds: after this time, no further element starts.
+    is_trial: whether the batch ends with its first error, because no element of the map has a value yet.
+    """
+
+    map: str
+    indices: Sequence[int]
+    items: Sequence[Any]
+    is_plain: bool
+    added: Seeded | None
+    seconds: float
+    is_trial: bool
 
 
 class Stall(NamedTuple):
@@ -211,14 +312,16 @@ class Chunk:
     indices, items: the other elements, and their encoded inputs.
     keys, addresses: only with the cache, see `saved.Recorder`.
     is_plain: whether no item needs `decode`.
+    source: None, or an encoded array or `Groups` with all inputs. Then each item is a position in it.
     added: the variables for the code of own modules in the items.
     """
 
-    labels: Sequence[object]
+    labels: Sequence[object] | Rows
     known: list[Piece]
     indices: Sequence[int]
     items: Sequence[object]
     is_plain: bool
+    source: object = None
     added: Seeded | None = None
     keys: Sequence[Key] = ()
     addresses: dict[int, bytes] = field(default_factory=dict)

@@ -6,11 +6,13 @@ import dataclasses
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property, partial
 from html import escape
+from itertools import chain
 from operator import is_, itemgetter
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, overload
 
 from rustray.api.explain import Explainer
 from rustray.api.explanation import Explanation
+from rustray.client.records import NUMBERS
 from rustray.errors import GetTimeoutError, MapError, RustRayError, TaskCancelledError
 from rustray.errors.error_packing import unpack_error
 from rustray.errors.short_values import named
@@ -38,7 +40,10 @@ class MapResults(Sequence[T]):
     """The values of `rustray.map` or `%%remote --map`, in the order of the inputs. A notebook shows them as a table.
 
     The results of a blocking map are also a `list`. With `block=False` they are not, and all that needs their values
-    waits for the end of the map. An element that has failed or was stopped has its exception in place of a value.
+    waits for the end of the map. Then values of 100 KiB or more stay in the object store, and each access unpickles
+    one. So together they may be larger than the memory.
+
+    An element that has failed or was stopped has its exception in place of a value.
 
     Example
     -------
@@ -173,7 +178,7 @@ class MapResults(Sequence[T]):
 
     def _value(self, index: int) -> Any:
         state = self._state
-        if (value := state.values[index]) is not MISSING:
+        if (value := state.value(index)) is not MISSING:
             return value[self._column] if state.layout.outputs else value
         if index not in state.errors:
             return self._stopped
@@ -201,7 +206,7 @@ class MapResults(Sequence[T]):
     @cached_property
     def _values(self) -> list[T]:
         state = self._wait()
-        if state.done < len(state.values) or state.layout.may_skip:
+        if state.done < len(state.values) or state.layout.may_skip or state.has_stored:
             return [self._value(index) for index in self._indices]
         return list(map(itemgetter(self._column), state.values)) if state.layout.outputs else state.values
 
@@ -226,10 +231,12 @@ class MapResults(Sequence[T]):
     @overload
     def __getitem__(self, index: slice) -> list[T]: ...
     def __getitem__(self, index: int | slice) -> T | list[T]:
-        return self._values[index]
+        if isinstance(index, slice):
+            return list(map(self._value, self._indices[index]))
+        return self._value(self._indices[index]) if self._wait().has_stored else self._values[index]
 
     def __iter__(self) -> Iterator[T]:
-        return iter(self._values)
+        return map(self._value, self._indices) if self._wait().has_stored else iter(self._values)
 
     def __eq__(self, other: object) -> bool:
         return self._values == list(other) if isinstance(other, list | MapResults) else NotImplemented
@@ -242,7 +249,9 @@ class MapResults(Sequence[T]):
 
     def __reduce__(self) -> tuple[object, ...]:
         state = self._wait()
-        values = {index: value for index, value in enumerate(state.values) if value is not MISSING}
+        values = {
+            index: state.value(index) for index, value in enumerate(state.values) if value is not MISSING
+        }
         # The run times are left out, so that equal results have equal keys in the cache.
         return _restored, (
             state.layout,
@@ -257,15 +266,38 @@ class MapResults(Sequence[T]):
 
     def _table(self, indices: Sequence[int], time: bool, error: bool) -> dict[object, list[object]]:
         """Return columns by their names."""
-        state, rows = self._state, [self._row(index) for index in indices]
-        names = dict.fromkeys(name for row in rows for name in row)
-        columns = {name: [row.get(name) for row in rows] for name in names}
+        state = self._state
+        layout = state.layout
+        if len(indices) == len(state.values) and not state.has_stored:
+            inputs = state.inputs
+            values = self._values
+        else:
+            inputs = [state.inputs[index] for index in indices]
+            values = list(map(self._value, indices))
+        if len(layout.inputs) == 1 and Point not in set(map(type, inputs)):
+            columns: dict[object, list[object]] = {layout.inputs[0]: list(inputs)}
+        else:
+            columns = _columns(list(map(self._input, indices)))
+        if state.done < len(state.values):
+            values = [
+                {} if state.values[index] is MISSING else value
+                for index, value in zip(indices, values, strict=True)
+            ]
+        value_name = (layout.outputs or ["value"])[self._column]
+        kinds = set(map(type, values))
+        if values and kinds <= {*NUMBERS, str}:
+            fields = {value_name: list(values)}
+        else:
+            fields = _columns(values if kinds == {dict} else [_fields(value, value_name) for value in values])
+        columns |= {f"{name} (value)" if name in columns else name: column for name, column in fields.items()}
         if time:
-            columns["seconds (map)" if "seconds" in names else "seconds"] = [
+            columns["seconds (map)" if "seconds" in columns else "seconds"] = [
                 state.seconds[one] for one in indices
             ]
         if error:
-            columns["error (map)" if "error" in names else "error"] = [self._problem(one) for one in indices]
+            columns["error (map)" if "error" in columns else "error"] = [
+                self._problem(one) for one in indices
+            ]
         return columns
 
     def _input(self, index: int) -> dict[str, object]:
@@ -275,13 +307,6 @@ class MapResults(Sequence[T]):
         row: dict[str, object] = {}
         for name, part in zip(names, given, strict=True) if is_split else [(", ".join(names), given)]:
             row.update(part.items() if type(part) is Point else [(name, part)])
-        return row
-
-    def _row(self, index: int) -> dict[object, object]:
-        state, row = self._state, dict[object, object](self._input(index).items())
-        if state.values[index] is not MISSING:
-            fields = _fields(self._value(index), (state.layout.outputs or ["value"])[self._column])
-            row |= {f"{name} (value)" if name in row else name: part for name, part in fields.items()}
         return row
 
     def _problem(self, index: int) -> str | None:
@@ -308,13 +333,15 @@ class MapResults(Sequence[T]):
         return f"{html_table(map(str, columns), rows, numbers)}<small>{counts}</small>"
 
     def _repr_pretty_(self, printer: RepresentationPrinter, cycle: bool) -> None:
-        if self.done:
+        if self.done and not self._state.has_stored:
             printer.pretty(self._values)
         else:
             printer.text(repr(self))
 
     def __repr__(self) -> str:
-        return repr(self._values) if self.done else f"<{self._state.layout.name}: {self._state.summary()}>"
+        if self.done and not self._state.has_stored:
+            return repr(self._values)
+        return f"<{self._state.layout.name}: {self._state.summary()}>"
 
 
 class ResultList(list[T], MapResults[T]):  # type: ignore[misc]
@@ -335,6 +362,12 @@ def _cell(value: object) -> str:
     if isinstance(value, float):
         return f"{value:.6g}"
     return "" if value is None else value[:200] if isinstance(value, str) else label(value)
+
+
+def _columns(rows: Sequence[Any]) -> dict[object, list[object]]:
+    """Turn dicts into columns. A row that lacks a name has None there."""
+    names = dict.fromkeys(chain.from_iterable(rows))
+    return {name: [row.get(name) for row in rows] for name in names}
 
 
 def _fields(value: Any, name: str) -> Mapping[object, object]:

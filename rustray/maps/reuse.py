@@ -17,7 +17,7 @@ import pickle
 import time
 from array import array
 from bisect import bisect_right
-from collections import Counter, defaultdict
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
@@ -36,16 +36,16 @@ from rustray.durable.results import ResultTable
 from rustray.errors import RustRayError
 from rustray.maps.inputs import Read
 from rustray.maps.random_numbers import Splitter
-from rustray.maps.records import Chunk, Origin, Outcome, Piece, encode
+from rustray.maps.records import Chunk, Origin, Outcome, Piece, decode, encode
 from rustray.maps.saved import Record, Recorder, Records, with_identities
 from rustray.maps.state import MISSING, MapState
 from rustray.model.options import TaskOptions
 
-SAVE_S = 0.75
+SAVE_S = 0.5
 """With the time between two reports, a run is saved once a second."""
-TINY_S = 1e-3
 SLOW_SHARE = 20
-"""Saving elements that are shorter than `TINY_S` takes at most one part in `SLOW_SHARE` of the time."""
+"""Saving takes at most one part in this number of the elements' own time. What remains is saved after a failure."""
+WRITE_BYTES = 8 << 20
 ASK_S = 60.0
 NO_RUN = "There is no failed or stopped run to resume."
 UNSEEN = (
@@ -134,12 +134,14 @@ class Reuse:
             self._ask = functools.partial(_look_in_task, options)
         self._inputs: list[_Inputs] = []
         self._unsaved: list[Callable[[], _Row]] = []
-        self._tiny: list[Callable[[], _Row]] = []
+        self._optional: deque[tuple[_Inputs, Piece, int]] = deque()
+        self._credit_s = 0.0
         self._run: runs.Run | None = None
         self._problems: dict[str, None] = {}
         # A program that asks for `resume` expects to be stopped.
         self._interval = 0.0 if resume is True else SAVE_S
-        self._due = self._tiny_due = time.monotonic() + self._interval
+        # Hashing large variables takes a few times as long as their snapshot, which has begun with the map.
+        self._due = time.monotonic() + (self._interval and max(SAVE_S, SLOW_SHARE * state.elapsed_s))
         self._repeats: Counter[bytes] = Counter()
         self._in_cache: dict[int, bytes] = {}
         self._earlier: dict[bytes, list[Record]] = defaultdict(list)
@@ -209,11 +211,10 @@ class Reuse:
             self._state.notes[note] = None
 
     def _open_given(self, earlier: MapState) -> None:
-        for shown, value, seconds in reversed(
-            list(zip(earlier.inputs, earlier.values, earlier.seconds, strict=False))
-        ):
-            if value is not MISSING:
-                self._given[marshal.dumps(self._fingerprint.key(shown).name, 2)].append((value, seconds))
+        for index in reversed(range(len(earlier.values))):
+            if earlier.values[index] is not MISSING:
+                name = marshal.dumps(self._fingerprint.key(earlier.inputs[index]).name, 2)
+                self._given[name].append((earlier.value(index), earlier.seconds[index]))
 
     def chunk(self, indices: range, read: Read) -> Chunk:
         """Return the chunk for the next inputs, with the values that are known."""
@@ -326,24 +327,45 @@ class Reuse:
             if outcome.reads is None or len(piece.errors) == len(piece.indices):
                 continue
             at = bisect_right(self._inputs, piece.indices[0], key=lambda inputs: inputs.indices.start)
-            row = functools.cache(functools.partial(self._of_piece, self._inputs[at - 1], piece, outcome))
-            rows.append(row)
-            # A long element ends its batch.
-            is_tiny = outcome.is_plain and outcome.seconds[-1] < TINY_S
-            (self._tiny if is_tiny and self._interval else self._unsaved).append(row)
+            inputs = self._inputs[at - 1]
+            if self.cache is None and self._interval:
+                self._optional.append((inputs, piece, outcome.size))
+                self._credit_s += (
+                    sum(outcome.seconds[piece.offset : piece.offset + len(piece.indices)]) / SLOW_SHARE
+                )
+            else:
+                rows.append(functools.cache(functools.partial(self._of_piece, inputs, piece)))
+        self._unsaved += rows
         if self.cache is not None and rows:
             with self._noting(self._state.notes, "Not saved in the cache"):
                 self.cache.save([row()[2] for row in rows], self._in_cache)
             self._show_files()
         # As long as all values come from the cache, it has them too.
-        if (rows or self._state.counts[Origin.COMPUTED]) and time.monotonic() >= self._due:
+        if (pieces or self._state.counts[Origin.COMPUTED]) and time.monotonic() >= self._due:
             self._due = time.monotonic() + self._interval
             self._save(self._unsaved)
-        while self._tiny and (began := time.monotonic()) >= self._tiny_due:
-            self._save([self._tiny.pop()])
-            self._tiny_due = max(self._tiny_due, began - SAVE_S) + SLOW_SHARE * (time.monotonic() - began)
+            while self._optional and self._credit_s > 0:
+                # The first use hashes the variables. This happens only once, so it must not delay later saves.
+                _ = self._fingerprint
+                began = time.thread_time()
+                self._save_optional()
+                self._credit_s -= time.thread_time() - began
 
-    def _of_piece(self, inputs: _Inputs, piece: Piece, outcome: Outcome) -> _Row:
+    def _save_optional(self) -> None:
+        """Save some of the oldest pieces with one write."""
+        rows: list[Callable[[], _Row]] = []
+        size = 0
+        while self._optional and size < WRITE_BYTES:
+            inputs, piece, value_bytes = self._optional.popleft()
+            rows.append(functools.partial(self._of_piece, inputs, piece))
+            size += value_bytes + 4096 * len(
+                piece.indices
+            )  # so at most 2,000 elements follow the first piece
+        self._save(rows)
+
+    def _of_piece(self, inputs: _Inputs, piece: Piece) -> _Row:
+        # A large outcome is read again here. The program may have changed the values from the first read.
+        outcome = decode(piece.outcome)
         first = inputs.indices.start
         is_numeric = inputs.is_numeric
         keys = [] if is_numeric else self._keys(inputs, piece.indices)
@@ -368,7 +390,8 @@ class Reuse:
     def save(self) -> None:
         """Save all finished elements."""
         self._save(self._unsaved)
-        self._save(self._tiny)
+        while self._optional:
+            self._save_optional()
         self._flush_cache()
 
     def _flush_cache(self) -> None:

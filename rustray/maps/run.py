@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from types import CodeType
 from typing import Protocol
+from weakref import WeakSet
 
 from rustray.api.debug import unraised
 from rustray.api.functions import changed_surroundings, class_environment
@@ -62,6 +63,7 @@ SAME_NUMBERS = (
     "Several inputs, or the methods of their class, use the same random generator. So elements may draw the same "
     "numbers. Use the generator in the mapped function, or give each input its own one, such as rng.spawn(n)."
 )
+_running: WeakSet[MapRun] = WeakSet()
 
 
 class Owner(Protocol):
@@ -141,7 +143,7 @@ class Follower:
 
     def _take(self, report: Report) -> None:
         for piece in report.pieces:
-            self.state.add_piece(piece)
+            self.state.add_piece(piece, decode(piece.outcome))
 
     def _stop(self) -> str:
         """Stop the map, and get the finished elements. Return a description."""
@@ -194,10 +196,10 @@ class MapRun(Follower):
         self._is_terminated = False
         self._inputs: Inputs | None = inputs
         state = self.state = card.state if card else MapState(layout, time.time())
+        state.keeps_stored = not block
         state.add_inputs(inputs.shown)
-        self._large: dict[
-            int, object
-        ] = {}  # the unfinished inputs for which the results have only a description
+        # The unfinished inputs for which the results have only a description.
+        self._large: dict[int, object] = {}
         self._input_bytes = 0.0
         environment = class_environment(session, options.runtime_env, start_owner is not own_job)
         what = "variables of the cell" if work.cell else f"function {layout.name}"
@@ -218,7 +220,7 @@ class MapRun(Follower):
             )
             inputs.describe = self._reuse.describe
         runner = BatchRunner(
-            id=id,
+            id=id if _running else "",
             name=layout.name,
             shared=shared,
             build=work.build,
@@ -247,6 +249,7 @@ class MapRun(Follower):
         )
         if card is None and kernel_shell() is not None and not session.is_worker:
             card = MapCard(state, id)
+        _running.add(self)
         super().__init__(state, start_owner(session, request), card or MapBar(state, session, block))
 
     def run(self) -> None:
@@ -328,7 +331,7 @@ class MapRun(Follower):
                 return False
         first = inputs.count
         with noted_code as definitions:
-            read = inputs.read(self._session, count, state.layout.name)
+            read = inputs.read(self._session, count, state.layout.name, self._keep)
         if inputs.repeats.found:
             state.notes[SAME_NUMBERS] = None
         if inputs.total is None:
@@ -349,6 +352,7 @@ class MapRun(Follower):
         else:
             chunk = self._reuse.chunk(indices, read)
         chunk.added = added
+        chunk.source = read.source
         self._owner.add(chunk)
         return True
 
@@ -370,7 +374,7 @@ class MapRun(Follower):
         if self._reuse is not None:
             self._reuse.add([pair for pair in pieces if pair[0].origin is Origin.COMPUTED])
         for piece, outcome in pieces:
-            state.add_piece(piece._replace(outcome=outcome))
+            state.add_piece(piece, outcome)
             self._splitter.drawn.update(*outcome.drawn.values())
             for index in piece.indices if self._large else ():
                 item = self._large.pop(index, None)
@@ -389,6 +393,7 @@ class MapRun(Follower):
             if self._block and state.report.status is not Status.LEFT:
                 self._owner.drop_results()
         finally:
+            _running.discard(self)
             # A traceback keeps this object.
             self._inputs = self._added = self._reuse = None
             self._large = {}

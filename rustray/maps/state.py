@@ -11,11 +11,13 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from rustray.api.progress import SLOW_FACTOR, SLOW_S
+from rustray.client.objects import ObjectRef
+from rustray.client.records import INLINE_LIMIT
 from rustray.console.bars import task_counts
 from rustray.errors import RustRayError
 from rustray.errors.error_packing import pack_system_error
 from rustray.maps.failures import MAX_NAMED, FailureGroups, label
-from rustray.maps.records import Layout, Origin, Outcome, Piece, Report, Status, decode
+from rustray.maps.records import Item, Layout, Origin, Outcome, Piece, Report, Status, StoredValue, decode
 from rustray.text import counted, duration, pace_left, rate_text, short_duration, time_left
 
 MISSING: Any = object()
@@ -30,6 +32,7 @@ class MapState:
     ----------
     inputs: the inputs that were read so far. For a dict or a groupby, their keys.
     values, seconds: for each of these inputs. errors: the packed errors, by index.
+    keeps_stored: whether a large value stays in the object store. has_stored: whether `values` has a `StoredValue`.
     order: the indices of each piece, in the order of arrival.
     report: the last report of the owner, without pieces.
     problem: an error of the map as a whole, such as an error of the iterator.
@@ -44,6 +47,8 @@ class MapState:
         self.values: list[Any] = []
         self.seconds = array("d")
         self.errors: dict[int, bytes] = {}
+        self.keeps_stored = False
+        self.has_stored = False
         self.order: list[Sequence[int]] = []
         self.report = Report()
         self.notes: dict[str, None] = {}
@@ -71,18 +76,26 @@ class MapState:
             assert isinstance(self.inputs, list)
             self.inputs += inputs
 
-    def add_piece(self, piece: Piece) -> None:
+    def add_piece(self, piece: Piece, outcome: Outcome) -> None:
         """Take finished elements. If an interrupt comes before `order` has grown, the call can be repeated."""
-        indices, errors = piece.indices, dict(piece.errors)
-        outcome: Outcome = decode(piece.outcome)
+        indices = piece.indices
+        errors = dict(piece.errors)
         part = slice(piece.offset, piece.offset + len(indices))
-        values, seconds = outcome.values[part], outcome.seconds[part]
-        if errors or not outcome.is_plain:
-            for at, index in enumerate(indices):
-                try:
-                    values[at] = MISSING if index in errors else decode(values[at])
-                except RustRayError as error:
-                    values[at], errors[index] = MISSING, pack_system_error(error)
+        values = outcome.values[part]
+        seconds = outcome.seconds[part]
+        ref = piece.outcome if self.keeps_stored and isinstance(piece.outcome, ObjectRef) else None
+        for at, item in enumerate(values) if errors or not outcome.is_plain else ():
+            try:
+                if errors and indices[at] in errors:
+                    values[at] = MISSING
+                elif ref is not None and type(item) is Item and item.size >= INLINE_LIMIT:
+                    values[at] = StoredValue(ref, piece.offset + at)
+                    self.has_stored = True
+                else:
+                    values[at] = decode(item)
+            except RustRayError as error:
+                values[at] = MISSING
+                errors[indices[at]] = pack_system_error(error)
         if type(indices) is range:
             self.values[indices.start : indices.stop] = values
             self.seconds[indices.start : indices.stop] = seconds
@@ -100,6 +113,11 @@ class MapState:
             self._saved_s += sum(seconds)
         elif not errors:
             self._recent += seconds[-50:]
+
+    def value(self, index: int) -> Any:
+        """Return the value of an element, or `MISSING`. Each call unpickles a `StoredValue` again."""
+        value = self.values[index]
+        return value.load() if type(value) is StoredValue else value
 
     def end(self) -> None:
         with self.changed:

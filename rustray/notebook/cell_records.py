@@ -14,7 +14,7 @@ from rustray.client.objects import ObjectRef
 from rustray.client.records import OutputChannel, Task
 from rustray.console.output import LogEntry, RecentOutput, TaskLog
 from rustray.maps.job import MapJob
-from rustray.maps.records import Layout, Report, Status
+from rustray.maps.records import Layout, Report, Rows, Status
 from rustray.worker.channel import running
 
 
@@ -45,7 +45,7 @@ class EndedMap:
     """What a new kernel needs of a `MapJob` from the disk."""
 
     layout: Layout
-    labels: list[Sequence[object]]
+    labels: list[Sequence[object] | Rows]
     state: Report
     refs: list[ObjectRef] = dataclasses.field(default_factory=list)
     is_busy = False

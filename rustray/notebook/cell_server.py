@@ -34,7 +34,7 @@ from rustray.console.output import TaskLog, output_of
 from rustray.console.wait_warnings import WaitWarnings
 from rustray.errors import RustRayError, TaskCancelledError
 from rustray.maps.job import MapJob
-from rustray.maps.records import Chunk, Item, Layout, MapRequest, Report, Status, decode, refs_in
+from rustray.maps.records import Chunk, Item, Layout, MapRequest, Report, Rows, Status, decode, refs_in
 from rustray.model import ids
 from rustray.notebook import saved_cells
 from rustray.notebook.cell_records import CellState, EndedMap, Record
@@ -165,8 +165,9 @@ class CellServer:
         if chunk is not None:
             known = [one for piece in chunk.known for one in decode(piece.outcome).values]
             self._session.sharing.hold_now(
-                refs_in([*known, *([] if chunk.is_plain else chunk.items), *chunk.labels])
+                refs_in([*known, *([] if chunk.is_plain else chunk.items), chunk.source])
             )
+            self._session.sharing.hold_now(refs_in(chunk.labels))
             self._session.sharing.hold_now(chunk.added.packed.refs if chunk.added else ())
         if isinstance(job := self._job(cell), MapJob):
             job.add(chunk)
@@ -182,7 +183,7 @@ class CellServer:
             )
         return report
 
-    async def take_over(self, cell: str) -> tuple[Layout, list[Sequence[object]]]:
+    async def take_over(self, cell: str) -> tuple[Layout, list[Sequence[object] | Rows]]:
         """Return the layout and the labels of a map whose kernel has ended."""
         job = self._job(cell)
         self._cells[cell].is_seen = self._cells[cell].ended.is_set()

@@ -20,7 +20,7 @@ from rustray.client.records import ERROR, VALUE
 from rustray.client.session import Session
 from rustray.console.output import TaskLog
 from rustray.errors import ObjectNotFoundError
-from rustray.maps.records import Item, decode
+from rustray.maps.records import Item, Rows, decode, refs_in
 from rustray.notebook.cell_records import CellState, EndedMap, Record
 from rustray.serialization import Packed
 
@@ -79,8 +79,8 @@ def _saved(session: Session, record: Record) -> SavedCell:
         if isinstance(value, Item):
             _check(value)
     # Large inputs are left out.
-    labels: list[Sequence[object]] = [
-        [None if isinstance(one, ObjectRef) or isinstance(one, Item) and one.refs else one for one in chunk]
+    labels: list[Sequence[object] | Rows] = [
+        [None] * len(chunk) if isinstance(chunk, Rows) else [None if refs_in([one]) else one for one in chunk]
         for chunk in job.labels
     ]
     ended = EndedMap(job.layout, labels, dataclasses.replace(report, pieces=pieces))
@@ -100,7 +100,7 @@ def _raw(session: Session, ref: ObjectRef) -> Item | bytes:
 
 
 def _check(item: Item) -> Item:
-    if any(name in item.pickle for name in _LIVE):
+    if any(name in bytes(item.pickle) for name in _LIVE):
         raise Uncacheable("a result contains an ObjectRef or an actor handle")
     return item
 

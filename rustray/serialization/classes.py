@@ -168,7 +168,9 @@ def received_classes() -> list[type]:
 
 def travels_by_value(cls: type) -> bool:
     if modules.home_of(cls) is None and modules.find(cls.__module__):
-        return True  # the worker's import of this own module gives another class, even if the name is the same
+        return (
+            True  # the worker's import of this own module gives another class, even if the name is the same
+        )
     return cls.__module__ != "builtins" and not travels_by_name(cls)
 
 

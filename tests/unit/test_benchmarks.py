@@ -30,26 +30,36 @@ def test_the_pages_are_current(report: ModuleType) -> None:
 
 def test_the_page_shows_ratios_of_pairs_short_targets_losses_and_load(report: ModuleType) -> None:
     samples = {
-        "wait_loop": {"rustray": [1, 2, 9], "earlier": [2, 4, 9], "ray": [0.5]},
-        "other_node": {"rustray": [4000], "earlier": [1000]},
+        "first_fits": {"rustray": [1, 2, 9], "loky": [2, 4, 9], "ray": [0.5]},
+        "array_rows": {"rustray": [1], "pool": [4]},
+        "one_by_one": {"rustray": [4000], "pool": [1000]},
         "idle_actors": {"rustray": [1.5]},
     }
     rows = {
         key: {"date": "D", "machine": "M", "busy_cores": 0, "samples": each} for key, each in samples.items()
     }
-    rows["wait_loop"]["busy_cores"] = 1
-    page = report.results_page({"notes": {"wait_loop": "The reason."}, "rows": rows})
-    assert "| 2 s | RustRay 8ddd0ff4 4 s; Ray 0.5 s | 2x | 15x | **no** | 3 |" in page
-    assert "| 4,000/s | RustRay 8ddd0ff4 1,000/s | 4x | 3x | yes | 1 |" in page
+    rows["first_fits"]["busy_cores"] = 1
+    page = report.results_page({"notes": {"first_fits": "The reason."}, "rows": rows})
+    assert "| 2 s | joblib 4 s; Ray 0.5 s | 2x | 10x | **no** | 3 |" in page
+    assert "| 1 s | `Pool` 4 s | 4x | 2.5x | yes | 1 |" in page
+    assert "| 4,000/s | `Pool` 1,000/s | 4x |" in page
     assert "| at most 2 | yes |" in page
-    assert "3,000 refs: The reason.\n" in page and "3,000 refs: Ray is 4 times better.\n" in page
+    assert "scikit-learn: The reason.\n" in page and "scikit-learn: Ray is 4 times better.\n" in page
     assert "Other programs used the machine during 1 of the rows" in page
 
 
 @pytest.mark.slow
 @pytest.mark.linux
 @pytest.mark.parametrize(
-    "rows", ["tiny_map", "cell_map,look_ups", "wait_loop,chain,stencil,metg", "million_tasks"]
+    "rows",
+    [
+        "tiny_map",
+        "cell_map,look_ups",
+        "wait_loop,chain,stencil,metg",
+        "million_tasks",
+        "table_groups",
+        "image_4k",
+    ],
 )
 def test_workloads_run_on_rustray(rows: str) -> None:
     command = [sys.executable, str(FOLDER / "workloads.py"), "rustray", rows, "0.002"]

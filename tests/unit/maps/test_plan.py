@@ -33,8 +33,32 @@ def test_batches_follow_the_run_time(element_s: float, size: int) -> None:
     assert span(take(warm(10**6, element_s))) == (1, 1 + size)
 
 
+def test_batches_grow_when_no_further_worker_arrives_and_shrink_towards_the_end() -> None:
+    plan = warm(20_000, 0.01)
+    plan.on_workers(64, now=1.0)
+    assert span(take(plan, workers=64)) == (1, 6)
+    plan.on_workers(64, now=1.1)
+    counts = []
+    while plan.waiting:
+        batch = take(plan, workers=64)
+        counts.append(batch.stop - batch.start)
+        assert 0.01 * counts[-1] < batch.seconds < 1.0
+        plan.on_outcome(batch, counts[-1], 0.01 * counts[-1])
+    assert counts[0] >= 69 and counts[-2] == 6 and len(counts) < 500
+
+
+def test_a_known_speed_needs_no_trial_until_an_element_fails() -> None:
+    plan = Plan[str](True, True, element_s=1e-6)
+    plan.add("chunk", 32)
+    batch = take(plan)
+    assert span(batch) == (0, 32)
+    plan.on_outcome(batch, 1, 1e-6)
+    plan.on_errors({0: "NameError"})
+    assert span(take(plan)) == (1, 2)
+
+
 def test_workers_share_the_last_elements() -> None:
-    assert span(take(warm(41, 1e-3), workers=8)) == (1, 6)
+    assert span(take(warm(161, 1e-3), workers=8)) == (1, 21)
 
 
 def test_the_number_of_batches_grows_with_the_workers() -> None:
@@ -47,7 +71,7 @@ def test_elements_behind_a_long_one_go_to_other_workers() -> None:
     batch = take(plan)
     assert plan.on_stall(batch, 7, has_results=True) == range(1, 8)
     assert plan.on_stall(batch, 7, has_results=False) == range(0)
-    assert take(plan).start == 9
+    assert span(take(plan)) == (9, 10)
     assert plan.on_outcome(batch, 8, 60.0) == range(8, 9)
 
 

@@ -1,0 +1,236 @@
+"""The work of the rows about maps, and of the examples. Each function runs in a new process, and gets the side's name.
+
+The global data exists before the workers start, so `Pool` inherits it. RustRay sends it, and that time counts.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import random
+import statistics
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pandas as pd
+from systems import WORKERS, Kernel, Pool, RayApi, System
+
+size = 1.0
+data: Any = None
+"""The global variable that the mapped function reads."""
+
+
+def scaled(count: int) -> int:
+    return max(2, round(count * size))
+
+
+@contextlib.contextmanager
+def started(side: str, workers: int = WORKERS) -> Iterator[System]:
+    system = Pool(workers) if side == "pool" else RayApi("rustray", workers)
+    try:
+        for _ in range(2):
+            system.map(time.sleep, [0.2 * size] * 3 * workers)  # now all workers have started
+        system.map(norm, [np.ones(2)] * workers)
+        time.sleep(3 * size * (side == "rustray"))  # its zygote imports NumPy and pandas
+        yield system
+    finally:
+        system.stop()
+
+
+def timed(side: str, work: Callable[[System], object], expected: object, workers: int = WORKERS) -> float:
+    with started(side, workers) as system:
+        began = time.perf_counter()
+        result = work(system)
+        seconds = time.perf_counter() - began
+    assert np.array_equal(result, expected), "wrong result"  # type: ignore[arg-type]
+    return seconds
+
+
+def square(number: int) -> int:
+    return number * number
+
+
+def _repeated(function: Callable[[int], object], maps: int, system: System) -> object:
+    """Run maps of 32 calls, one after another. Each has new inputs, as in an optimiser."""
+    return [system.map(function, list(range(step, step + 32))) for step in range(maps)][-1]
+
+
+def small_maps(side: str) -> float:
+    maps = scaled(300)
+    expected = [square(number) for number in range(maps - 1, maps + 31)]
+    return timed(side, partial(_repeated, square, maps), expected)
+
+
+def small_maps_in_kernel(side: str) -> float:
+    if side == "script":
+        return small_maps("rustray")
+    with contextlib.closing(Kernel()) as kernel:
+        kernel.run("def square(number): return number * number\nrustray.map(square, range(32))")
+        began = time.perf_counter()
+        kernel.run(f"for step in range({scaled(300)}): rustray.map(square, list(range(step, step + 32)))")
+        return time.perf_counter() - began
+
+
+def loss(shift: int) -> float:
+    return float(data @ data + shift * (data.sum() + data.max() - data.min()))
+
+
+def small_maps_with_array(side: str) -> float:
+    global data
+    data = np.random.default_rng(0).random(1_000_000)
+    maps = scaled(100)
+    expected = [loss(number) for number in range(maps - 1, maps + 31)]
+    return timed(side, partial(_repeated, loss, maps), expected)
+
+
+def norm(row: Any) -> Any:
+    return np.sqrt(row @ row)
+
+
+def array_rows(side: str) -> float:
+    rows = np.random.default_rng(0).random((scaled(200_000), 50))
+    return timed(side, lambda system: system.map(norm, rows), [norm(row) for row in rows])
+
+
+def spread(group: pd.DataFrame) -> float:
+    return float((group["x"] * group["y"]).std())
+
+
+def table_groups(side: str) -> float:
+    rng = np.random.default_rng(0)
+    count = scaled(10_000)
+    rows = 200 * count
+    table = pd.DataFrame({"id": rng.integers(count, size=rows), "x": rng.random(rows), "y": rng.random(rows)})
+
+    def work(system: System) -> object:
+        groups = table.groupby("id")
+        return system.map(spread, [group for _id, group in groups] if side == "pool" else groups)
+
+    return timed(side, work, [spread(group) for _id, group in table.groupby("id")])
+
+
+def picture(number: int) -> Any:
+    return np.full(25_000, float(number))
+
+
+def large_results(side: str) -> float:
+    count = scaled(4000)
+    return timed(side, lambda system: np.stack(system.map(picture, range(count)))[:, -1], range(count))
+
+
+def record(number: int) -> dict[str, object]:
+    return {"number": number, "half": number / 2, "is_even": number % 2 == 0}
+
+
+def dict_results(side: str) -> float:
+    count = scaled(200_000)
+
+    def work(system: System) -> object:
+        if side == "pool":
+            return pd.DataFrame(system.map(record, range(count)))["half"]
+        return system.api.map(record, range(count)).to_pandas()["half"]
+
+    return timed(side, work, np.arange(count) / 2)
+
+
+def compute(seconds: float) -> None:
+    end = time.thread_time() + seconds
+    while time.thread_time() < end:
+        pass
+
+
+def look_up(number: int) -> int:
+    compute(0.01)
+    return int(data[f"key {number}"])
+
+
+def large_dict(side: str) -> float:
+    global data
+    data = {f"key {number}": number for number in range(scaled(2_000_000))}
+    return timed(side, lambda system: system.map(look_up, range(scaled(400))), range(scaled(400)))
+
+
+def read_cell(number: int) -> int:
+    compute(0.01)
+    return int(data["a"].iloc[number])
+
+
+def large_table(side: str) -> float:
+    global data
+    column = np.arange(scaled(5_000_000))
+    data = pd.DataFrame({"a": column, "b": column / 2, "c": column / 3})
+    return timed(side, lambda system: system.map(read_cell, range(scaled(400))), range(scaled(400)))
+
+
+def _sleeps(side: str, lengths: Sequence[float], workers: int, **pool_options: int) -> float:
+    options = pool_options if side == "pool" else {}
+    return timed(
+        side,
+        work=lambda system: system.api.map(time.sleep, lengths, **options),
+        expected=[None] * len(lengths),
+        workers=scaled(workers),
+    )
+
+
+def uneven_sleeps(side: str) -> float:
+    chance = random.Random(0)
+    lengths = [min(1.0, chance.lognormvariate(-4.2, 1.5)) for _ in range(scaled(2000))]
+    return _sleeps(side, lengths, workers=16, chunksize=1)
+
+
+def many_workers(side: str) -> float:
+    return _sleeps(side, [0.01] * scaled(20_000), workers=64)
+
+
+def program_cpu(side: str) -> float:
+    """Return the microseconds of CPU that the program spends for an element of 10 ms, with 64 workers."""
+    count = scaled(20_000)
+    with started(side, scaled(64)) as system:
+        began = time.process_time()
+        system.map(time.sleep, [0.01] * count)
+        return (time.process_time() - began) / count * 1e6
+
+
+# -- the examples ----------------------------------------------------------------------------------------------
+
+
+def _example(name: str) -> Any:
+    sys.path.append(str(Path(__file__).resolve().parents[1] / "examples"))
+    return importlib.import_module(name)
+
+
+def _typical(side: str, alone: Callable[[], object], together: Callable[[], object]) -> float:
+    """Return the median seconds on one core or on the cluster. The first run does not count."""
+    with contextlib.nullcontext() if side == "one_core" else started(side):
+        seconds: list[float] = []
+        while len(seconds) < 2 or sum(seconds) < 3 * size:
+            began = time.perf_counter()
+            alone() if side == "one_core" else together()
+            seconds.append(time.perf_counter() - began)
+    return statistics.median(seconds[1:])
+
+
+def matrices(rows: int, side: str) -> float:
+    example = _example("matrix_multiply")
+    left = example.photograph(scaled(rows))
+    right = example.cosines(scaled(rows))
+    return _typical(side, lambda: left @ right, lambda: example.multiply(left, right, tasks=4))
+
+
+def image(width: int, height: int, side: str) -> float:
+    example = _example("image_filter")
+    photo = example.photograph(scaled(width))[: scaled(height)].copy()
+    return _typical(side, lambda: example.remove_grain(photo), lambda: example.filter_image(photo, tasks=64))
+
+
+matrices_1000 = partial(matrices, 1000)
+matrices_2000 = partial(matrices, 2000)
+matrices_4000 = partial(matrices, 4000)
+image_1080p = partial(image, 1920, 1080)
+image_2k = partial(image, 2560, 1440)
+image_4k = partial(image, 3840, 2160)
