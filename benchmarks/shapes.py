@@ -93,7 +93,7 @@ def norm(row: Any) -> Any:
 
 
 def array_rows(side: str) -> float:
-    rows = np.random.default_rng(0).random((scaled(200_000), 50))
+    rows: Any = np.random.default_rng(0).random((scaled(200_000), 50))
     return timed(side, lambda system: system.map(norm, rows), [norm(row) for row in rows])
 
 

@@ -210,4 +210,4 @@ def start(side: str, group: str) -> System:
             return DaskApi("distributed", dashboard_address=None, silence_logs=logging.ERROR)
         case "frisky", _:
             return DaskApi("frisky", silence_summary=True)
-    return {"pool": Pool, "loky": Loky}[side]()
+    return Pool() if side == "pool" else Loky()

@@ -93,7 +93,7 @@ class MapCard:
             if self._is_attached:
                 self._parent = shell.get_parent()
                 self._publish()  # the map may have ended meanwhile
-            else:
+            elif not self.state.has_ended:
                 shell.events.register("post_run_cell", self._on_cell_end)
 
     def update(self) -> None:
@@ -142,6 +142,7 @@ class MapBar:
         if marimo is not None and self._is_blocking and marimo.running_in_notebook():
             self._context = marimo.status.spinner(self._state.layout.name)
             self._spinner = self._context.__enter__()
+        self.update()
 
     def update(self) -> None:
         state = self._state

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import math
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
     from rustray.api.signatures import MapKeywords
 
 T = TypeVar("T")
+QUIET_S = 0.5
+"""A map that ends within this time shows no progress. An optimiser runs hundreds of them."""
 
 
 def map(
@@ -38,6 +41,7 @@ def map(
     errors: Literal["raise", "keep"] = "raise",
     block: bool = True,
     seed: int | None = None,
+    progress: bool = True,
     **options: Unpack[MapKeywords],
 ) -> MapResults[T]:
     """Call a function for each input, in parallel, and return a list of the values. A card or a bar shows the progress.
@@ -54,6 +58,7 @@ def map(
     errors: "keep" returns the results even if elements have failed, and never stops early.
     block: if False, return `MapResults` at once, which are then not a `list`. See their `as_completed` and `wait`.
     seed: seed the global generators of `random`, NumPy and PyTorch for each element, from this number and its index.
+    progress: if False, show a card or a bar only for failures and notes. A quick map does that anyway.
     options: the options of tasks, such as `timeout`, `max_concurrency` and `num_gpus`. They apply to each element.
         With `cache=True`, each value is saved on disk, and later runs compute only new or changed elements.
 
@@ -114,6 +119,7 @@ def map(
         seed=seed,
         block=block,
         keep=keep,
+        quiet_s=(QUIET_S if block else 0.0) if progress else math.inf,
     )
     if not inputs.has_keys:
         run.state.repeat = functools.partial(_repeat, function, task_options, spreads)

@@ -184,6 +184,8 @@ class Inputs:
 
     def _join(self, values: Sequence[Any]) -> Sequence[object] | None:
         """Return the first of these inputs as one value, if its elements are equal to them."""
+        if not values:
+            return None
         if self._array is not None:
             count = max(1, CHUNK_BYTES // values[0].nbytes)
             return self._array[self.count : self.count + min(count, len(values))]  # type: ignore[index,no-any-return]
@@ -232,7 +234,9 @@ class Inputs:
                 if item.size >= INLINE_LIMIT and session.info.get("on_gateway"):
                     item.buffers = [bytes(buffer) for buffer in item.buffers]  # the gateway may be away later
                 elif item.size >= INLINE_LIMIT:
-                    item = session.writer.put_pickled(Packed(item.pickle, item.buffers, item.refs))
+                    item = session.writer.put_pickled(
+                        Packed(item.pickle, list(map(memoryview, item.buffers)), item.refs)
+                    )
             is_described = self.has_keys or type(shown) is str and shown is not value
             rows.append((value, shown, item, encode(shown, what) if is_described else item, key))
             if size > CHUNK_BYTES or time.monotonic() > deadline:

@@ -145,9 +145,9 @@ class MapJob:
         self.state = Report()
         threading.Thread(target=self._run, name="rustray-map", daemon=True).start()
 
-    def add(self, chunk: Chunk | None) -> None:
-        """Add the next inputs. None means that there are no more."""
-        if self._keeps and chunk is not None:
+    def add(self, chunk: Chunk) -> None:
+        """Add the next inputs."""
+        if self._keeps:
             self.labels.append(chunk.labels)
         self._events.put(partial(self._on_chunk, chunk))
 
@@ -357,14 +357,12 @@ class MapJob:
 
     # -- events ----------------------------------------------------------------------------------------
 
-    def _on_chunk(self, chunk: Chunk | None) -> None:
-        if chunk is None:
-            self._is_complete = True
-        else:
-            self._new += chunk.known
-            self._plan.add(chunk, len(chunk.indices))
-            if chunk.known:
-                self._plan.on_success()
+    def _on_chunk(self, chunk: Chunk) -> None:
+        self._is_complete |= chunk.is_last
+        self._new += chunk.known
+        self._plan.add(chunk, len(chunk.indices))
+        if chunk.known:
+            self._plan.on_success()
 
     def _on_abandoned(self) -> None:
         if not self._is_complete:

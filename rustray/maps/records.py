@@ -314,6 +314,7 @@ class Chunk:
     is_plain: whether no item needs `decode`.
     source: None, or an encoded array or `Groups` with all inputs. Then each item is a position in it.
     added: the variables for the code of own modules in the items.
+    is_last: whether the map has no further inputs.
     """
 
     labels: Sequence[object] | Rows
@@ -323,6 +324,7 @@ class Chunk:
     is_plain: bool
     source: object = None
     added: Seeded | None = None
+    is_last: bool = False
     keys: Sequence[Key] = ()
     addresses: dict[int, bytes] = field(default_factory=dict)
 

@@ -270,7 +270,7 @@ class MapResults(Sequence[T]):
         layout = state.layout
         if len(indices) == len(state.values) and not state.has_stored:
             inputs = state.inputs
-            values = self._values
+            values: list[Any] = self._values
         else:
             inputs = [state.inputs[index] for index in indices]
             values = list(map(self._value, indices))
@@ -286,7 +286,7 @@ class MapResults(Sequence[T]):
         value_name = (layout.outputs or ["value"])[self._column]
         kinds = set(map(type, values))
         if values and kinds <= {*NUMBERS, str}:
-            fields = {value_name: list(values)}
+            fields: dict[object, list[object]] = {value_name: list(values)}
         else:
             fields = _columns(values if kinds == {dict} else [_fields(value, value_name) for value in values])
         columns |= {f"{name} (value)" if name in columns else name: column for name, column in fields.items()}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import math
 import os
 import signal
 import sys
@@ -69,7 +70,7 @@ _running: WeakSet[MapRun] = WeakSet()
 class Owner(Protocol):
     """Owns the tasks of a map: a `MapJob`, or its proxy in a kernel."""
 
-    def add(self, chunk: Chunk | None) -> None: ...
+    def add(self, chunk: Chunk) -> None: ...
     def report(self, received: int, timeout: float) -> Report: ...
     def stop(self) -> Stopped: ...
     def drop_results(self) -> None: ...
@@ -108,8 +109,13 @@ class Follower:
     """Collects the results of a map that its owner runs, and shows the progress. A new kernel uses this class alone."""
 
     def __init__(self, state: MapState, owner: Owner, card: MapCard | MapBar) -> None:
-        self.state, self._owner, self._card = state, owner, card
+        self.state = state
+        self._owner = owner
+        self._card = card
         state.cancel = owner.stop
+
+    def _show(self) -> None:
+        self._card.update()
 
     def follow_in_thread(self) -> None:
         def follow() -> None:
@@ -129,7 +135,7 @@ class Follower:
             self.receive(0.0 if self._feed() else REPORT_S)
 
     def _feed(self) -> bool:
-        """Send more inputs if they are needed. Return whether there were any."""
+        """Send more inputs if they are needed. Return whether there may be more at once."""
         return False
 
     def receive(self, timeout: float) -> None:
@@ -139,7 +145,7 @@ class Follower:
         self._take(report)
         self.state.report = dataclasses.replace(report, pieces=())
         if report.status is Status.RUNNING:
-            self._card.update()
+            self._show()
 
     def _take(self, report: Report) -> None:
         for piece in report.pieces:
@@ -165,13 +171,14 @@ class Follower:
             unraised[:] = [lambda: error]
         with state.changed:  # the last line appears before a waiting thread continues
             state.end()
-            self._card.update()
+            self._show()
 
 
 class MapRun(Follower):
     """Starts a map. `start_owner` creates the owner of its tasks. `keep` stores its large variables.
 
-    A cell without `--map` brings its own `card`, with the state.
+    A cell without `--map` brings its own `card`, with the state. Any other card appears after `quiet_s` seconds, or
+    when the map has something to say.
 
     Raises SerializationError if the shared variables cannot be pickled.
     """
@@ -190,7 +197,9 @@ class MapRun(Follower):
         block: bool,
         keep: Keep | None,
         card: MapCard | None = None,
+        quiet_s: float = 0.0,
     ) -> None:
+        self._quiet_s: float | None = quiet_s
         self._session = session
         self._block = block
         self._is_terminated = False
@@ -256,7 +265,7 @@ class MapRun(Follower):
         """Run the map, or only start it. Errors of the program, such as an interrupt, get the attribute `results`."""
         state = self.state
         try:
-            self._card.display()
+            self._show()
             if not self._block:
                 # The program may change its inputs later.
                 while state.layout.expected is not None and self._feed():
@@ -281,6 +290,17 @@ class MapRun(Follower):
                     error.results = MapResults(state)._as_list()  # type: ignore[attr-defined]
             raise
         self._end()
+
+    def _show(self) -> None:
+        state = self.state
+        if self._quiet_s is None:
+            self._card.update()
+            return
+        has_reused = state.done > state.counts[Origin.COMPUTED] and self._quiet_s < math.inf
+        is_unsuccessful = state.errors or state.has_ended and not state.is_success
+        if state.elapsed_s >= self._quiet_s or has_reused or is_unsuccessful or state.sentences():
+            self._quiet_s = None
+            self._card.display()
 
     @contextlib.contextmanager
     def _saving_at_sigterm(self) -> Iterator[None]:
@@ -313,12 +333,6 @@ class MapRun(Follower):
     def _feed(self) -> bool:
         inputs, state = self._inputs, self.state
         if inputs is None:
-            return False
-        if inputs.is_exhausted:
-            if not inputs.count:
-                state.notes[NO_INPUTS] = None
-            self._owner.add(None)
-            self._inputs = None
             return False
         count = CACHED_CHUNK if self._reuse and self._reuse.cache else MAX_CHUNK
         if inputs.expected is None or inputs.total is None and self._block:
@@ -353,8 +367,13 @@ class MapRun(Follower):
             chunk = self._reuse.chunk(indices, read)
         chunk.added = added
         chunk.source = read.source
+        chunk.is_last = inputs.is_exhausted
+        if chunk.is_last:
+            self._inputs = None
+            if not inputs.count:
+                state.notes[NO_INPUTS] = None
         self._owner.add(chunk)
-        return True
+        return not chunk.is_last
 
     def _addition(self, definitions: set[object], read: Read) -> Seeded | None:
         """Return the snapshot for the code of own modules in the inputs so far."""

@@ -126,7 +126,10 @@ def _attached(client: CellClient, cell: CellState, label: str) -> AttachedCell:
     state.add_inputs([decode(item) for chunk in chunks for item in chunk])
     state.add_inputs([None] * ((layout.total or 0) - len(state.inputs)))  # the kernel had not sent them yet
     card = (MapCard if cell.mapped else CellCard)(state, cell.cell, label)
-    follower = Follower(state, ServerOwner(client, cell.cell, cell.name, cell.ended is None), card)
+    owner = ServerOwner(client, cell.cell)
+    if cell.ended is None:
+        owner.show_output(cell.name)
+    follower = Follower(state, owner, card)
     follower.receive(0.0)
     follower.follow_in_thread()
     results = [MapResults[object](state, column) for column in range(len(layout.outputs) or 1)]

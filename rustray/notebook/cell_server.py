@@ -136,7 +136,6 @@ class CellServer:
     def _start_cell(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> Record:
         record, job = self._start(request)
         job.add(chunk)
-        job.add(None)
         if timeout is not None:
             record.timer = self._loop.call_later(timeout, job.time_out)
         return record
@@ -152,8 +151,10 @@ class CellServer:
 
     # -- maps: see `maps.job.MapJob` -------------------------------------------------------------------
 
-    async def start_map(self, request: MapRequest) -> None:
-        self._start(request)
+    async def start_map(self, request: MapRequest, chunk: Chunk) -> None:
+        if request.id not in self._refused:
+            self._start(request)
+            await self.add_inputs(request.id, chunk)
 
     def _job(self, cell: str) -> MapJob | EndedMap:
         record = self._cells.get(cell)
@@ -161,14 +162,11 @@ class CellServer:
             raise RustRayError("The results of this map are no longer available. Run it again.")
         return record.job
 
-    async def add_inputs(self, cell: str, chunk: Chunk | None) -> None:
-        if chunk is not None:
-            known = [one for piece in chunk.known for one in decode(piece.outcome).values]
-            self._session.sharing.hold_now(
-                refs_in([*known, *([] if chunk.is_plain else chunk.items), chunk.source])
-            )
-            self._session.sharing.hold_now(refs_in(chunk.labels))
-            self._session.sharing.hold_now(chunk.added.packed.refs if chunk.added else ())
+    async def add_inputs(self, cell: str, chunk: Chunk) -> None:
+        known = [one for piece in chunk.known for one in decode(piece.outcome).values]
+        items = [*known, *([] if chunk.is_plain else chunk.items), chunk.source]
+        added = chunk.added.packed.refs if chunk.added else ()
+        self._session.sharing.hold_now([*refs_in(items), *refs_in(chunk.labels), *added])
         if isinstance(job := self._job(cell), MapJob):
             job.add(chunk)
 

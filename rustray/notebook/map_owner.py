@@ -6,6 +6,7 @@ import math
 
 from rustray.api import core
 from rustray.client.cancellation import Stopped
+from rustray.client.objects import ObjectRef
 from rustray.client.repeated_parts import Keep
 from rustray.client.session import Session
 from rustray.console.cells import CellOutput
@@ -18,18 +19,33 @@ OUTPUT_S = 2.0
 
 
 class ServerOwner:
-    """The proxy of a `MapJob` in a cell server. It shows the output of the map in the present notebook cell."""
+    """The proxy of a `MapJob` in a cell server. It shows the output of the map in the present notebook cell.
 
-    def __init__(self, client: CellClient, id: str, name: str, shows_output: bool = True) -> None:
-        self._client, self._id = client, id
-        self._output = [client.follow(id, name, named=True)] if shows_output else []
+    With a `request`, the map starts with its first chunk.
+    """
 
-    def add(self, chunk: Chunk | None) -> None:
-        result_of(
-            self._client.server.add_inputs.remote(self._id, chunk)
-        )  # a later call could overtake a large one
+    def __init__(self, client: CellClient, id: str, request: MapRequest | None = None) -> None:
+        self._client = client
+        self._id = id
+        self._request = request
+        self._output: list[ObjectRef] = []
+
+    def show_output(self, name: str) -> None:
+        self._output = [self._client.follow(self._id, name, named=True)]
+
+    def add(self, chunk: Chunk) -> None:
+        # Each call waits for its answer, because a later call could overtake a large one.
+        server = self._client.server
+        if (request := self._request) is None:
+            result_of(server.add_inputs.remote(self._id, chunk))
+            return
+        result_of(server.start_map.remote(request, chunk))
+        self._request = None  # it has the variables
+        self.show_output(request.layout.name)
 
     def report(self, received: int, timeout: float) -> Report:
+        if self._request is not None:
+            return Report()
         report: Report = result_of(self._client.server.report.remote(self._id, received, timeout))
         if report.status is not Status.RUNNING:
             core.wait(self._output, timeout=OUTPUT_S)
@@ -50,6 +66,4 @@ def keeper(session: Session) -> Keep | None:
 
 
 def start_in_server(session: Session, request: MapRequest) -> Owner:
-    client = cell_client(session)
-    result_of(client.server.start_map.remote(request))
-    return ServerOwner(client, request.id, request.layout.name)
+    return ServerOwner(cell_client(session), request.id, request)

@@ -66,7 +66,7 @@ def run_cell(shell: InteractiveShell, session: Session, cell: Cell, options: Cel
     card = CellCard(state, uuid.uuid4().hex)
     if block and sum(map(_size, cell.variables.values())) < LARGE_BYTES:
         card.quiet_since = time.monotonic()
-    owner = _Owner(session, card, name, timeout, block)
+    owner = _Owner(session, card, timeout, block)
     try:
         card.is_sending = True
         card.display()
@@ -136,14 +136,11 @@ class _Owner(map_owner.ServerOwner):
     refs: the results of a background cell.
     """
 
-    def __init__(
-        self, session: Session, card: CellCard, name: str, timeout: float | None, block: bool
-    ) -> None:
-        super().__init__(cell_client(session), card.id, name, shows_output=False)
+    def __init__(self, session: Session, card: CellCard, timeout: float | None, block: bool) -> None:
+        super().__init__(cell_client(session), card.id)
         self._card = card
         self._timeout = timeout
         self._block = block
-        self._request: MapRequest | None = None
         self._results: list[object] = []
         self._query: ObjectRef[Report] | None = None
         self._progress = Report()
@@ -155,9 +152,7 @@ class _Owner(map_owner.ServerOwner):
         self._card.is_sending = False
         return self
 
-    def add(self, chunk: Chunk | None) -> None:
-        if chunk is None:
-            return
+    def add(self, chunk: Chunk) -> None:
         client = self._client
         request = self._request
         assert request is not None

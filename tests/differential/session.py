@@ -11,6 +11,20 @@ from tests.differential.program import CHANGES, DAMAGE, FILES, HELPER, SETUP, TE
 from tests.support.notebook import Notebook
 
 INPUTS = ["range(4)", "[3, 1, 3, 2]", "range(2, 7)", "(i for i in range(5))", "range(100)"]
+SHAPES = [
+    ("small", "small", "int(one)"),
+    ("view", "view", "int(one.sum())"),
+    ("large.reshape(-1, 2000)", "large.reshape(-1, 2000)", "int(one[3])"),
+    ("large.reshape(4, -1).T[:9]", "large.reshape(4, -1).T[:9]", "int(one.sum())"),
+    ("df.groupby('s')", "(group for _, group in df.groupby('s'))", "int(one.v.sum() + one.index[-1])"),
+    (
+        "df[:99].groupby(df.v % 7).v",
+        "(group for _, group in df[:99].groupby(df.v % 7).v)",
+        "int(one.iloc[0])",
+    ),
+    ("[cfg, big]", "[cfg, big]", "one.get('a', 0) + one.get(7, 0)"),
+]
+"""Inputs that travel in their own ways: for the map, for the loop, and a number from the input `one`."""
 WEIGHTS = {
     "change": 30,
     "define": 8,
@@ -18,6 +32,7 @@ WEIGHTS = {
     "edit_module": 3,
     "reload": 1.5,
     "map": 15,
+    "shaped_map": 8,
     "mapped_cell": 8,
     "resume": 6,
     "cell": 6,
@@ -108,6 +123,17 @@ class Session:
         function = self._chance.choice(["f", "lambda x: f(x)", "task"])
         cache = self._chance.random() < 0.5
         self._compare(f"got = rustray.map({function}, {inputs}, cache={cache})", f"[f(x) for x in {inputs}]")
+
+    def shaped_map(self) -> None:
+        inputs, plain_inputs, number = self._chance.choice(SHAPES)
+        value = self._chance.choice(["{}", "np.float32({})", "dict(y={})", "[{}] * 60_000"]).format(
+            f"f({number})"
+        )
+        options = f"cache={self._chance.random() < 0.4}, block={self._chance.random() < 0.7}"
+        self._compare(
+            f"got = list(map(repr, rustray.map(lambda one: {value}, {inputs}, {options}).wait()))",
+            f"[repr({value}) for one in {plain_inputs}]",
+        )
 
     def mapped_cell(self) -> None:
         inputs = self._chance.choice(INPUTS)

@@ -1,0 +1,131 @@
+"""The shortcuts of maps give each element what a loop gives it: rows, groups, simple values and large results."""
+
+from __future__ import annotations
+
+import os
+import pickle
+import time
+import weakref
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pandas as pd
+import pytest
+
+import rustray
+from rustray.maps import inputs
+from tests.support import tick, ticks
+
+
+def same(value: object) -> object:
+    return value
+
+
+@pytest.fixture
+def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(inputs, "CHUNK_BYTES", 4000)
+
+
+@pytest.mark.usefixtures("small_chunks")
+def test_rows_arrive_as_in_a_loop() -> None:
+    numbers = np.arange(3000.0).reshape(100, 10, 3)
+    arrays = [numbers, numbers.T, numbers.astype(">i2")[::-2], numbers[:9].astype(str), np.zeros((3, 0))]
+    for array in (*arrays, np.broadcast_to(1, (4, 2)), np.array([[None, [1]]] * 2, dtype=object)):
+        described = rustray.map(lambda row: (row.dtype, row.shape, row.tolist(), row.flags.writeable), array)
+        assert described == [(row.dtype, row.shape, row.tolist(), row.flags.writeable) for row in array]
+
+
+def test_a_row_is_private_to_each_attempt_and_a_failure_names_it(tmp_path: Path) -> None:
+    def add_one(row: Any) -> float:
+        row += 1
+        tick(tmp_path / str(row[1] - row[0]))
+        if ticks(tmp_path / str(row[1] - row[0])) == 1 or row[1] > 2:
+            raise ValueError
+        return float(row[0])
+
+    rows = np.zeros((3, 20_000))
+    rows[:, 1] = range(3)
+    results = rustray.map(add_one, rows, retry_exceptions=True, max_retries=1, errors="keep", block=False)
+    rows[0] = 7
+    assert results[:2] == [1, 1] and [row[1] for row, _error in results.failed] == [2]
+    assert rows[1, 0] == 0
+
+
+@pytest.mark.usefixtures("small_chunks")
+def test_groups_arrive_as_in_a_loop_and_have_their_key_as_name() -> None:
+    days = pd.date_range("2024-01-01", periods=240, name="day")
+    table = pd.DataFrame({"id": np.arange(240) % 40, "x": np.arange(240.0), "text": ["a", None, "c"] * 80})
+    table["kind"] = pd.Categorical(["p", "q"] * 120, categories=["q", "p", "unused"])
+    table.attrs["unit"] = "m"
+    for groups in (
+        table.groupby("id"),
+        table.groupby(["kind", "id"], sort=False, observed=True)[["x"]],
+        table.groupby("text", dropna=False)["x"],
+        table.groupby("kind", observed=False),
+        table.astype({"text": object}).assign(parts=[[1]] * 240).groupby("id"),
+        table.set_index(["id", "kind"]).groupby("id"),
+        table.set_index(days).groupby(pd.Grouper(freq="W")),
+    ):
+        results = rustray.map(lambda group: (repr(group.name), group.attrs, group), groups)
+        for (name, attrs, arrived), (key, group) in zip(results, groups, strict=True):
+            assert (name, attrs) == (repr(key), group.attrs)
+            assert_equal = (
+                pd.testing.assert_frame_equal if group.ndim == 2 else pd.testing.assert_series_equal
+            )
+            assert_equal(arrived, group if group.ndim == 2 else group.rename(key), check_index_type=True)
+
+
+def test_the_cache_tells_equal_groups_by_their_keys() -> None:
+    groups = pd.Series([1, 1], index=[0, 0]).groupby(["a", "b"])
+    assert rustray.map(lambda group: group.name, groups, cache=True) == ["a", "b"]
+    groups = pd.Series([1, 1], index=[0, 0]).groupby(["c", "b"])
+    assert rustray.map(lambda group: group.name, groups, cache=True) == ["b", "c"]
+
+
+def test_simple_values_keep_their_types_and_share_nothing() -> None:
+    values: list[object] = [np.float64(0.1), np.float32(0.1), np.int64(-(2**63)), np.True_, np.uint8(3)]
+    values += [["float64", 1.0], {1: None, "a": "b"}, {"a": np.float32(1)}, {}, (1, "a"), b"x"]
+    assert repr(rustray.map(same, values)) == repr(values)
+
+    shared = {"x": 0}
+
+    def refilled(x: int) -> dict[str, int]:
+        shared["x"] = x
+        return shared
+
+    assert rustray.map(refilled, range(500)) == [{"x": x} for x in range(500)]
+    assert rustray.map(same, map(refilled, range(9))).items() == [({"x": x}, {"x": x}) for x in range(9)]
+
+
+def test_a_refilled_array_of_a_batch_keeps_each_value() -> None:
+    buffer = np.zeros(30_000)
+    assert [one[0] for one in rustray.map(lambda x: buffer.fill(x) or buffer, range(99))] == list(range(99))
+
+
+def test_large_values_of_a_background_map_stay_in_the_store() -> None:
+    results = rustray.map(lambda x: np.full(30_000 * x, x), range(12), block=False)
+    seen = [weakref.ref(array) for x, array in results.as_completed() if x and array[0] == x]
+    assert len(seen) == 11 and not any(one() is not None for one in seen)
+    results[3][0] = -1
+    expected = [30_000 * x * x for x in range(12)]
+    for arrays in (results, results[:], pickle.loads(pickle.dumps(results)), results.to_pandas()["value"]):
+        assert [array.sum() for array in arrays] == expected
+
+
+def test_maps_in_a_row_share_no_state_and_progress_can_be_hidden(capsys: pytest.CaptureFixture[str]) -> None:
+    state: list[int] = []
+
+    def count(x: int) -> tuple[int, bool]:
+        was_set = "LEFT" in os.environ and not state
+        os.environ["LEFT"] = "1"
+        state.append(x)
+        return min(state), was_set
+
+    for step in range(0, 50, 10):
+        assert all(
+            least >= step and not was_set for least, was_set in rustray.map(count, range(step, step + 10))
+        )
+    assert "has changed `state`" in capsys.readouterr().err
+    rustray.map(time.sleep, [0.6], progress=False)
+    assert capsys.readouterr().err == ""
