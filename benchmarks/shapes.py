@@ -33,10 +33,10 @@ def scaled(count: int) -> int:
 def started(side: str, workers: int = WORKERS) -> Iterator[System]:
     system = Pool(workers) if side == "pool" else RayApi("rustray", workers)
     try:
-        for _ in range(2):
-            system.map(time.sleep, [0.2 * size] * 3 * workers)  # now all workers have started
         system.map(norm, [np.ones(2)] * workers)
-        time.sleep(3 * size * (side == "rustray"))  # its zygote imports NumPy and pandas
+        time.sleep(4 * size * (side == "rustray"))  # its zygote imports NumPy and pandas
+        for _ in range(3):
+            system.map(time.sleep, [0.2 * size] * 3 * workers)  # now all workers have started
         yield system
     finally:
         system.stop()

@@ -163,7 +163,7 @@ class Kernel:
 
     def __init__(self) -> None:
         self._manager, self._client = importlib.import_module("jupyter_client.manager").start_new_kernel()
-        self.run(f"%load_ext rustray\n%rustray init local --num-cpus {WORKERS}\nimport rustray")
+        self.run(f"%load_ext rustray\n%rustray init --num-cpus {WORKERS}\nimport rustray")
 
     def run(self, source: str) -> None:
         reply = self._client.execute_interactive(source, output_hook=lambda _message: None)

@@ -117,8 +117,9 @@ class BatchRunner:
     is_copy: bool
     _copies: dict[int, _Loaded] = field(default_factory=dict)  # by thread, because Dask has several
 
-    def __call__(self, elements: Elements, source: Any) -> tuple[object, ...]:
+    def __call__(self, packed: Elements | bytes, source: Any) -> tuple[object, ...]:
         """Run elements until the time of the batch is over. `source` is described at `Chunk`."""
+        elements: Elements = pickle.loads(packed) if isinstance(packed, bytes) else packed
         task = running.get()
         assert task is not None
         if task.clock is not None:
@@ -315,4 +316,11 @@ class _Run:
             return None
         seconds = outcome.seconds + array("d", [0.0]) * GROUP  # the last group has no time yet
         reads = self._observer.reads() if self._observer else None
-        return Outcome(values, seconds[:count], dict(outcome.errors), drawn=outcome.drawn.copy(), reads=reads)
+        return Outcome(
+            values,
+            seconds[:count],
+            dict(outcome.errors),
+            drawn=outcome.drawn.copy(),
+            reads=reads,
+            size=outcome.size,
+        )

@@ -20,7 +20,7 @@ from typing import NamedTuple
 from rustray.api.functions import scheduling_class
 from rustray.client.cancellation import Stop, Stopped, finish_stop
 from rustray.client.objects import ObjectRef
-from rustray.client.records import ERROR, VALUE, Sink, Task
+from rustray.client.records import ERROR, INLINE_LIMIT, VALUE, Sink, Task
 from rustray.client.session import Session
 from rustray.errors import RustRayError, TaskTimeoutError
 from rustray.errors.error_packing import pack_system_error, read_summary, unpack_error
@@ -311,6 +311,9 @@ class MapJob:
             is_trial=self._plan.may_give_up,
         )
 
+        # Without refs and code, the standard pickler is enough. It takes a tenth of the time.
+        packed = pickle.dumps(elements, 5) if chunk.is_plain and chunk.added is None else elements
+
         def output(kind: str, text: str, name: str, pid: int, task: Task | None) -> None:
             if kind == STALL:
                 self._events.put(partial(self._on_stall, batch, text))
@@ -321,7 +324,7 @@ class MapJob:
         refs = self._session.tasks.submit(
             self._target,
             "",
-            (elements, chunk.source),
+            (packed, chunk.source),
             {},
             1 + len(self.layout.outputs) if self.layout.is_plain_cell else 2,
             retries,
@@ -401,7 +404,8 @@ class MapJob:
             if count > len(outcome.errors):
                 self._plan.on_success()
             positions = self._plan.on_outcome(batch, count, sum(outcome.seconds))
-            self._finish(batch, positions, outcome, None if ref._entry.state == VALUE else ref)
+            is_passed_on = ref._entry.state != VALUE and (self._keeps or outcome.size >= INLINE_LIMIT)
+            self._finish(batch, positions, outcome, ref if is_passed_on else None)
             if outcome.changed:
                 self._notes[changed_note(outcome.changed)] = None
         elif not is_cancelled:

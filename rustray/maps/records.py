@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import importlib
 from array import array
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from pickle import PickleBuffer
@@ -108,14 +108,14 @@ def encode(value: Any, name: str) -> object:
     are items. Only an item with more than `COPIED_BYTES` still shares memory with the value.
     """
     kind = type(value)
+    if kind is dict and len(value) < MAX_PARTS and _is_flat((*value, *value.values())):
+        return value.copy()
     if (scalar := _scalars.get(kind)) and kind not in reducers:
         return [scalar.name, scalar.to_python(value)]
     if kind in NUMBERS or kind is Item or kind is str and len(value) <= MAX_TEXT:
         return value
-    if kind is tuple and _is_flat(value):
+    if kind is tuple and len(value) < MAX_PARTS and _is_flat(value):
         return value
-    if kind is dict and _is_flat(value) and _is_flat(value.values()):
-        return value.copy()
     if kind not in _scalars and (to_python := _SCALARS.get(class_name(kind))):
         _scalars[kind] = _Scalar(kind.__name__, to_python)
         return encode(value, name)
@@ -127,9 +127,7 @@ def encode(value: Any, name: str) -> object:
     return item
 
 
-def _is_flat(parts: Collection[Any]) -> bool:
-    if len(parts) >= MAX_PARTS:
-        return False
+def _is_flat(parts: tuple[Any, ...]) -> bool:
     for part in parts:
         if type(part) not in NUMBERS and (type(part) is not str or len(part) > MAX_TEXT // 10):
             return False

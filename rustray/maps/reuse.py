@@ -36,7 +36,7 @@ from rustray.durable.results import ResultTable
 from rustray.errors import RustRayError
 from rustray.maps.inputs import Read
 from rustray.maps.random_numbers import Splitter
-from rustray.maps.records import Chunk, Origin, Outcome, Piece, decode, encode
+from rustray.maps.records import Chunk, Item, Origin, Outcome, Piece, decode, encode
 from rustray.maps.saved import Record, Recorder, Records, with_identities
 from rustray.maps.state import MISSING, MapState
 from rustray.model.options import TaskOptions
@@ -135,7 +135,7 @@ class Reuse:
         self._inputs: list[_Inputs] = []
         self._unsaved: list[Callable[[], _Row]] = []
         self._optional: deque[tuple[_Inputs, Piece, int]] = deque()
-        self._credit_s = 0.0
+        self._credit_s = -SAVE_S / SLOW_SHARE  # less work than `SAVE_S` is not worth a save
         self._run: runs.Run | None = None
         self._problems: dict[str, None] = {}
         # A program that asks for `resume` expects to be stopped.
@@ -301,6 +301,7 @@ class Reuse:
             outcome.values.append(with_identities(record.value, identities, is_saved=False))
             self._recorder.files.note(record.files)
             self._in_cache.pop(index, None)
+            outcome.size += record.value.size if type(record.value) is Item else 0
             if record.drawn:
                 outcome.drawn[index] = record.drawn
         return [Piece(list(records), outcome, 0, {}, origin)] if records else []

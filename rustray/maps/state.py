@@ -84,7 +84,9 @@ class MapState:
         values = outcome.values[part]
         seconds = outcome.seconds[part]
         ref = piece.outcome if self.keeps_stored and isinstance(piece.outcome, ObjectRef) else None
-        for at, item in enumerate(values) if errors or not outcome.is_plain else ():
+        if not (errors or outcome.size or outcome.is_plain):
+            values = list(map(decode, values))
+        for at, item in enumerate(values) if errors or outcome.size else ():
             try:
                 if errors and indices[at] in errors:
                     values[at] = MISSING

@@ -7,6 +7,7 @@ into a hash.
 from __future__ import annotations
 
 import hashlib
+import marshal
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain
 from time import perf_counter
@@ -81,6 +82,10 @@ class _Hasher(DigestPickler):
     def digest(self, value: object) -> bytes | None:
         """Return None if the value cannot be pickled."""
         self._hash = hashlib.sha1(usedforsecurity=False)
+        if _is_long_and_flat(value):
+            # A pickler remembers each text, which takes ten times as long. Later formats depend on reference counts.
+            self._hash.update(marshal.dumps(value, 2))
+            return self._hash.digest()
         try:
             with collecting():
                 self.dump(value)
@@ -103,6 +108,13 @@ class _Hasher(DigestPickler):
 
     def _name_of(self, code: object) -> int:
         return id(code)
+
+
+def _is_long_and_flat(value: Any) -> bool:
+    if type(value) not in (list, dict, set) or len(value) < 1000:
+        return False
+    parts = chain(value, value.values()) if type(value) is dict else value
+    return set(map(type, parts)) <= {int, float, str, bytes, bool, type(None)}
 
 
 def _is_plain(kind: type) -> bool:

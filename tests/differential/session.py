@@ -205,7 +205,7 @@ class Session:
 
 
 def first_cell(folder: Path) -> str:
-    return f"%cd -q {folder}\n%load_ext rustray\n%rustray init local --num-cpus 2"
+    return f"%cd -q {folder}\n%load_ext rustray\n%rustray init local"
 
 
 def run_sessions(top: Path, seeds: Iterable[int], actions: int) -> Counter[str]:
