@@ -21,6 +21,7 @@ from rustray.client.repeated_parts import Keep
 from rustray.client.session import Session
 from rustray.errors import OptionError, RustRayError
 from rustray.integrations import class_name
+from rustray.integrations.modules import imported
 from rustray.integrations.registry import integration
 from rustray.maps.failures import label
 from rustray.maps.random_numbers import Repeats
@@ -93,6 +94,11 @@ def _is_stored(iterable: object) -> bool:
     return any(iterate is kind.__iter__ for kind in (*_CONTAINERS, *arrays))
 
 
+def _index_of(iterable: Any) -> Any:
+    pandas = imported("pandas")
+    return iterable.index if pandas and isinstance(iterable, pandas.Series) else None
+
+
 def _has_rows(iterable: Any) -> bool:
     """Return whether this is an array of numbers or texts with several dimensions."""
     is_array = class_name(type(iterable)) == "numpy.ndarray"
@@ -138,6 +144,7 @@ class Inputs:
     ----------
     total: their number, or None if they are read one by one. shown: what the results have for all, if `total` is known.
     expected: the length that the iterable claims to have. A loop does not rely on it, so it never limits the inputs.
+    index: the index of a Series of pandas, or None.
     count: how many were read. is_exhausted: whether these are all.
     repeats: finds a random generator that is in several inputs.
     describe: if it is set, it gets each input that may change, before the next one is read.
@@ -146,6 +153,7 @@ class Inputs:
     def __init__(self, iterable: Iterable[Any], has_keys: bool = False, expected: int | None = None) -> None:
         self.expected = expected or _length(iterable)
         self.has_keys = has_keys
+        self.index = _index_of(iterable)
         self._values: Sequence[Any] = ()
         self._iterator: Iterator[Any] | None = None
         self.shown: Sequence[object] = ()
@@ -268,6 +276,12 @@ def arguments_of(iterables: Sequence[Any], parameters: Sequence[str]) -> Argumen
             raise OptionError(
                 f"map() needs lists or other iterables after the function, not {type_text(one)}."
             )
+        if any(kind.__name__ == "DataFrame" for kind in type(one).__mro__):
+            raise OptionError(
+                "map() got a DataFrame, and a loop over a DataFrame gives its columns. To map over rows, pass "
+                'frame.itertuples(), frame.to_dict("records") or frame.to_numpy(). You can also pass one column, '
+                "frame.groupby(...) or frame.columns."
+            )
     keyed = [_keyed(one) for one in iterables]
     names = tuple(parameters[at] if at < len(parameters) else f"input_{at}" for at in range(len(iterables)))
     if len(iterables) == 1:
@@ -289,7 +303,9 @@ def arguments_of(iterables: Sequence[Any], parameters: Sequence[str]) -> Argumen
         rows = list(rows)
     has_length = all(_length(one) is not None for one in finite)
     expected = min(lengths, default=None) if has_length else None
-    return Arguments(Inputs(rows, bool(places), expected), names, True)
+    inputs = Inputs(rows, bool(places), expected)
+    inputs.index = next((index for index in map(_index_of, iterables) if index is not None), None)
+    return Arguments(inputs, names, spreads=True)
 
 
 def _split_keys(row: tuple[Any, ...], places: list[int]) -> tuple[object, tuple[object, ...]]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property, partial
 from html import escape
@@ -131,8 +132,8 @@ class MapResults(Sequence[T]):
     def to_pandas(self, *, time: bool = False, error: bool = False) -> pandas.DataFrame:
         """Return a table with a row for each element. The inputs and the values are its columns.
 
-        A value that is a dict, a named tuple, a dataclass or a Series fills several columns. A failed element has
-        missing values.
+        An input or a value that is a dict, a named tuple, a dataclass or a Series fills several columns. A failed
+        element has missing values. If the inputs are a Series, the table has its index.
 
         Parameters
         ----------
@@ -142,7 +143,10 @@ class MapResults(Sequence[T]):
         import pandas
 
         self._check_unchanged()
-        return pandas.DataFrame(self._table(self._indices, time, error))
+        table = pandas.DataFrame(self._table(self._indices, time, error))
+        if self._state.index is not None:
+            table.index = self._state.index.take(self._indices)
+        return table
 
     # -- values ----------------------------------------------------------------------------------------
 
@@ -260,6 +264,7 @@ class MapResults(Sequence[T]):
             state.errors,
             self._column,
             isinstance(self, list),
+            state.index,
         )
 
     # -- tables ----------------------------------------------------------------------------------------
@@ -274,22 +279,18 @@ class MapResults(Sequence[T]):
         else:
             inputs = [state.inputs[index] for index in indices]
             values = list(map(self._value, indices))
-        if len(layout.inputs) == 1 and Point not in set(map(type, inputs)):
-            columns: dict[object, list[object]] = {layout.inputs[0]: list(inputs)}
+        columns: dict[object, list[object]] = {}
+        if len(layout.inputs) == 1:
+            _add_columns(columns, inputs, layout.inputs[0])
         else:
-            columns = _columns(list(map(self._input, indices)))
+            for name, column in _columns(list(map(self._input, indices))).items():
+                _add_columns(columns, column, str(name))
         if state.done < len(state.values):
             values = [
                 {} if state.values[index] is MISSING else value
                 for index, value in zip(indices, values, strict=True)
             ]
-        value_name = (layout.outputs or ["value"])[self._column]
-        kinds = set(map(type, values))
-        if values and kinds <= {*NUMBERS, str}:
-            fields: dict[object, list[object]] = {value_name: list(values)}
-        else:
-            fields = _columns(values if kinds == {dict} else [_fields(value, value_name) for value in values])
-        columns |= {f"{name} (value)" if name in columns else name: column for name, column in fields.items()}
+        _add_columns(columns, values, (layout.outputs or ["value"])[self._column])
         if time:
             columns["seconds (map)" if "seconds" in columns else "seconds"] = [
                 state.seconds[one] for one in indices
@@ -319,13 +320,15 @@ class MapResults(Sequence[T]):
             return None
         if not self.done:
             return escape(repr(self))
-        indices, half = self._indices, SHOWN_ROWS // 2
-        is_long = len(indices) > SHOWN_ROWS
-        shown = [*indices[:half], *indices[-half:]] if is_long else indices
+        indices = self._indices
+        half = SHOWN_ROWS // 2
+        failed = sorted(self._state.errors)[:SHOWN_ROWS]
+        shown = sorted({*indices[:half], *failed, *indices[-half:]})
         columns = self._table(shown, False, any(map(self._problem, shown)))
         rows = [[_cell(part) for part in row] for row in zip(*columns.values(), strict=True)]
-        if is_long:
-            rows.insert(half, ["…"] * len(columns))
+        for at in reversed(range(1, len(shown))):
+            if bisect_left(indices, shown[at]) - bisect_left(indices, shown[at - 1]) > 1:
+                rows.insert(at, ["…"] * len(columns))
         numbers = [at for at, column in enumerate(columns.values()) if isinstance(column[0], int | float)]
         counts = f"{len(indices):,} elements" + (
             f", {len(self._state.errors):,} failed" if self._state.errors else ""
@@ -364,6 +367,16 @@ def _cell(value: object) -> str:
     return "" if value is None else value[:200] if isinstance(value, str) else label(value)
 
 
+def _add_columns(columns: dict[object, list[object]], values: Sequence[Any], name: str) -> None:
+    """Add the columns for some inputs or values. A column whose name is taken gets `name` in brackets."""
+    kinds = set(map(type, values))
+    if values and kinds <= {*NUMBERS, str}:
+        new: dict[object, list[object]] = {name: list(values)}
+    else:
+        new = _columns(values if kinds == {dict} else [_fields(value, name) for value in values])
+    columns |= {f"{key} ({name})" if key in columns else key: column for key, column in new.items()}
+
+
 def _columns(rows: Sequence[Any]) -> dict[object, list[object]]:
     """Turn dicts into columns. A row that lacks a name has None there."""
     names = dict.fromkeys(chain.from_iterable(rows))
@@ -388,10 +401,12 @@ def _restored(
     errors: dict[int, bytes],
     column: int,
     is_list: bool = False,
+    index: object = None,
 ) -> MapResults[Any]:
     state = MapState(layout, 0.0)
     state.add_inputs(inputs)
-    state.values = [values.get(index, MISSING) for index in range(len(inputs))]
+    state.index = index
+    state.values = [values.get(at, MISSING) for at in range(len(inputs))]
     state.errors, state.order, state.counts[Origin.COMPUTED] = errors, [[*values, *errors]], len(values)
     state.report = Report(Status.DONE if len(values) + len(errors) == len(inputs) else Status.STOPPED)
     state.end()

@@ -206,6 +206,7 @@ class MapRun(Follower):
         self._inputs: Inputs | None = inputs
         state = self.state = card.state if card else MapState(layout, time.time())
         state.keeps_stored = not block
+        state.index = inputs.index
         state.add_inputs(inputs.shown)
         # The unfinished inputs for which the results have only a description.
         self._large: dict[int, object] = {}

@@ -30,7 +30,7 @@ class MapState:
 
     Attributes
     ----------
-    inputs: the inputs that were read so far. For a dict or a groupby, their keys.
+    inputs: the inputs that were read so far. For a dict or a groupby, their keys. index: see `Inputs`.
     values, seconds: for each of these inputs. errors: the packed errors, by index.
     keeps_stored: whether a large value stays in the object store. has_stored: whether `values` has a `StoredValue`.
     order: the indices of each piece, in the order of arrival.
@@ -44,6 +44,7 @@ class MapState:
     def __init__(self, layout: Layout, started: float, ended: float | None = None) -> None:
         self.layout = layout
         self.inputs: Sequence[Any] = []
+        self.index: Any = None
         self.values: list[Any] = []
         self.seconds = array("d")
         self.errors: dict[int, bytes] = {}

@@ -14,6 +14,7 @@ import pandas as pd
 import pytest
 
 import rustray
+from rustray.errors import OptionError
 from rustray.maps import inputs
 from tests.support import tick, ticks
 
@@ -96,6 +97,26 @@ def test_simple_values_keep_their_types_and_share_nothing() -> None:
 
     assert rustray.map(refilled, range(500)) == [{"x": x} for x in range(500)]
     assert rustray.map(same, map(refilled, range(9))).items() == [({"x": x}, {"x": x}) for x in range(9)]
+
+
+def test_tables_have_the_fields_of_inputs_the_index_of_a_series_and_the_failed_rows() -> None:
+    frame = pd.DataFrame({"a": [1, 2], "b": [3, 4]}, index=["p", "q"])
+    with pytest.raises(OptionError, match="itertuples"):
+        rustray.map(same, frame)
+    records = rustray.map(lambda row: {"a": -row["a"]}, frame.to_dict("records")).to_pandas()
+    assert records.to_dict("list") == {"a": [1, 2], "b": [3, 4], "a (value)": [-1, -2]}
+    assert list(rustray.map(lambda row: row.a, frame.itertuples()).to_pandas()) == ["Index", "a", "b", "value"]
+    for results in (rustray.map(abs, frame["a"]), rustray.map(min, [5, 6], frame["a"])):
+        assert pickle.loads(pickle.dumps(results)).to_pandas()["value"].to_dict() == {"p": 1, "q": 2}
+    html = rustray.map(lambda x: 1 / (x - 47), range(100), errors="keep")._repr_html_() or ""
+    assert ">47<" in html and "ZeroDivisionError" in html and ">48<" not in html
+
+
+def test_an_unknown_keyword_names_partial() -> None:
+    with pytest.raises(OptionError, match=r"functools.partial\(pow, exp=\.\.\.\)"):
+        rustray.map(pow, [1], exp=2)
+    with pytest.raises(OptionError, match="timeout"):
+        rustray.map(abs, [1], timout=2)
 
 
 def test_a_refilled_array_of_a_batch_keeps_each_value() -> None:
