@@ -55,11 +55,20 @@ class Row:
 
 
 def _task(key: str, title: str, unit: str, rivals: str) -> Row:
-    return Row(key, OVERHEAD, title, unit, "tasks", rivals, in_readme=True)
+    return Row(key, OVERHEAD, title, unit, "tasks", rivals, in_readme=key in ("first_result", "many_at_once"))
 
 
 def _map(key: str, title: str, target: float) -> Row:
-    return Row(key, MAPS, title, "s", group=key, rivals="pool", target=target)
+    return Row(
+        key,
+        MAPS,
+        title,
+        "s",
+        group=key,
+        rivals="pool",
+        target=target,
+        in_readme=key in ("small_maps", "array_rows"),
+    )
 
 
 def _example(key: str, section: str, title: str, target: float = 0.0) -> Row:
@@ -89,14 +98,14 @@ ROWS = [
     Row("first_fits", REAL, "the first four small fits with pandas and scikit-learn", "s", "fits",
         "loky pool dask ray", 10, in_readme=True),
     Row("worker_memory", REAL, "private memory of each of these workers", "MiB", "fits",
-        "loky pool dask ray", 5, in_readme=True),
+        "loky pool dask ray", 5),
     Row("grid_search", REAL, "a first `GridSearchCV` of 40 small forests", "s", "joblib",
         "loky dask ray", 1.5, in_readme=True),
     Row("joblib_calls", REAL, "5,000 tiny calls through joblib", "s", "joblib", "loky"),
-    Row("tiny_map", REAL, "a map of 500,000 tiny calls", "s", "maps", "pool", 1, in_readme=True),
+    Row("tiny_map", REAL, "a map of 500,000 tiny calls", "s", "maps", "pool", 1),
     Row("cell_map", REAL, "`%%remote --map` of 50,000 tiny elements", "s", "cells", "pool"),
-    Row("look_ups", REAL, "`--map` of 200 look-ups in a dict of 200,000", "s", "cells", "loky", 4, in_readme=True),
-    Row("look_ups_by_hand", REAL, "the same, and joblib with `batch_size=100`", "s", "cells", "loky", in_readme=True),
+    Row("look_ups", REAL, "`--map` of 200 look-ups in a dict of 200,000", "s", "cells", "loky", 4),
+    Row("look_ups_by_hand", REAL, "the same, and joblib with `batch_size=100`", "s", "cells", "loky"),
     _task("first_result", "from `import` to the first result", "s", "pool dask ray frisky"),
     Row("idle_memory", OVERHEAD, "memory of all idle processes", "MiB", "tasks", "ray pool dask frisky"),
     _task("one_by_one", "empty tasks, one at a time", "/s", "pool dask ray frisky"),

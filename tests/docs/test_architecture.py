@@ -1,0 +1,16 @@
+"""The table of terms in ARCHITECTURE.md names files that exist."""
+
+from __future__ import annotations
+
+import re
+
+from tests.support import ROOT
+
+
+def test_each_term_has_its_file_and_its_test() -> None:
+    section = (ROOT / "ARCHITECTURE.md").read_text().split("## The terms of the design")[1].split("\n## ")[0]
+    rows = re.findall(r"^\| [^|]+ \| (`.+?`) \| `(.+?)` \|", section, re.MULTILINE)
+    assert len(rows) > 20
+    for files, test in rows:
+        assert all((ROOT / "rustray" / file).is_file() for file in re.findall("`(.+?)`", files)), files
+        assert (ROOT / "tests" / test).is_file()
