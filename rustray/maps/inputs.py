@@ -243,7 +243,7 @@ class Inputs:
                     item.buffers = [bytes(buffer) for buffer in item.buffers]  # the gateway may be away later
                 elif item.size >= INLINE_LIMIT:
                     item = session.writer.put_pickled(
-                        Packed(item.pickle, list(map(memoryview, item.buffers)), item.refs)
+                        Packed(item.pickle, [memoryview(one) for one in item.buffers], item.refs)
                     )
             is_described = self.has_keys or type(shown) is str and shown is not value
             rows.append((value, shown, item, encode(shown, what) if is_described else item, key))
