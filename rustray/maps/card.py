@@ -10,14 +10,16 @@ from html import escape
 from typing import Any
 
 from rustray.api.progress import EVERY_S, Screen
-from rustray.client.session import Session
+from rustray.client.session import Session, current_or_none
 from rustray.console import cells, output
 from rustray.console.bars import Bar, colour_bar, laid_out
 from rustray.integrations.ipykernel import kernel_shell
 from rustray.integrations.modules import imported
 from rustray.maps.records import Report, Status
 from rustray.maps.state import MapState
-from rustray.text import clock, colours
+from rustray.model.launches import Launch
+from rustray.text import clock, colours, launch_lines
+from rustray.wire.messages.queries import ListLaunches
 
 log = logging.getLogger(__name__)
 
@@ -39,6 +41,7 @@ class MapCard:
         self._metadata: dict[str, object] = {}
         self._parent: Mapping[str, object] | None = None
         self._last_line = ""
+        self._launches: list[Launch] = []
 
     def close(self, status: Status) -> None:
         """Show the last state of a run that this kernel no longer follows. Later errors do not change it."""
@@ -53,8 +56,15 @@ class MapCard:
     def _line(self) -> str:
         return self.state.summary() + ("" if self.state.has_ended else f" (as of {clock(time.time())})")
 
+    def _starting(self) -> list[str]:
+        """Return why the nodes that could run this work have not started, such as Slurm's reason for a pending job."""
+        return [f"Starting on {line}" for line in launch_lines(self._launches) if not self.state.has_ended]
+
+    def _on_launches(self, launches: list[Launch]) -> None:
+        self._launches = launches
+
     def __repr__(self) -> str:
-        return "\n".join([f"{self._label}: {self._line()}", *self.state.details()])
+        return "\n".join([f"{self._label}: {self._line()}", *self.state.details(), *self._starting()])
 
     def _title(self) -> str:
         state = self.state
@@ -80,7 +90,7 @@ class MapCard:
             self._title(),
             colour_bar(state.total, state.done, len(state.errors), state.stopped, state.report.batches),
             rows and f'<div style="{look}">{rows}</div>',
-            *(f"<small>{escape(sentence)}</small>" for sentence in state.sentences()),
+            *(f"<small>{escape(sentence)}</small>" for sentence in (*state.sentences(), *self._starting())),
         )
 
     def display(self) -> None:
@@ -103,6 +113,10 @@ class MapCard:
     def _publish(self) -> None:
         try:
             self._send()
+            session = current_or_none()
+            # The next update shows the answer. Without a head, the queries would pile up.
+            if session is not None and session.head.lost_since is None and not self.state.has_ended:
+                session.requests.query_soon(ListLaunches(), self._on_launches)
         except Exception:  # a card that cannot be shown must not stop its map
             log.exception("Cannot update the card of %r", self._label)
 

@@ -13,6 +13,7 @@ import dataclasses
 import math
 import time
 import uuid
+from html import escape
 from typing import TYPE_CHECKING
 
 from rustray.api import core
@@ -298,7 +299,7 @@ class CellCard(MapCard):
         return f"failed {after}: {error if len(error) <= MAX_ERROR else error[: MAX_ERROR - 1] + '…'}"
 
     def __repr__(self) -> str:
-        return f"{self._label}: {self._line()}"
+        return "\n".join([f"{self._label}: {self._line()}", *self._starting()])
 
     def _repr_html_(self) -> str:
-        return laid_out(self._title())
+        return laid_out(self._title(), *(f"<small>{escape(line)}</small>" for line in self._starting()))

@@ -33,11 +33,13 @@ PRIVATE = (".*", "*.ipynb")
 _CREDENTIALS = re.compile(
     r"""\.env(\..*)? | .*\.(env|pem|key|p12|pfx|ppk|jks|keystore|keytab|kdbx?|ovpn|tfstate|tfvars)
     | id_(rsa|dsa|ecdsa|ed25519).* | (kaggle|auth)\.json | kubeconfig | rclone\.conf | cookies\.txt
-    | (.*[_.-])?(credentials?|secrets?|passwords?|(api|access|private)[_-]?keys?|service[_-]?account)([_.-].*)?
-    | (.*[_.-])?token(\.(txt|json|pickle|ya?ml))?""",
+    | (.*[^a-z])?(credentials?|secrets?|passwords?|(api|access|private)[ _-]?keys?|service[ _-]?account)([^a-z].*)?
+    | (.*[^a-z])?(token|key)(\.(txt|json|pickle|ya?ml))?""",
     re.VERBOSE | re.IGNORECASE,
 )
 """The same for files and folders with these names. `.rustrayignore` must name them, and not just their folder."""
+_COPY = re.compile(r" ?\(\d+\)|[ _-]+copy ?\d*|(\.bak|\.backup|\.old|\.orig|~)$", re.IGNORECASE)
+"""What browsers, file managers and editors add to the name of a copy, as in "kaggle (1).json"."""
 _MODULES = (".py", ".so")
 
 _INCLUDE = f"add a line with '!' and its name to {IGNORE_FILE}"
@@ -138,17 +140,29 @@ def _entries(root: Root, watch: Callable[[str], object]) -> Iterator[tuple[str, 
                 yield from _entries(Root(root.folder, os.path.basename(path), (*CODE, *PRIVATE)), watch)
         return
     # A folder in the home folder can have a module without being a package, such as ~/Documents/plots.py.
-    is_home = not root.is_named and _is_home(root.folder) and not os.path.isfile(f"{top}/__init__.py")
+    is_package = root.name and os.path.isfile(f"{top}/__init__.py")
+    is_home = not (root.is_named or is_package) and _is_home(root.folder)
+    # The rules of a project also apply to the packages in it.
+    project = top if root.is_named else root.folder
     paths = [(top, False)]
     if os.path.isdir(top):
         incomplete = {os.path.join(top, ""): AT_HOME} if is_home else {}
+
+        def enter(folder: str) -> bool:
+            if folder.rstrip("/") != top and os.path.islink(folder.rstrip("/")) and _is_home(folder):
+                incomplete[folder] = AT_HOME
+                return False
+            watch(folder)
+            return True
+
         found = walk(
             top,
             root.patterns,
             # Ignored files are listed, so that tasks fail at them. In a home folder, even their names are private.
             with_ignored=not (root.is_named or is_home),
             limit=MAX_ENTRIES * (10 if root.is_named else 1),
-            before_listing=watch,
+            enter=enter,
+            project=project,
             on_too_many=lambda folder: incomplete.setdefault(folder, TOO_MANY),
         )
         paths = [(os.path.join(top, ""), False), *found]
@@ -164,15 +178,18 @@ def _entries(root: Root, watch: Callable[[str], object]) -> Iterator[tuple[str, 
             yield path, (None, incomplete.get(path, ""))
             continue
         with contextlib.suppress(OSError):  # it was just deleted
-            files.append((stamp_of(os.stat(path)), path, is_ignored))
+            names = path.removeprefix(top).split("/")
             if os.path.islink(path):
-                watch(os.path.dirname(os.path.realpath(path)))
+                folder, name = os.path.split(os.path.realpath(path))
+                watch(folder)
+                names.insert(0, name)  # a link does not hide a credential
+            files.append((stamp_of(os.stat(path)), path, is_ignored, names))
     largest, room = (MAX_BYTES, MAX_BYTES) if root.is_named else (MAX_FILE_BYTES, MAX_FOLDER_BYTES)
-    included = included_names(top)
-    for stamp, path, is_ignored in sorted(files):
+    included = included_names(project) + included_names(top)
+    for stamp, path, is_ignored, names in sorted(files):
         is_module = path.endswith(_MODULES)
         note = ""
-        if not (root.is_named or is_module) and _is_secret(path.removeprefix(top), included):
+        if not (root.is_named or is_module) and _is_secret(names, included):
             note = SECRET
         elif is_ignored:
             note = IGNORED
@@ -183,12 +200,18 @@ def _entries(root: Root, watch: Callable[[str], object]) -> Iterator[tuple[str, 
         yield path, (stamp, note)
 
 
-def _is_secret(path: str, included: list[str]) -> bool:
-    """Return whether a part of a relative path is named like a credential, and the user has not included it."""
-    parts = path.split("/")
+def _is_credential(name: str) -> bool:
+    return _CREDENTIALS.fullmatch(_COPY.sub("", name)) is not None
+
+
+def _is_secret(names: list[str], included: list[str]) -> bool:
+    """Return whether one of the names in a file's path is that of a credential, and the user has not included it."""
+    if names[-1] in included:
+        return False
+    # "!*.pem" is about credentials, but "!*.json" is not.
     return any(
-        not any(fnmatch(name, pattern) for name in (part, parts[-1]) for pattern in included)
-        for part in filter(_CREDENTIALS.fullmatch, parts)
+        not any(fnmatch(name, pattern) for pattern in filter(_is_credential, included))
+        for name in filter(_is_credential, names)
     )
 
 

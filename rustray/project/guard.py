@@ -1,6 +1,6 @@
 """Raises where a task would silently get another result in the copy than in the program's folder.
 
-1. A folder that was not sent completely cannot be listed.
+1. A folder that was not sent completely cannot be listed. If only contents are missing, a listing prints a line.
 2. An absolute path into the program's folder names another folder on this machine, or none. A task cannot write there,
    list a folder that is missing there, or read a file that differs. What exists only on this machine can be used.
 
@@ -15,12 +15,14 @@ import socket
 import sys
 import tempfile
 from collections.abc import Callable, Mapping
+from fnmatch import fnmatch
 from typing import Any
 
 from rustray.errors import RuntimeEnvSetupError
 from rustray.project import files
 from rustray.project.copies import Copy
 from rustray.project.files import is_inside
+from rustray.project.folders import PRIVATE
 from rustray.serialization.modules import is_installed
 
 _LISTINGS = ("os.listdir", "os.scandir")
@@ -43,6 +45,7 @@ class Guard:
         self._of_machine = (os.path.expanduser("~"), tempfile.gettempdir(), copy.top, own)
         self._not_noted = (sys.prefix, sys.base_prefix, files.projects_folder(), own)
         self._has_said = False
+        self._listed: set[str] = set()
 
     def install(self) -> None:
         # Each call of `id` is an event. Python calls a plain function faster than a method.
@@ -79,8 +82,22 @@ class Guard:
                 raise RuntimeEnvSetupError(
                     f"A task on {self._host} cannot list {path.removeprefix(top)}. It {note}."
                 )
+            self._say_unsent(path)
         elif self._folder_of(path) and not os.path.isdir(path) and os.path.isdir(top + path):
             raise self._refusal(path, "does not exist")
+
+    def _say_unsent(self, folder: str) -> None:
+        """Name a listed file that was not sent. It is a broken link, so a filter with `is_file()` drops it silently."""
+        if folder in self._listed or not os.path.isdir(folder):
+            return
+        self._listed.add(folder)
+        for name in sorted(os.listdir(folder)):
+            path = os.path.join(folder, name).removeprefix(self._copy.top)
+            file = self._copy.file(path)
+            if file and not file.digest and not any(fnmatch(name, pattern) for pattern in PRIVATE):
+                return self._say(
+                    f"A task lists a folder that is incomplete on {self._host}: {path} {file.note}."
+                )
 
     def note_of_folder(self, path: str) -> str:
         """Return why a folder of the copy is incomplete, or "". For a missing path, the nearest folder decides."""

@@ -40,24 +40,26 @@ def walk(
     patterns: Sequence[str],
     with_ignored: bool = False,
     limit: int | None = None,
-    before_listing: Callable[[str], object] = lambda _folder: None,
+    enter: Callable[[str], bool] = lambda _folder: True,
+    project: str = "",
     on_too_many: Callable[[str], object] = lambda _folder: None,
 ) -> Iterator[tuple[str, bool]]:
     """Yield the path of each file and folder below `top`, and whether it is ignored. Paths of folders end with "/".
 
-    `.gitignore` files decide what is ignored. `patterns` take precedence, and then `.rustrayignore` in `top`. The order
-    is fixed, and ignored folders come last. Links are followed, except in circles.
+    `.gitignore` files decide what is ignored. `patterns` take precedence, and then `.rustrayignore` in the outer folder
+    `project` and in `top`. The order is fixed, and ignored folders come last. Links are followed, except in circles.
+    `enter` is called before a folder is listed, and can refuse it.
     There are at most `limit` entries. A folder whose entries do not all fit gives none, and goes to `on_too_many`.
     """
     top = os.path.join(top, "")
-    last = (top, "\n".join(patterns)), *_read(top, IGNORE_FILE)
+    project = os.path.join(project or top, "")
+    last = (top, "\n".join(patterns)), *_read(project, IGNORE_FILE), *_read(top, IGNORE_FILE)
     folders = deque([(top, _inherited(top), frozenset[str]())])
     ignored = deque[tuple[str, _Rules, frozenset[str]]]()
     while folders or ignored:
         folder, rules, outer = (folders or ignored).popleft()
-        if (real := os.path.realpath(folder)) in outer or not os.access(folder, os.R_OK):
+        if (real := os.path.realpath(folder)) in outer or not os.access(folder, os.R_OK) or not enter(folder):
             continue
-        before_listing(folder)
         rules += _read(folder, ".gitignore")
         entries = []
         with contextlib.suppress(FileNotFoundError), os.scandir(folder) as listing:
@@ -81,10 +83,9 @@ def walk(
 
 
 def included_names(top: str) -> list[str]:
-    """Return the last part of each pattern with "!" in `.rustrayignore`, unless it matches all names."""
+    """Return the last part of each pattern with "!" in `.rustrayignore`."""
     lines = [line.strip() for _folder, text in _read(top, IGNORE_FILE) for line in text.split("\n")]
-    names = [os.path.basename(line[1:].rstrip("/")) for line in lines if line.startswith("!")]
-    return [name for name in names if name.strip("*")]
+    return [os.path.basename(line[1:].rstrip("/")) for line in lines if line.startswith("!")]
 
 
 def _inherited(top: str) -> _Rules:

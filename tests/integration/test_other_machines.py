@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -121,6 +122,8 @@ def test_what_cannot_follow_is_named(
     eventually(lambda: "x.csv was not sent" in capsys.readouterr().err)
     with pytest.raises(FileNotFoundError, match=r"a\.log is ignored.*rustrayignore"):
         run("open('a.log')")
+    assert run("[path.name for path in Path().iterdir() if path.is_file()]") == []
+    eventually(lambda: re.search(r"incomplete on .*a\.log is ignored", capsys.readouterr().err))
     with pytest.raises(FileNotFoundError, match="Hidden files"):
         run("open('.env')")
     run("Path('a.log').write_text('task'), Path('new.log').write_text('new')")

@@ -195,12 +195,16 @@ def test_the_answers_of_slurm_reach_the_laptop(hosts: Hosts) -> None:
         printed = hosts("run", "laptop", f'cd queue && {PYTHON} -c "{other}"', status=1)
         assert "running with other options: --on slurm --max 1 -- --begin=now+1hour." in printed
 
-        # A cell prints the reason. Then the job may start.
+        # The card of a map has the reason, and a cell prints it. Then the job may start.
+        mapped = notebook.run("%%remote -b --map 'x in range(2)' -o values\nx")
+        notebook.read(lambda _message: reason in mapped.card)
         release = "scontrol update job=$(squeue -h -o %i) StartTime=now"
         cell = notebook.start("%%remote\n1 + 1")
         notebook.read_text(reason)
+        notebook.read(lambda _message: reason in "".join(notebook.shown[cell].html.values()))
         hosts("run", "root@login", release)
         assert notebook.finish(cell).value == "2"
+        assert "Starting" not in notebook.shown[cell].card
         notebook.ok("%rustray stop")
         eventually(lambda: not hosts("run", "login", "squeue -h"), pause=0.5)
     finally:

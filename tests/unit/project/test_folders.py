@@ -60,7 +60,10 @@ def test_a_home_is_not_a_project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 
 def test_a_credential_travels_only_by_its_own_name(tmp_path: Path) -> None:
     secret = ["kaggle.json", "a/client_secret_1.json", "a/Passwords.kdbx", "a/.env", "secrets/db", "hf_token"]
+    secret += ["kaggle (1).json", "kaggle-Copy1.json", "a.key.old", "My Passwords 2.xlsx", "openai_key.txt"]
     plain = [
+        "keys.csv",
+        "b.pem",
         "tokenizer.json",
         "tokens.txt",
         "token_counts.csv",
@@ -69,8 +72,30 @@ def test_a_credential_travels_only_by_its_own_name(tmp_path: Path) -> None:
         "a/token.txt",
     ]
     create(tmp_path, *secret, *plain)
-    (tmp_path / ".rustrayignore").write_text("!a/\n!a/**\n!a/token.txt")
+    (tmp_path / ".rustrayignore").write_text("!a/\n!a/**\n!a/token.txt\n!data/*.json\n!*.pem")
     assert notes(tmp_path) == dict.fromkeys(secret, SECRET) | dict.fromkeys(plain, "")
+
+
+def test_a_link_does_not_hide_a_private_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    create(tmp_path, "tax.pdf", "__init__.py", ".kaggle/kaggle.json", "data/a.csv", "project/b.csv")
+    for name, target in {"home": "..", "settings.json": "../.kaggle/kaggle.json", "data": "../data"}.items():
+        (tmp_path / "project" / name).symlink_to(target)
+    assert notes(tmp_path / "project") == {
+        "home": AT_HOME,
+        "settings.json": SECRET,
+        "data/a.csv": "",
+        "b.csv": "",
+    }
+    assert notes(tmp_path) == {".": AT_HOME}
+
+
+def test_the_rules_of_a_project_apply_to_its_packages(tmp_path: Path) -> None:
+    create(tmp_path, "lib/__init__.py", "lib/patients/a.csv", "lib/table.csv")
+    (tmp_path / ".rustrayignore").write_text("lib/patients/")
+    listing = scan([folders.Root(str(tmp_path), "*")], lambda _folder: None)
+    kept = {os.path.relpath(path, tmp_path): note for path, (_stamp, note) in listing.items() if note}
+    assert kept == {"lib/patients/a.csv": IGNORED}
 
 
 def test_a_folder_is_listed_completely_or_not_at_all(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
