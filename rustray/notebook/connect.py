@@ -138,6 +138,8 @@ def _print_connection(duration: float, cluster: Cluster | None) -> None:
         cpus = core.cluster_resources().get("CPU", 0)
         cores = f"{cpus:g} CPU{'' if cpus == 1 else 's'}"
         print(f"RustRay is ready with {cores}{on_cluster}, after {short_duration(duration)}.")
+        if not cpus and cluster is not None and cluster.address.startswith(discovery.SSH):
+            print("With --on, nodes start when tasks wait for them.")
         return
     option = "" if cluster is None else f" --name {cluster.name}"
     print(f"RustRay is connected{on_cluster}. The cluster has no nodes yet. Add one: rustray scale 1{option}")

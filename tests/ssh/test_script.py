@@ -44,6 +44,8 @@ def test_an_existing_environment_from_a_mac_beside_another_user(hosts: Hosts, bo
     assert not list(hosts.home("srv1", "bob").glob("my env/lib/*/site-packages/msgspec*"))
     assert "Stopped 1 cluster" in hosts("run", "laptop", f"{PYTHON} -m rustray stop ssh://srv1")
     assert "rustray-head" in hosts.processes("srv1", "bob")
+    # The Mac is another laptop, so later tests would not share its cluster.
+    assert "Stopped 1 cluster" in hosts("run", "laptop", f"{PYTHON} -m rustray stop '{bob}'")
 
 
 def test_a_new_build_starts_beside_the_old_cluster(hosts: Hosts, bob: str) -> None:
