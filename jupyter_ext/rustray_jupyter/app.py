@@ -24,7 +24,7 @@ from jupyter_core.paths import jupyter_runtime_dir
 
 import rustray.clusters
 from rustray import cli
-from rustray.cli import clusters, status
+from rustray.cli import clusters, status, top
 from rustray.cli.common import echo
 from rustray.cli.start import add_resource_options
 from rustray.clusters.registry import ADDRESS_VARIABLE
@@ -71,7 +71,7 @@ def command_parser() -> Parser:
     configuration = JupyterApp(config_file_name="jupyter_rustray_config")
     configuration.load_config_file()
     start.set_defaults(**configuration.config.RustRayStart)
-    for module in (clusters, status):
+    for module in (clusters, status, top):
         module.add_commands(parser)
     dashboard = parser.add_command(
         "dashboard",

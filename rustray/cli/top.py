@@ -3,8 +3,13 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
+import os
+import select
+import termios
 import time
-from collections.abc import Mapping
+import tty
+from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from rustray.cli.common import add_address, connected
@@ -24,7 +29,7 @@ def add_commands(parser: Parser) -> None:
     top = parser.add_command(
         "top",
         run,
-        "Show the resources, tasks, workers and errors of a cluster, until Ctrl-C.",
+        "Show the resources, tasks, workers and errors of a cluster, until you press q.",
         "If the output is not a terminal, they are printed once. For the stacks of tasks, run: rustray explain",
     )
     add_address(top)
@@ -41,11 +46,28 @@ def run(options: argparse.Namespace) -> int:
             time.sleep(1.1 * UPDATE_S)  # the CPU use of workers needs two measurements
             console.print(render(feed.fetch(query, SHOWN)))
             return 0
-        with Live(first, console=console, screen=True, auto_refresh=False) as live:
+        with Live(first, console=console, screen=True, auto_refresh=False) as live, _keyboard() as keyboard:
             while True:
                 live.refresh()
-                time.sleep(UPDATE_S)
+                pressed = select.select(keyboard, [], [], UPDATE_S)[0]
+                # A closed terminal gives no bytes.
+                if pressed and os.read(0, 1) in b"qQ":
+                    return 0
                 live.update(render(feed.fetch(query, SHOWN)))
+
+
+@contextlib.contextmanager
+def _keyboard() -> Iterator[list[int]]:
+    """Let the standard input give each key at once. Yield its descriptor, if it is a terminal."""
+    if not os.isatty(0):
+        yield []
+        return
+    before = termios.tcgetattr(0)
+    try:
+        tty.setcbreak(0)
+        yield [0]
+    finally:
+        termios.tcsetattr(0, termios.TCSADRAIN, before)
 
 
 def render(tables: Mapping[str, Mapping[str, Any]]) -> RenderableType:

@@ -87,6 +87,7 @@ class ActorChannel:
         self.id = self.key = entry.id
         self.name: str = handle["name"]
         self.is_internal = is_internal_code(self.name)
+        self.is_counted = not self.is_internal
         self.concurrent: bool = handle["concurrent"]
         self._out_of_order: bool = handle["out_of_order"]
         self._limits: dict[str, int] = handle["limits"]

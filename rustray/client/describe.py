@@ -268,13 +268,10 @@ class MetricsReporter:
                 _add_calls(present, channel)
             self._add_waiting(present)
             rows = [
-                Owned(
-                    name, function.waiting, dict(function.running), dict(function.suspended), {}, 0.0, 0, 0, 0
-                )
+                Owned(name, function.waiting, dict(function.running), dict(function.suspended))
                 for name, function in present.items()
                 if function.waiting or function.running or function.suspended
             ]
-            has_tasks = bool(rows)
             of_classes = ((target.name, target.metrics) for target in classes)
             of_methods = (
                 (call_name(channel.name, method), metrics)
@@ -284,22 +281,24 @@ class MetricsReporter:
             for name, metrics in (*of_classes, *of_methods):
                 if (row := metrics.take(name)) is not None:
                     rows.append(row)
+            rows += self._tasks.take_maps()
         if rows or self._had_tasks:
             self._send(TasksOwned(rows))
-        self._had_tasks = has_tasks
+        self._had_tasks = any(row.has_tasks for row in rows)
 
     def _add_waiting(self, present: dict[str, _UnfinishedTasks]) -> None:
         waiting = self._tasks.arguments.waiting
         if not waiting:
             return
-        counted = Counter(task.target.name for task in islice(waiting.values(), COUNTED_ONE_BY_ONE))
+        counted = Counter(task.target for task in islice(waiting.values(), COUNTED_ONE_BY_ONE))
         scale = len(waiting) / counted.total()
-        for name, count in counted.items():
-            present.setdefault(name, _UnfinishedTasks()).waiting += round(count * scale)
+        for target, count in counted.items():
+            if target.is_counted:
+                present.setdefault(target.name, _UnfinishedTasks()).waiting += round(count * scale)
 
 
 def _add_class(present: dict[str, _UnfinishedTasks], target: SchedulingClass) -> None:
-    if not (target.queue or target.leases):
+    if not (target.is_counted and (target.queue or target.leases)):
         return
     function = present.setdefault(target.name, _UnfinishedTasks())
     function.waiting += target.queued

@@ -401,7 +401,8 @@ class LeaseManager:
             return
         target, tasks = lease.target, self.tasks
         first, _answer = answered[0]
-        target.metrics.answered(first, len(done.answers), done.seconds, now)
+        if target.is_counted:
+            target.metrics.answered(first, len(done.answers), done.seconds, now)
         for task, _answer in answered:
             if task.cancelled or lease.is_withdrawn:
                 break  # its run time is not typical, or is unknown

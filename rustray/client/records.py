@@ -332,7 +332,8 @@ class Target(Protocol):
     key: bytes  # the key of the scheduling class, or the id of the actor
     name: str
     is_actor: bool  # calls of actors run in order, so they wait for the arguments of earlier calls
-    is_internal: bool  # whether this is code of RustRay itself, whose tasks are not counted
+    is_internal: bool  # whether this is code of RustRay itself, whose tasks are not shown
+    is_counted: bool  # False for internal tasks, and for batches: a map counts its elements itself
 
     def enqueue(self, task: Task) -> None:
         """Take a task that is QUEUED. An actor also takes calls that are WAITING."""
@@ -489,6 +490,7 @@ class Running(Struct, eq=False):
     input: str | None = None  # see `Task.input`
     observer: int = 0  # see `Call.observer`
     arguments: str = ""  # describes them after a failure
+    elements: int = 0  # how many elements of a map it has run
 
 
 class OwnActor(NamedTuple):

@@ -58,6 +58,7 @@ class SchedulingClass:
         self.key = key
         self.code = code
         self.name = code.name
+        self.is_counted = not code.is_batch
         self.spec = spec
         self.queue: deque[Task] = deque()
         """The waiting tasks. Any thread may append without the lock. So code that iterates over it uses a copy."""

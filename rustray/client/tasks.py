@@ -47,6 +47,7 @@ from rustray.client.snapshots import Snapshots
 from rustray.client.streams import ObjectRefGenerator, Stream
 from rustray.client.threads import present
 from rustray.errors import ObjectLostError, error_packing
+from rustray.metrics.functions import Owned
 from rustray.model import ids
 from rustray.model.ids import ClientNumber
 from rustray.serialization.snapshot import Taken
@@ -106,8 +107,10 @@ class Tasks:
         self.arguments = Arguments(objects, sharing, parts, snapshots, self.fail, awaits_arguments)
         self._abandoned_streams: deque[Stream] = deque()
         """Streams whose generators were garbage-collected."""
-        self.finished = 0  # since the start, without RustRay's own tasks
+        self.finished = 0  # since the start: see `Target.is_counted`
         self.failed = 0
+        self._maps: dict[str, Owned] = {}
+        """The next report of each map, by its id."""
         self.failures: deque[tuple[Task, bytes, str | None]] = deque()
         """The errors that `TaskDescriber` has not reported yet, each with its input if only one element has failed."""
         self.observer = 0
@@ -270,7 +273,7 @@ class Tasks:
         outcome = answer.outcome
         if isinstance(outcome, bytes):  # the most frequent case
             task.move(FINISHED)
-            self.finished += not task.target.is_internal
+            self.finished += task.target.is_counted
             self._objects.settle_value(task.entries[0], outcome)
             if task.pins or task.parent or task.limit:
                 self._finish(task, False)
@@ -287,7 +290,7 @@ class Tasks:
         error = next((result.error for result in results if isinstance(result, Failure)), None)
         if error is None:
             task.move(FINISHED)
-            self.finished += not task.target.is_internal
+            self.finished += task.target.is_counted
         elif self._retry_on(task, error):
             return
         else:
@@ -349,10 +352,10 @@ class Tasks:
         task.move(CANCELLED if task.cancelled else FAILED)
         metrics = task.target.metrics_of(task)
         if task.cancelled:
-            metrics.cancelled += 1
+            metrics.cancelled += task.target.is_counted
         else:
-            self.failed += not task.target.is_internal
-            metrics.failed += 1
+            self.failed += task.target.is_counted
+            metrics.failed += task.target.is_counted
             self.failures.append((task, error, None))
 
     def _finish(self, task: Task, in_store: bool) -> None:
@@ -422,6 +425,22 @@ class Tasks:
         if (more or more_failed) and (at_once or now - counted_at >= COUNT_EVERY_S):
             self._counted = (finished + more, failed + more_failed, now)
             self._link.send(TaskCounts(more, more_failed))
+
+    def count_map(self, id: str, row: Owned) -> None:
+        """Take the state of a map, and the numbers of its elements that have ended since the last call."""
+        with self._objects.lock:
+            self.finished += row.finished
+            self.failed += row.failed
+            unsent = self._maps.get(id) or row.present()
+            self._maps[id] = row._replace(
+                finished=unsent.finished + row.finished, failed=unsent.failed + row.failed
+            )
+
+    def take_maps(self) -> list[Owned]:
+        """Return the reports of all maps. The caller has the lock."""
+        taken = self._maps
+        self._maps = {id: row.present() for id, row in taken.items() if row.has_tasks}
+        return list(taken.values())
 
     def on_recover(self, oid: bytes) -> None:
         """The store does not have the value of an object that this process owns. Send the value or create it again."""

@@ -286,11 +286,12 @@ def _resource_values(sample: Sample | None) -> Columns:
         return values(*((key, label, UNKNOWN, "", None) for key, label in names))
     failed = f"{rate(sample['failed_per_s'])} failed" if sample["failed_per_s"] else ""
     spilled = f", {byte_size(sample['spilled'])} spilled" if sample["spilled"] else ""
+    machine = f", whole machine {sample['machine_cpu']:.0f} %" if sample["machine_cpu"] else ""
     network = sample["net_in_per_s"] + sample["net_out_per_s"]
     disk = sample["disk_read_per_s"] + sample["disk_write_per_s"]
     memory, store = sample["memory"], sample["store"]
     return values(
-        ("cpu", "CPU", f"{sample['cpu']:.0f} %", f"of {sample['cpus']:.0f} cores", sample["cpu"]),
+        ("cpu", "CPU", f"{sample['cpu']:.0f} %", f"of {sample['cpus']:.0f} cores{machine}", sample["cpu"]),
         ("memory", "Memory", byte_size(memory), f"of {byte_size(sample['memory_total'])}", memory),
         (
             "store",

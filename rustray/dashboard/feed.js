@@ -124,11 +124,13 @@ class Panel {
     this.details.scrollIntoView({ block: "nearest" });
   }
 
-  // Gives the task stream all room that the details leave.
+  // Gives the task stream the room that the details leave, up to twice the height of each lane.
   fillWindow() {
     if (!this.stream || !this.options.fillsWindow) return;
     const room = innerHeight - this.figure.getBoundingClientRect().top - scrollY - 24;
-    this.stream.height = Math.floor(Math.max(this.leastHeight ?? 0, room / 3, room - this.details.offsetHeight));
+    const least = this.leastHeight ?? 0;
+    const most = least + 20 * this.stream.y_range.factors.length;
+    this.stream.height = Math.floor(Math.max(least, Math.min(most, room - this.details.offsetHeight)));
   }
 
   setTextColor(color, secondaryColor) {

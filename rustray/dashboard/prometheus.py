@@ -138,7 +138,7 @@ _LABELS: dict[str, dict[str, str]] = {
 }
 _ROWS: dict[str, tuple[tuple[str, str | Callable[[Row], float | None], str], ...]] = {
     "metrics": (
-        ("cluster_cpu_ratio", _percent("cpu"), "CPU use of all nodes."),
+        ("cluster_cpu_ratio", _percent("cpu"), "CPU use of all nodes and their workers."),
         ("cluster_tasks_per_second", "tasks_per_s", "Finished tasks per second."),
         ("cluster_failed_tasks_per_second", "failed_per_s", "Failed tasks per second, after all retries."),
         ("cluster_success_ratio", _success, "Share of tasks without an error. Cancelled tasks do not count."),
@@ -164,7 +164,8 @@ _ROWS: dict[str, tuple[tuple[str, str | Callable[[Row], float | None], str], ...
         ("level_suspended_leases", "suspended", "Leases with a suspended worker, by level of the queue."),
     ),
     "node_metrics": (
-        ("node_cpu_ratio", _percent("cpu"), "CPU use."),
+        ("node_cpu_ratio", _percent("cpu"), "CPU use of the node and its workers."),
+        ("node_machine_cpu_ratio", _percent("machine_cpu"), "CPU use of the whole machine."),
         ("node_cpus", "cpus", "Number of CPU cores."),
         ("node_memory_used_bytes", "memory", "Used memory."),
         ("node_memory_total_bytes", "memory_total", "Total memory."),
@@ -200,7 +201,7 @@ _ROWS: dict[str, tuple[tuple[str, str | Callable[[Row], float | None], str], ...
         ("store_objects", "count", "Number of objects."),
     ),
     "function_metrics": (
-        ("task_finished_total", "finished", "Finished runs."),
+        ("task_finished_total", "finished", "Finished runs, and finished elements of maps."),
         ("task_failed_total", "failed", "Failed tasks, after all retries."),
         ("task_cancelled_total", "cancelled", "Cancelled tasks."),
         ("task_retried_total", "retried", "Failed runs that were repeated."),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections import Counter, deque
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Generic, TypedDict, TypeVar
 
 from rustray.metrics.errors import ErrorGroup
@@ -19,6 +19,7 @@ from rustray.model.rows import (
     JobRow,
     LevelRow,
     LinkRow,
+    MapRow,
     NodeRow,
     NodeSample,
     ProfileRow,
@@ -273,7 +274,7 @@ class TaskTimeline(AnswerReader[EventPage]):
 
 # The progress of each function: finished and remaining tasks, tasks per second, and the estimated time left.
 #
-# Counting starts when a function gets tasks after a pause.
+# Counting starts when a function gets tasks after a pause. A map brings its own numbers.
 
 RATE_S = 10.0
 """The rate is an average over this time."""
@@ -294,6 +295,7 @@ class ProgressRow:
 
     Attributes
     ----------
+    total: None for a map over an iterator without a length.
     rate: finished and failed tasks per second.
     remaining_s: estimated time until all tasks are done; None if unknown.
     active: whether it has running or waiting tasks.
@@ -306,13 +308,15 @@ class ProgressRow:
     cancelled: int
     running: int
     waiting: int
+    total: int | None
     rate: float
     remaining_s: float | None
     active: bool
     last_active: float
 
     @property
-    def total(self) -> int:
+    def known(self) -> int:
+        """The number of tasks that exist so far."""
         return self.done + self.failed + self.cancelled + self.running + self.waiting
 
 
@@ -322,6 +326,7 @@ class _FunctionProgress:
     last_end: float
     counters: Mapping[str, float] = field(default_factory=dict)
     """The latest answer."""
+    maps: Sequence[MapRow] = ()
     start_counters: dict[str, float] = field(default_factory=lambda: dict.fromkeys(ENDS, 0))
     """The counters when the present count started."""
     start_ahead: float = 0
@@ -339,6 +344,8 @@ class _FunctionProgress:
         different times. "ahead" is the number of runs that only workers have reported. With it, each task counts once.
         """
         running, waiting = int(self.counters["running"]), int(self.counters["waiting"])
+        if self.maps:  # only their owners report them
+            return running, waiting
         earlier = next(
             (ended for time, ended in reversed(self.points) if time < now - REPORT_S), self.points[0][1]
         )
@@ -364,6 +371,7 @@ class Progress(AnswerReader[Iterable[FunctionRow]]):
                 function = known.get(row["name"]) or _FunctionProgress(min(now, row["last"]), now)
                 self._functions[row["name"]] = function
                 _count(function, numbers(row), now)
+                function.maps = row["maps"]
 
     def current(self, now: float) -> list[ProgressRow]:
         """Return active functions first, then recently active ones."""
@@ -407,15 +415,29 @@ def _row(name: str, function: _FunctionProgress, now: float) -> ProgressRow:
     mean = function.counters["mean_s"]
     pace = rate or (running / mean if mean else 0.0)
     remaining_s = pace_left(running + waiting, pace, now - function.last_end) if running + waiting else None
-    return ProgressRow(
+    row = ProgressRow(
         name=name,
         done=function.ended("finished"),
         failed=function.ended("failed"),
         cancelled=function.ended("cancelled"),
         running=running,
         waiting=waiting,
+        total=None,
         rate=rate,
         remaining_s=remaining_s,
         active=running + waiting > 0,
         last_active=function.last_active,
+    )
+    if not (maps := function.maps):
+        return replace(row, total=row.known)
+    totals = [one["total"] for one in maps]
+    estimates = [one["remaining_s"] for one in maps]
+    return replace(
+        row,
+        done=sum(one["done"] for one in maps),
+        failed=sum(one["failed"] for one in maps),
+        cancelled=sum(one["cancelled"] for one in maps),
+        total=None if None in totals else sum(filter(None, totals)),
+        rate=sum(one["rate"] for one in maps),
+        remaining_s=None if None in estimates else max(filter(None, estimates), default=None),
     )

@@ -35,7 +35,9 @@ BARS = 1500
 FUNCTIONS_IN_LEGEND = 6
 RUNNING_ALPHA = 0.4
 """Running tasks are pale and have an outline in the colour of their function."""
-LANE_PX, TIME_AXIS_PX = 17, 30
+LANE_PX = 20
+FRAME_PX = 50
+"""The height of the title and the time axis."""
 
 
 def tasks_table(answers: Answers, now: float) -> PanelTable:
@@ -74,7 +76,7 @@ def tasks_table(answers: Answers, now: float) -> PanelTable:
         "legend": legend([*_function_legend(answers, stream), *_outcome_legend(stream)]),
         "note": note("" if bars else f"No tasks in the last {STREAM_S:.0f} s"),
         "set": {
-            "gantt": {"height": max(2, len(lanes)) * LANE_PX + TIME_AXIS_PX},
+            "gantt": {"height": max(1, len(lanes)) * LANE_PX + FRAME_PX},
             "lanes": {"factors": [*lanes.values()][::-1]},
         },
     }
@@ -148,7 +150,7 @@ TASK_STATES = {"done": DONE, "failed": FAILED, "cancelled": CANCELLED, "running"
 
 def progress_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "function_metrics"."""
-    rows = [row for row in answers["function_metrics"] if row.total]
+    rows = [row for row in answers["function_metrics"] if row.known]
     shown = rows[:FUNCTIONS_SHOWN]
     return {
         "parts": columns(
@@ -176,14 +178,14 @@ def _task_bar(y: int, row: ProgressRow) -> list[tuple[object, ...]]:
     counts = {state: getattr(row, state) for state in TASK_STATES}
     return stacked_bar(
         y,
-        row.total,
+        max(row.known, row.total or 0),
         ((count, TASK_STATES[state], state, f"{count:,}", row.name) for state, count in counts.items()),
     )
 
 
 def _progress_details(row: ProgressRow) -> str:
     """Return, for example, "120/300 · 52/s · 4 s left"."""
-    details = [f"{number(row.done)}/{number(row.total)}"]
+    details = [f"{row.done:,} done" if row.total is None else f"{row.done:,}/{row.total:,}"]
     if row.failed:
         details.append(f"{number(row.failed)} failed")
     if row.cancelled:

@@ -13,8 +13,9 @@ from typing import Protocol
 
 from rustray.client import clock
 from rustray.metrics.errors import ErrorLog
-from rustray.metrics.functions import FunctionMetrics
+from rustray.metrics.functions import FunctionMetrics, Owned
 from rustray.metrics.task_events import FAILED, OK, Event, RunningTask, TaskEvents
+from rustray.model.ids import NodeNumber
 from rustray.model.rows import FunctionRow, ProfileRow, Sample
 from rustray.wire.messages import queries
 
@@ -26,6 +27,7 @@ class _Function(Protocol):
     """An `EngineFunction`."""
 
     name: str
+    is_counted: bool
     begun: dict[int, float]
 
     @property
@@ -51,17 +53,39 @@ class Activity:
     _profile: ProfileRow | None = None
     _ended: Counter[int] = field(default_factory=Counter)
     """The number of finished tasks in each second."""
+    _maps: list[Owned] = field(default_factory=list)
 
-    def add(self, function: str, began: float, seconds: float, node: str, pid: int, failed: bool) -> None:
-        """Record a finished task. `began` is in seconds since the epoch."""
+    def add(
+        self,
+        function: str,
+        began: float,
+        seconds: float,
+        node: str,
+        pid: int,
+        failed: bool,
+        is_counted: bool = True,
+    ) -> None:
+        """Record a finished task. `began` is in seconds since the epoch. A batch appears only in the task stream."""
+        self._events.add([Event(began, seconds, node, pid, function, FAILED if failed else OK, "")])
+        if not is_counted:
+            return
         runs = self._runs[function]
         runs.run.add(seconds)
-        runs.errors += failed
+        runs.map = None
+        runs.finished += not failed
         runs.failed += failed
         runs.longest = max(runs.longest, seconds)
         runs.last = self.clock()
         self._ended[int(runs.last)] += 1
-        self._events.add([Event(began, seconds, node, pid, function, FAILED if failed else OK, "")])
+
+    def add_maps(self, rows: list[Owned]) -> None:
+        """Record the result of `Tasks.take_maps`."""
+        self._maps = rows
+        for row in rows:
+            runs = self._runs[row.name]
+            runs.add_owned(row)
+            runs.last = self.clock()
+            self._ended[int(runs.last)] += row.finished
 
     def answer(self, query: queries.Query[object]) -> object:
         """Return the result of a query of the panels, or None for another query."""
@@ -114,17 +138,15 @@ class Activity:
         return {**self._events.since(cursor), "running": running}
 
     def _function_metrics(self, histograms: bool) -> list[FunctionRow]:
-        functions = {function.name: function for function in self.functions()}
-        rows: list[FunctionRow] = []
-        for name in {**self._runs, **functions}:
-            runs = self._runs.get(name)
-            if runs is None:
-                runs = FunctionMetrics()
-                runs.last = self.clock()
-            function = functions.get(name)
-            running, waiting = (0, 0) if function is None else (len(function.begun), function.waiting)
-            rows.append({**runs.row(name, running, waiting, histograms), "ahead": 0})
-        return rows
+        present = [row for row in self._maps if row.has_tasks]
+        for function in self.functions():
+            if function.is_counted and (function.waiting or function.begun):
+                present.append(Owned(function.name, function.waiting, {NodeNumber(0): len(function.begun)}))
+                self._runs[function.name].last = self.clock()
+        return [
+            runs.row(name, [row for row in present if row.name == name], histograms)
+            for name, runs in list(self._runs.items())
+        ]
 
 
 ZEROS = (*Sample.__annotations__, "objects")

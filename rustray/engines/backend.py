@@ -292,6 +292,7 @@ class EngineBackend:
         while self._freed:
             self._session.tasks.on_freed(self._freed.popleft())
         with self._session.objects.lock:
+            self._activity.add_maps(self._session.tasks.take_maps())
             self.calls.finish_overdue()
             self.calls.check_time_limits(now)
             for function in self.functions():

@@ -161,6 +161,7 @@ class Calls:
                 outcome.host,
                 outcome.pid,
                 failed,
+                target.is_counted,
             )
         target.on_run(outcome.seconds)
         submission.status, submission.due = outcome, clock.now() + EVENTS_S
@@ -295,6 +296,7 @@ class EngineTarget:
         self.key = key
         self.name = name
         self.is_internal = False
+        self.is_counted = True
         self._metrics = TaskMetrics()
         self.queue: dict[int, Task] = {}
         self.sent: dict[int, Task] = {}
@@ -355,6 +357,7 @@ class EngineFunction(EngineTarget):
         super().__init__(calls, key, code.name)
         check_scheduling(calls.engine, spec)
         self.code = code
+        self.is_counted = not code.is_batch
         self._native = calls.engine.function(code.name, code.pickle, spec)
         self._run_s: float | None = None
         """The run time of the last task in seconds. None until a task has begun.

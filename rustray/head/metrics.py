@@ -42,7 +42,7 @@ _OF_NODES = (
     "spilled_per_s",
     "restored_per_s",
 )
-NODE_COLUMNS = ("time", "cpu", *_OF_MACHINES, *_OF_NODES, "suspended", "objects")
+NODE_COLUMNS = ("time", "cpu", "machine_cpu", *_OF_MACHINES, *_OF_NODES, "suspended", "objects")
 
 SchedulerValues = Callable[[], LeaseTotals]
 """Returns the scheduler's part of a sample of the cluster (`SchedulerStatus.totals`)."""
@@ -110,7 +110,9 @@ class Samples:
         for name in _OF_DRIVERS:
             total[name] += sum(gateway.values[name] for gateway in self._gateways.values())
         total["time"] = time
-        total["cpu"] = sum(machine["cpu"] * machine["cpus"] for machine in machines) / max(1, total["cpus"])
+        cpus = max(1, total["cpus"])
+        total["cpu"] = min(100.0, sum(node.values["cpu"] * node.values["cpus"] for node in nodes) / cpus)
+        total["machine_cpu"] = sum(machine["machine_cpu"] * machine["cpus"] for machine in machines) / cpus
         total["busy"] = max(0, total["busy"] - leases["idle"])
         sample = {**total, **leases}
         del sample["idle"]

@@ -146,6 +146,7 @@ class BatchRunner:
                     error = run.run(call, items)
                     run.outcome.reads = observer.end_batch(loads.has_changed)
         run.outcome.changed = copy.change()
+        task.elements = len(run.outcome.values)
         # An idle worker must not keep files open.
         if opened_files.count == files and not self.is_plain_cell:
             self._copies[threading.get_ident()] = loaded

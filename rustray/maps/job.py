@@ -10,7 +10,7 @@ import queue
 import threading
 import time
 from array import array
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -18,7 +18,9 @@ from itertools import islice
 from typing import NamedTuple
 
 from rustray.api.functions import scheduling_class
+from rustray.api.progress import PACE_AFTER
 from rustray.client.cancellation import Stop, Stopped, finish_stop
+from rustray.client.leases import ClientLease
 from rustray.client.objects import ObjectRef
 from rustray.client.records import ERROR, INLINE_LIMIT, VALUE, Sink, Task
 from rustray.client.session import Session
@@ -30,6 +32,7 @@ from rustray.maps.records import (
     Chunk,
     Elements,
     MapRequest,
+    Origin,
     Outcome,
     Piece,
     Report,
@@ -39,7 +42,10 @@ from rustray.maps.records import (
     Status,
     items_text,
 )
-from rustray.model.ids import task_id
+from rustray.metrics.functions import Owned
+from rustray.model.ids import NodeNumber, task_id
+from rustray.model.rows import MapRow
+from rustray.text import pace_left
 from rustray.text.code import kind_of
 
 LOOK_EVERY_S = 0.1
@@ -134,6 +140,10 @@ class MapJob:
         self._notes: dict[str, None] = {}
         self._is_complete = self._is_cut = self._must_stop = False
         self._new: list[Piece] = []
+        # The numbers of elements, for `_count`.
+        self._inputs = self._done = self._computed = self._failed = 0
+        self._running = Counter[NodeNumber]()
+        self._started = self._last_piece = time.monotonic()
         self._changed = threading.Condition()  # guards the following attributes
         self._pieces: list[Piece] = []
         self._dropped = 0
@@ -248,12 +258,50 @@ class MapJob:
             pass
 
     def _publish(self, **state: object) -> None:
+        self._count("status" in state)
         self._save("status" in state)
         with self._changed:
             self._pieces += self._new
             self._new = []
             self.state = dataclasses.replace(self.state, notes=list(self._notes), **state)  # type: ignore[arg-type]
             self._changed.notify_all()
+
+    def _count(self, is_last: bool) -> None:
+        """Count the elements for the dashboard and the metrics, as `state.MapState` does for the card."""
+        now = time.monotonic()
+        finished = failed = 0
+        for piece in self._new:
+            values = len(piece.indices) - len(piece.errors)
+            finished += values
+            failed += len(piece.errors)
+            self._computed += values * (piece.origin is Origin.COMPUTED)
+            self._last_piece = now
+        self._done += finished
+        self._failed += failed
+        total = max(self._inputs, self.layout.total or self.layout.expected or 0)
+        if self._is_complete and not self._is_cut:
+            total = self._inputs
+        left = total - self._done - self._failed
+        seconds = max(1e-6, now - self._started)
+        progress = MapRow(
+            done=self._done,
+            failed=self._failed,
+            cancelled=left * is_last,
+            total=total,
+            rate=self._computed / seconds,
+            remaining_s=None,
+        )
+        row = Owned(
+            self.layout.name, finished=finished, failed=failed, cancelled=left * is_last, map=progress
+        )
+        if not is_last:
+            row = row._replace(waiting=max(0, left - self._running.total()), running=dict(self._running))
+            ended = self._computed + self._failed
+            if not (self._is_complete or self.layout.total or self.layout.expected):
+                progress["total"] = None
+            elif ended >= PACE_AFTER:
+                progress["remaining_s"] = pace_left(left, ended / seconds, now - self._last_piece)
+        self._session.tasks.count_map(self._id, row)
 
     def _save(self, is_last: bool) -> None:
         """Save the results that no kernel takes. At the end, nobody can wait to see whether one does."""
@@ -273,7 +321,7 @@ class MapJob:
         """Return the elements that are known to run, the number of running batches, and the number of workers."""
         running = []
         runners = set()
-        batches = 0
+        self._running.clear()
         with self._session.objects.lock:
             for batch, sent in self._sent.items():
                 task = sent.task
@@ -282,11 +330,15 @@ class MapJob:
                 runners.add(id(task.sent_to))
                 if (seconds := task.sent_to.run_s(task)) is None:
                     continue
-                batches += 1
+                # An engine does not name the node.
+                self._running[
+                    task.sent_to.node if isinstance(task.sent_to, ClientLease) else NodeNumber(0)
+                ] += 1
                 if batch.is_alone or batch.stalled is not None:
                     if min(seconds, time.monotonic() - sent.placed) > UNPLACED_S:
                         sent.place = self._session.describer.place_of(task) or sent.place
                     running.append(RunningElement(batch.chunk.indices[batch.stop - 1], seconds, sent.place))
+        batches = self._running.total()
         return running, batches, max(batches, len(runners))
 
     def _oldest(self) -> list[tuple[str, int | None]]:
@@ -363,6 +415,7 @@ class MapJob:
     def _on_chunk(self, chunk: Chunk) -> None:
         self._is_complete |= chunk.is_last
         self._new += chunk.known
+        self._inputs += len(chunk.indices) + sum(len(piece.indices) for piece in chunk.known)
         self._plan.add(chunk, len(chunk.indices))
         if chunk.known:
             self._plan.on_success()

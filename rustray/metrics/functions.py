@@ -2,17 +2,20 @@
 
 Workers report the runs of tasks (`Ran`, see `worker.metrics`). Owners report waiting, running, failed and cancelled
 tasks (`Owned`, see `client.describe`). A retried task has several runs. It counts as failed when its owner gives up.
+
+A map counts as one task for each element, and its batches do not count. Its owner reports all these counts
+(`maps.job`). Workers only measure the run times.
 """
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable
 from typing import NamedTuple
 
 from rustray.metrics.histogram import BYTES, SECONDS, Histogram, Sparse
 from rustray.model.ids import NodeNumber
-from rustray.model.rows import FunctionRow, TaskCountRow
+from rustray.model.rows import FunctionRow, MapRow, TaskCountRow
 from rustray.model.structs import Amount, Count
 
 FUNCTIONS = 300
@@ -34,6 +37,7 @@ class Ran(NamedTuple):
     memory: largest memory of a worker in bytes; 0 if it was not measured.
     stopped: number of cancelled runs. They are not in the other numbers, because their run times do not describe the
         function.
+    elements: how many of the runs are elements of maps.
     """
 
     name: str
@@ -44,6 +48,7 @@ class Ran(NamedTuple):
     cpu: Amount
     memory: Count
     stopped: Count
+    elements: Count = 0
 
 
 class Owned(NamedTuple):
@@ -58,17 +63,28 @@ class Owned(NamedTuple):
     waits: number of tasks by bucket of SECONDS, from submission to start.
     waited: sum of these waiting times.
     retried: number of runs that failed and were repeated.
+    finished, map: only in the row of a map, its newly finished elements and its present state.
     """
 
     name: str
-    waiting: Count
-    running: dict[NodeNumber, Count]
-    suspended: dict[NodeNumber, Count]
-    waits: Sparse
-    waited: Amount
-    failed: Count
-    cancelled: Count
-    retried: Count
+    waiting: Count = 0
+    running: dict[NodeNumber, Count] = {}
+    suspended: dict[NodeNumber, Count] = {}
+    waits: Sparse = {}
+    waited: Amount = 0.0
+    failed: Count = 0
+    cancelled: Count = 0
+    retried: Count = 0
+    finished: Count = 0
+    map: MapRow | None = None
+
+    @property
+    def has_tasks(self) -> bool:
+        return bool(self.waiting or self.running or self.suspended)
+
+    def present(self) -> Owned:
+        """Return this row without the numbers that count since the previous report."""
+        return Owned(self.name, self.waiting, self.running, self.suspended, map=self.map)
 
 
 class Measured(NamedTuple):
@@ -122,8 +138,9 @@ class Functions:
         for row in rows:
             metrics = self._of(row.name, now)
             metrics.run.merge(row.runs, row.seconds)
-            metrics.errors += row.errors
-            metrics.stopped += row.stopped
+            tasks = sum(row.runs.values()) - row.elements
+            metrics.finished += tasks - row.errors
+            metrics.ahead += tasks + row.stopped
             metrics.longest = max(metrics.longest, row.longest)
             metrics.cpu += row.cpu
             if row.memory:
@@ -137,12 +154,8 @@ class Functions:
         """
         self._present[node] = present = []
         for row in rows:
-            metrics = self._of(row.name, now)
-            metrics.wait.merge(row.waits, row.waited)
-            metrics.failed += row.failed
-            metrics.cancelled += row.cancelled
-            metrics.retried += row.retried
-            if row.waiting or row.running or row.suspended:
+            self._of(row.name, now).add_owned(row)
+            if row.has_tasks:
                 present.append(row)
 
     def forget(self, node: str) -> None:
@@ -175,15 +188,13 @@ class Functions:
 
         Without `histograms`, the rows have a tenth of the size.
         """
-        running: Counter[str] = Counter()
-        waiting: Counter[str] = Counter()
+        present = defaultdict(list)
         for name, row in self._now():
-            running[name] += sum(row.running.values()) + sum(row.suspended.values())
-            waiting[name] += row.waiting
+            present[name].append(row)
         functions = [*reversed(self._metrics.items())]
         if self._other.last:
             functions.append((OTHER, self._other))
-        return [metrics.row(name, running[name], waiting[name], histograms) for name, metrics in functions]
+        return [metrics.row(name, present[name], histograms) for name, metrics in functions]
 
     def tasks(self, names: dict[NodeNumber, str]) -> list[TaskCountRow]:
         """Return the number of tasks by function, state and node. `names` are the nodes by number."""
@@ -213,25 +224,34 @@ class PackedMetrics(NamedTuple):
 
 
 _HISTOGRAMS = ("run", "wait", "memory")
-_COUNTS = ("errors", "stopped", "failed", "cancelled", "retried", "cpu")
+_COUNTS = ("finished", "ahead", "failed", "cancelled", "retried", "cpu")
 _MOST = ("longest", "peak", "last")
 
 
 class FunctionMetrics:
     """The metrics of one function. `Ran` and `Owned` describe the numbers.
 
-    `peak` is the largest memory of a worker, and `last` is the time of the latest report.
+    `peak` is the largest memory of a worker, and `last` is the time of the latest report. `ahead` is described at
+    `FunctionRow`. `map` is from the latest report of an owner, and the other heads do not get it.
     """
-
-    __slots__ = (*_HISTOGRAMS, *_COUNTS, *_MOST)
 
     def __init__(self) -> None:
         self.run = Histogram(SECONDS)
         self.wait = Histogram(SECONDS)
         self.memory = Histogram(BYTES)
-        self.errors = self.stopped = self.failed = self.cancelled = self.retried = 0
+        self.finished = self.ahead = self.failed = self.cancelled = self.retried = 0
         self.longest = self.cpu = self.last = 0.0
         self.peak = 0
+        self.map: MapRow | None = None
+
+    def add_owned(self, row: Owned) -> None:
+        self.wait.merge(row.waits, row.waited)
+        self.ahead -= sum(row.waits.values())
+        self.finished += row.finished
+        self.failed += row.failed
+        self.cancelled += row.cancelled
+        self.retried += row.retried
+        self.map = row.map
 
     def pack(self) -> PackedMetrics:
         histograms = {name: getattr(self, name).sparse() for name in _HISTOGRAMS}
@@ -248,7 +268,9 @@ class FunctionMetrics:
             setattr(self, name, max(getattr(self, name), packed.numbers[name]))
         return self
 
-    def row(self, name: str, running: int, waiting: int, histograms: bool) -> FunctionRow:
+    def row(self, name: str, present: list[Owned], histograms: bool) -> FunctionRow:
+        """`present` has the unfinished tasks of this function."""
+        maps = [one.map for one in present] or [self.map]
         run, wait = self.run, self.wait
         longest = self.longest or None
 
@@ -257,13 +279,14 @@ class FunctionMetrics:
 
         row: FunctionRow = {
             "name": name,
-            "finished": run.count - self.errors,
+            "finished": self.finished,
             "failed": self.failed,
             "cancelled": self.cancelled,
             "retried": self.retried,
-            "running": running,
-            "waiting": waiting,
-            "ahead": run.count + self.stopped - wait.count,
+            "running": sum(sum((*one.running.values(), *one.suspended.values())) for one in present),
+            "waiting": sum(one.waiting for one in present),
+            "ahead": self.ahead,
+            "maps": list(filter(None, maps)),
             "last": self.last,
             "mean_s": run.mean,
             "p50_s": limited(run.quantile(0.5)),

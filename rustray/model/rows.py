@@ -210,6 +210,17 @@ class HistogramRow(TypedDict):
     sum: float
 
 
+class MapRow(TypedDict):
+    """The elements of one map, as its card shows them. An iterator without a length has no total."""
+
+    done: Count
+    failed: Count
+    cancelled: Count
+    total: Count | None
+    rate: Number  # computed elements per second
+    remaining_s: float | None
+
+
 class FunctionRow(TypedDict):
     name: str
     finished: int
@@ -219,6 +230,7 @@ class FunctionRow(TypedDict):
     running: int
     waiting: int
     ahead: int  # the runs that workers have reported and owners have not
+    maps: list[MapRow]  # the running maps, or the last one if nothing has run since
     last: float
     mean_s: float | None
     p50_s: float | None
@@ -246,7 +258,8 @@ class Sample(TypedDict):
     """The usage of a node or of the cluster at one time. Counts are floats in the samples of nodes."""
 
     time: float
-    cpu: float
+    cpu: float  # the share of the cores that nodes and workers use, in percent
+    machine_cpu: float  # with all other programs; 0 if it is unknown
     cpus: int | float
     memory: int | float
     memory_total: int | float

@@ -86,11 +86,11 @@ class MetricsCollector:
     def on_tasks_owned(self, message: TasksOwned, client: ClientNumber) -> None:
         present = []
         for row in message.rows:
-            if row.waits or row.failed or row.cancelled or row.retried:
+            if row.waits or row.failed or row.cancelled or row.retried or row.map:
                 self._owned.append(row._replace(waiting=0, running={}, suspended={}))
                 del self._owned[:-HELD]
-            if row.waiting or row.running or row.suspended:
-                present.append(row._replace(waits={}, waited=0.0, failed=0, cancelled=0, retried=0))
+            if row.has_tasks:
+                present.append(row.present())
         self._changed = True
         if present:
             self._present[client] = present

@@ -13,7 +13,7 @@ import psutil
 
 from rustray.model.rows import GpuRow
 from rustray.system.limits import usable_cpus
-from rustray.system.processes import this_place
+from rustray.system.processes import cpu_use, this_place
 from rustray.wire.messages.node_head import LinkUsage, UsageSample
 
 if TYPE_CHECKING:
@@ -59,6 +59,7 @@ class Monitor:
         self._rates.take(time.monotonic(), dict.fromkeys(counters, 0))
         self._machine = Rates()
         self._links = Rates()
+        self._processes = Rates()
         self._id = this_place().machine
         self._gpus = GpuUsage()
         psutil.cpu_percent()  # the first call only starts the measurement
@@ -96,7 +97,8 @@ class Monitor:
         self._samples += 1
         values = {
             "time": time.time(),
-            "cpu": psutil.cpu_percent(),
+            "cpu": self._own_cpu(now),
+            "machine_cpu": psutil.cpu_percent(),
             "cpus": self._cpus,
             "memory": node.memory.used,
             "memory_total": node.memory.limit,
@@ -115,6 +117,14 @@ class Monitor:
         node.head(UsageSample(self._id, values, self._gpus.rows, self._link_rows(now)))
         if not node.outage.lasts and (message := metrics.take()) is not None:
             node.head(message)
+
+    def _own_cpu(self, now: float) -> float:
+        """Return the percent of the cores that this node, its workers and their child processes use."""
+        seconds = {"node": time.process_time()}
+        for worker in self._node.pool.workers.values():
+            if worker.pid and not worker.is_resting:
+                seconds[str(worker.pid)] = cpu_use(worker.pid).seconds
+        return min(100.0, 100 * sum(self._processes.take(now, seconds).values()) / self._cpus)
 
     def _link_rows(self, now: float) -> list[LinkUsage]:
         node = self._node

@@ -205,7 +205,9 @@ class Executor:
                 isinstance(one, Failure) for one in results_of(outcome)
             )
             text = "" if spent <= LONG_S else input_of_call(call) if task.input is None else task.input
-            metrics.end(task.name, spent, failed, cancelled, task.channel.client, task.number, text)
+            metrics.end(
+                task.name, spent, failed, cancelled, task.channel.client, task.number, text, task.elements
+            )
         if self.files is not None:
             self.files.after_task(partial(task.channel.log, number=task.number))
         if self.output is not None:

@@ -43,14 +43,15 @@ FUNCTIONS = 200
 class _FunctionRuns:
     """The runs of one function since this process started. `memory` and `longest` are maxima."""
 
-    __slots__ = ("counts", "cpu", "errors", "longest", "memory", "quick", "reported", "seconds", "stopped")
-
     def __init__(self) -> None:
         self.counts = [0] * (len(SECONDS) + 1)
         self.seconds = self.longest = self.cpu = 0.0
-        self.errors = self.memory = self.stopped = 0
+        self.errors = self.memory = self.stopped = self.elements = 0
         self.quick: list[float] = []  # run times that are not counted yet
-        self.reported: tuple[list[int], float, float, int, int] = ([0] * len(self.counts), 0.0, 0.0, 0, 0)
+        self.reported = self._totals()
+
+    def _totals(self) -> tuple[list[int], float, float, int, int, int]:
+        return list(self.counts), self.seconds, self.cpu, self.errors, self.stopped, self.elements
 
     def count_quick(self) -> int:
         """Count the runs in `quick`, and return their number."""
@@ -67,8 +68,8 @@ class _FunctionRuns:
 
     def report(self, name: str) -> Ran | None:
         """Return the runs since the previous report as a `Ran`, or None if there are none."""
-        counts, seconds, cpu, errors, stopped = self.reported
-        now = list(self.counts), self.seconds, self.cpu, self.errors, self.stopped
+        counts, seconds, cpu, errors, stopped, elements = self.reported
+        now = self._totals()
         runs = {
             bucket: count - before
             for bucket, (count, before) in enumerate(zip(now[0], counts, strict=True))
@@ -79,7 +80,17 @@ class _FunctionRuns:
         self.reported = now
         memory, self.memory = self.memory, 0
         spent, used = now[1] - seconds, now[2] - cpu
-        return Ran(name, runs, spent, now[3] - errors, self.longest, used, memory, now[4] - stopped)
+        return Ran(
+            name,
+            runs,
+            spent,
+            now[3] - errors,
+            self.longest,
+            used,
+            memory,
+            now[4] - stopped,
+            now[5] - elements,
+        )
 
 
 class RunMetrics:
@@ -118,20 +129,32 @@ class RunMetrics:
         self._set_title(name)
 
     def end(
-        self, name: str, spent: float, error: bool, cancelled: bool, client: int, number: int, input: str = ""
+        self,
+        name: str,
+        spent: float,
+        error: bool,
+        cancelled: bool,
+        client: int,
+        number: int,
+        input: str = "",
+        elements: int = 0,
     ) -> None:
+        """A task has ended. A batch counts as the runs of its `elements`, and only its owner counts how they ended."""
         self.last = number
         function = self._functions.get(name)
         if function is None:
             function = self._functions[name] = _FunctionRuns()
         if cancelled:
-            function.stopped += 1
+            function.stopped += not elements
         else:
-            function.counts[bisect_left(SECONDS, spent)] += 1
+            runs = elements or 1
+            each = spent / runs
+            function.counts[bisect_left(SECONDS, each)] += runs
             function.seconds += spent
-            if spent > function.longest:
-                function.longest = spent
-            if error:
+            function.elements += elements
+            if each > function.longest:
+                function.longest = each
+            if error and not elements:
                 function.errors += 1
         self._ended += 1
         if self._reported:

@@ -20,6 +20,7 @@ def sample(**changes: Any) -> dict[str, Any]:
     made = {
         "time": NOW,
         "cpu": 62.5,
+        "machine_cpu": 90.0,
         "cpus": 16,
         "memory": 2 * GIB,
         "memory_total": 8 * GIB,
@@ -59,6 +60,7 @@ def function(name: str, **changes: Any) -> dict[str, Any]:
         "running": 0,
         "waiting": 0,
         "ahead": 0,
+        "maps": [],
         "last": NOW,
         "mean_s": None,
         "peak_memory": 0,

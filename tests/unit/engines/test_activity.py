@@ -16,7 +16,7 @@ NODE = {"name": "node", "resources": {"CPU": 4.0}, "available": {"CPU": 1.0}, "l
 
 def activity() -> Activity:
     usage: dict[str, Any] = {"node": {"cpu": 75.0, "cpus": 4.0, "busy": 3.0, "workers": 4.0}}
-    functions: Any = [SimpleNamespace(name="load", waiting=2, begun={3: 0.0})]
+    functions: Any = [SimpleNamespace(name="load", is_counted=True, waiting=2, begun={3: 0.0})]
     found = Activity(lambda: usage, lambda: functions, lambda: 1000.0)
     found.add("load", 990.0, 2.0, "host", 7, failed=False)
     found.add("load", 992.0, 4.0, "host", 7, failed=True)

@@ -21,6 +21,7 @@ EVERY = "rustray_[a-z_]+[a-z]"
 NODE = {
     "time": 1000.0,
     "cpu": 50.0,
+    "machine_cpu": 80.0,
     "cpus": 4.0,
     "memory": 1.0,
     "memory_total": 2.0,
