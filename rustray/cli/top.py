@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import argparse
-import contextlib
 import os
-import select
 import termios
 import time
 import tty
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
+from contextlib import ExitStack
+from select import select
 from typing import TYPE_CHECKING, Any
 
 from rustray.cli.common import add_address, connected
@@ -46,28 +46,16 @@ def run(options: argparse.Namespace) -> int:
             time.sleep(1.1 * UPDATE_S)  # the CPU use of workers needs two measurements
             console.print(render(feed.fetch(query, SHOWN)))
             return 0
-        with Live(first, console=console, screen=True, auto_refresh=False) as live, _keyboard() as keyboard:
-            while True:
-                live.refresh()
-                pressed = select.select(keyboard, [], [], UPDATE_S)[0]
-                # A closed terminal gives no bytes.
-                if pressed and os.read(0, 1) in b"qQ":
-                    return 0
-                live.update(render(feed.fetch(query, SHOWN)))
-
-
-@contextlib.contextmanager
-def _keyboard() -> Iterator[list[int]]:
-    """Let the standard input give each key at once. Yield its descriptor, if it is a terminal."""
-    if not os.isatty(0):
-        yield []
-        return
-    before = termios.tcgetattr(0)
-    try:
-        tty.setcbreak(0)
-        yield [0]
-    finally:
-        termios.tcsetattr(0, termios.TCSADRAIN, before)
+        with Live(first, console=console, screen=True, auto_refresh=False) as live, ExitStack() as stack:
+            keyboard = [0] if os.isatty(0) else []
+            if keyboard:  # let it give each key at once
+                stack.callback(termios.tcsetattr, 0, termios.TCSADRAIN, termios.tcgetattr(0))
+                tty.setcbreak(0, termios.TCSANOW)
+            live.refresh()
+            # A closed terminal gives no bytes, which also ends the loop.
+            while not (select(keyboard, [], [], UPDATE_S)[0] and os.read(0, 1) in b"qQ"):
+                live.update(render(feed.fetch(query, SHOWN)), refresh=True)
+    return 0
 
 
 def render(tables: Mapping[str, Mapping[str, Any]]) -> RenderableType:

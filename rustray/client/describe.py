@@ -52,7 +52,6 @@ from rustray.metrics.errors import MAX_GROUPS, ErrorGroup
 from rustray.metrics.functions import Owned
 from rustray.model import ids
 from rustray.model.descriptions import Description
-from rustray.model.ids import NodeNumber
 from rustray.model.inspection import Inspection
 from rustray.text import text_of
 from rustray.text.code import Kind, kind_of, place_of
@@ -231,15 +230,6 @@ COUNTED_ONE_BY_ONE = 10_000
 """Maximum number of waiting tasks that are counted by function. If more are waiting, the counts are scaled up."""
 
 
-@dataclass
-class _UnfinishedTasks:
-    """The unfinished tasks of one function: waiting, and running or suspended by node."""
-
-    waiting: int = 0
-    running: Counter[NodeNumber] = field(default_factory=Counter)
-    suspended: Counter[NodeNumber] = field(default_factory=Counter)
-
-
 @dataclass(eq=False, repr=False)
 class MetricsReporter:
     _send: Callable[..., None]
@@ -256,66 +246,52 @@ class MetricsReporter:
             self.report()
 
     def report(self) -> None:
-        """Send the unfinished tasks, and the counters since the last report. Send nothing if nothing has changed."""
+        """Send the unfinished tasks, and the counters since the last report. Send nothing if nothing has changed.
+
+        A function may have several rows. The head adds them.
+        """
         with self._lock:
-            classes, channels = self._leases.cache.classes(), self._channels()
-            present: dict[str, _UnfinishedTasks] = {}
-            for target in classes:
-                _add_class(present, target)
+            rows = self._waiting_for_arguments()
+            for target in self._leases.cache.classes():
                 if not target.idle:
                     target.lower_demand()  # while tasks arrive, the demand is rounded up to powers of two
-            for channel in channels:
-                _add_calls(present, channel)
-            self._add_waiting(present)
-            rows = [
-                Owned(name, function.waiting, dict(function.running), dict(function.suspended))
-                for name, function in present.items()
-                if function.waiting or function.running or function.suspended
-            ]
-            of_classes = ((target.name, target.metrics) for target in classes)
-            of_methods = (
-                (call_name(channel.name, method), metrics)
-                for channel in channels
-                for method, metrics in channel.metrics.items()
-            )
-            for name, metrics in (*of_classes, *of_methods):
-                if (row := metrics.take(name)) is not None:
-                    rows.append(row)
+                rows += target.metrics.take(target.name)
+                if target.is_counted and (target.queue or target.leases):
+                    rows += _tasks_of(target)
+            for channel in self._channels():
+                for method, metrics in channel.metrics.items():
+                    rows += metrics.take(call_name(channel.name, method))
+                rows += _calls_of(channel)
             rows += self._tasks.take_maps()
         if rows or self._had_tasks:
             self._send(TasksOwned(rows))
         self._had_tasks = any(row.has_tasks for row in rows)
 
-    def _add_waiting(self, present: dict[str, _UnfinishedTasks]) -> None:
+    def _waiting_for_arguments(self) -> list[Owned]:
         waiting = self._tasks.arguments.waiting
-        if not waiting:
-            return
         counted = Counter(task.target for task in islice(waiting.values(), COUNTED_ONE_BY_ONE))
-        scale = len(waiting) / counted.total()
-        for target, count in counted.items():
-            if target.is_counted:
-                present.setdefault(target.name, _UnfinishedTasks()).waiting += round(count * scale)
+        scale = max(1, len(waiting) / COUNTED_ONE_BY_ONE)
+        return [
+            Owned(target.name, round(count * scale)) for target, count in counted.items() if target.is_counted
+        ]
 
 
-def _add_class(present: dict[str, _UnfinishedTasks], target: SchedulingClass) -> None:
-    if not (target.is_counted and (target.queue or target.leases)):
-        return
-    function = present.setdefault(target.name, _UnfinishedTasks())
-    function.waiting += target.queued
-    for lease in target.leases:
-        if lease.in_flight:
-            function.waiting += len(lease.in_flight) - 1
-            (function.suspended if lease.suspended else function.running)[lease.node] += 1
+def _tasks_of(target: SchedulingClass) -> list[Owned]:
+    busy = [lease for lease in target.leases if lease.in_flight]
+    row = Owned(
+        target.name,
+        waiting=target.queued + sum(len(lease.in_flight) - 1 for lease in busy),
+        running=dict(Counter(lease.node for lease in busy if not lease.suspended)),
+        suspended=dict(Counter(lease.node for lease in busy if lease.suspended)),
+    )
+    return [row] * row.has_tasks
 
 
-def _add_calls(present: dict[str, _UnfinishedTasks], channel: ActorChannel) -> None:
-    unanswered = channel.unanswered
+def _calls_of(channel: ActorChannel) -> list[Owned]:
     # Only the actor knows which of its calls are running. So all calls are counted under the method of the oldest call.
     oldest = next(chain(channel.in_flight.values(), channel.queue, channel.incomplete.values()), None)
     if oldest is None:
-        return
-    function = present.setdefault(channel.name_of(oldest), _UnfinishedTasks())
+        return []
     running = len(channel.in_flight) if channel.concurrent else min(1, len(channel.in_flight))
-    if running:
-        function.running[ids.node_of(channel.worker)] += running
-    function.waiting += unanswered - running
+    nodes = {ids.node_of(channel.worker): running} if running else {}
+    return [Owned(channel.name_of(oldest), channel.unanswered - running, nodes)]

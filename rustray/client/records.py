@@ -314,13 +314,13 @@ class TaskMetrics:
         """
         self.waits.add(max(0.0, now - elapsed - first.submitted), count)
 
-    def take(self, name: str) -> Owned | None:
-        """Return the counters since the last call, or None if nothing has happened."""
+    def take(self, name: str) -> list[Owned]:
+        """Return a row with the counters since the last call, or no row if nothing has happened."""
         if not (self.waits.count or self.failed or self.cancelled or self.retried):
-            return None
+            return []
         taken = Owned(name, 0, {}, {}, *self.waits.take(), self.failed, self.cancelled, self.retried)
         self.failed = self.cancelled = self.retried = 0
-        return taken
+        return [taken]
 
 
 class Target(Protocol):

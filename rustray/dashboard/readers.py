@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections import Counter, deque
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Generic, TypedDict, TypeVar
 
 from rustray.metrics.errors import ErrorGroup
@@ -291,14 +291,13 @@ REPORT_S = 2.5
 
 @dataclass(frozen=True)
 class ProgressRow:
-    """The progress of one function.
+    """The progress of one function, or of one map.
 
     Attributes
     ----------
     total: None for a map over an iterator without a length.
     rate: finished and failed tasks per second.
     remaining_s: estimated time until all tasks are done; None if unknown.
-    active: whether it has running or waiting tasks.
     last_active: seconds since the epoch.
     """
 
@@ -311,13 +310,11 @@ class ProgressRow:
     total: int | None
     rate: float
     remaining_s: float | None
-    active: bool
     last_active: float
 
     @property
-    def known(self) -> int:
-        """The number of tasks that exist so far."""
-        return self.done + self.failed + self.cancelled + self.running + self.waiting
+    def active(self) -> bool:
+        return self.running + self.waiting > 0
 
 
 @dataclass
@@ -344,8 +341,6 @@ class _FunctionProgress:
         different times. "ahead" is the number of runs that only workers have reported. With it, each task counts once.
         """
         running, waiting = int(self.counters["running"]), int(self.counters["waiting"])
-        if self.maps:  # only their owners report them
-            return running, waiting
         earlier = next(
             (ended for time, ended in reversed(self.points) if time < now - REPORT_S), self.points[0][1]
         )
@@ -375,7 +370,7 @@ class Progress(AnswerReader[Iterable[FunctionRow]]):
 
     def current(self, now: float) -> list[ProgressRow]:
         """Return active functions first, then recently active ones."""
-        rows = [_row(name, function, now) for name, function in self._functions.items()]
+        rows = [row for name, function in self._functions.items() for row in _rows(name, function, now)]
         shown = (row for row in rows if row.active or now - row.last_active < SHOWN_S)
         return sorted(shown, key=lambda row: (not row.active, -row.last_active, row.name))
 
@@ -406,38 +401,29 @@ def _count(function: _FunctionProgress, row: Mapping[str, float], now: float) ->
         function.points.popleft()
 
 
-def _row(name: str, function: _FunctionProgress, now: float) -> ProgressRow:
+def _rows(name: str, function: _FunctionProgress, now: float) -> list[ProgressRow]:
+    """Return a row for each map of a function, or else one for its tasks."""
+    if function.maps:
+        return [ProgressRow(name, last_active=function.last_active, **one) for one in function.maps]
     (first, ended_first), (last, ended_last) = function.points[0], function.points[-1]
     rate = 0.0
     if last > first and now - function.last_active < RATE_S:
         rate = max(0.0, (ended_last - ended_first) / (last - first))
     running, waiting = function.remaining(now)
+    left = running + waiting
     mean = function.counters["mean_s"]
     pace = rate or (running / mean if mean else 0.0)
-    remaining_s = pace_left(running + waiting, pace, now - function.last_end) if running + waiting else None
+    done, failed, cancelled = map(function.ended, ENDS)
     row = ProgressRow(
-        name=name,
-        done=function.ended("finished"),
-        failed=function.ended("failed"),
-        cancelled=function.ended("cancelled"),
-        running=running,
-        waiting=waiting,
-        total=None,
+        name,
+        done,
+        failed,
+        cancelled,
+        running,
+        waiting,
+        total=done + failed + cancelled + left,
         rate=rate,
-        remaining_s=remaining_s,
-        active=running + waiting > 0,
+        remaining_s=pace_left(left, pace, now - function.last_end) if left else None,
         last_active=function.last_active,
     )
-    if not (maps := function.maps):
-        return replace(row, total=row.known)
-    totals = [one["total"] for one in maps]
-    estimates = [one["remaining_s"] for one in maps]
-    return replace(
-        row,
-        done=sum(one["done"] for one in maps),
-        failed=sum(one["failed"] for one in maps),
-        cancelled=sum(one["cancelled"] for one in maps),
-        total=None if None in totals else sum(filter(None, totals)),
-        rate=sum(one["rate"] for one in maps),
-        remaining_s=None if None in estimates else max(filter(None, estimates), default=None),
-    )
+    return [row]

@@ -150,7 +150,7 @@ TASK_STATES = {"done": DONE, "failed": FAILED, "cancelled": CANCELLED, "running"
 
 def progress_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "function_metrics"."""
-    rows = [row for row in answers["function_metrics"] if row.known]
+    rows = [row for row in answers["function_metrics"] if row.total != 0]
     shown = rows[:FUNCTIONS_SHOWN]
     return {
         "parts": columns(
@@ -178,7 +178,7 @@ def _task_bar(y: int, row: ProgressRow) -> list[tuple[object, ...]]:
     counts = {state: getattr(row, state) for state in TASK_STATES}
     return stacked_bar(
         y,
-        max(row.known, row.total or 0),
+        row.total or sum(counts.values()),
         ((count, TASK_STATES[state], state, f"{count:,}", row.name) for state, count in counts.items()),
     )
 

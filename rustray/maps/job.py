@@ -141,7 +141,8 @@ class MapJob:
         self._is_complete = self._is_cut = self._must_stop = False
         self._new: list[Piece] = []
         # The numbers of elements, for `_count`.
-        self._inputs = self._done = self._computed = self._failed = 0
+        self._inputs = self._failed = 0
+        self._done = Counter[Origin]()
         self._running = Counter[NodeNumber]()
         self._started = self._last_piece = time.monotonic()
         self._changed = threading.Condition()  # guards the following attributes
@@ -269,39 +270,40 @@ class MapJob:
     def _count(self, is_last: bool) -> None:
         """Count the elements for the dashboard and the metrics, as `state.MapState` does for the card."""
         now = time.monotonic()
-        finished = failed = 0
+        done = self._done.total()
+        failed = self._failed
         for piece in self._new:
-            values = len(piece.indices) - len(piece.errors)
-            finished += values
-            failed += len(piece.errors)
-            self._computed += values * (piece.origin is Origin.COMPUTED)
+            self._done[piece.origin] += len(piece.indices) - len(piece.errors)
+            self._failed += len(piece.errors)
             self._last_piece = now
-        self._done += finished
-        self._failed += failed
-        total = max(self._inputs, self.layout.total or self.layout.expected or 0)
-        if self._is_complete and not self._is_cut:
-            total = self._inputs
-        left = total - self._done - self._failed
-        seconds = max(1e-6, now - self._started)
+        expected = self.layout.expected or 0
+        has_all = self._is_complete and not self._is_cut
+        total = self._inputs if has_all else max(self._inputs, expected)
+        left = total - self._done.total() - self._failed
+        cancelled = 0
+        if is_last:
+            cancelled = left
+            left = 0
+            self._running.clear()
+        has_total = has_all or expected or is_last
+        seconds = now - self._started + 1e-6
+        computed = self._done[Origin.COMPUTED]
+        ended = computed + self._failed
+        estimate = pace_left(left, ended / seconds, now - self._last_piece)
         progress = MapRow(
-            done=self._done,
+            done=self._done.total(),
             failed=self._failed,
-            cancelled=left * is_last,
-            total=total,
-            rate=self._computed / seconds,
-            remaining_s=None,
+            cancelled=cancelled,
+            running=self._running.total(),
+            waiting=max(0, left - self._running.total()),
+            total=total if has_total else None,
+            rate=computed / seconds,
+            remaining_s=estimate if has_total and ended >= PACE_AFTER else None,
         )
         row = Owned(
-            self.layout.name, finished=finished, failed=failed, cancelled=left * is_last, map=progress
+            self.layout.name, progress["waiting"], dict(self._running), cancelled=cancelled, map=progress
         )
-        if not is_last:
-            row = row._replace(waiting=max(0, left - self._running.total()), running=dict(self._running))
-            ended = self._computed + self._failed
-            if not (self._is_complete or self.layout.total or self.layout.expected):
-                progress["total"] = None
-            elif ended >= PACE_AFTER:
-                progress["remaining_s"] = pace_left(left, ended / seconds, now - self._last_piece)
-        self._session.tasks.count_map(self._id, row)
+        self._session.tasks.count_map(self._id, row, self._done.total() - done, self._failed - failed)
 
     def _save(self, is_last: bool) -> None:
         """Save the results that no kernel takes. At the end, nobody can wait to see whether one does."""

@@ -251,7 +251,8 @@ class FunctionMetrics:
         self.failed += row.failed
         self.cancelled += row.cancelled
         self.retried += row.retried
-        self.map = row.map
+        # It is shown when the map has no unfinished elements, or when its owner has died.
+        self.map = row.map and row.map | {"running": 0, "waiting": 0, "remaining_s": None}
 
     def pack(self) -> PackedMetrics:
         histograms = {name: getattr(self, name).sparse() for name in _HISTOGRAMS}

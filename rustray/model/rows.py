@@ -216,6 +216,8 @@ class MapRow(TypedDict):
     done: Count
     failed: Count
     cancelled: Count
+    running: Count
+    waiting: Count
     total: Count | None
     rate: Number  # computed elements per second
     remaining_s: float | None

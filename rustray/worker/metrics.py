@@ -16,6 +16,7 @@ from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Sequence
 from itertools import pairwise
+from operator import sub
 
 from rustray.client.records import Running
 from rustray.metrics.functions import Ran
@@ -48,10 +49,9 @@ class _FunctionRuns:
         self.seconds = self.longest = self.cpu = 0.0
         self.errors = self.memory = self.stopped = self.elements = 0
         self.quick: list[float] = []  # run times that are not counted yet
-        self.reported = self._totals()
-
-    def _totals(self) -> tuple[list[int], float, float, int, int, int]:
-        return list(self.counts), self.seconds, self.cpu, self.errors, self.stopped, self.elements
+        # The values at the previous report.
+        self._counts = self.counts.copy()
+        self._totals: tuple[float, ...] = (0,) * 5
 
     def count_quick(self) -> int:
         """Count the runs in `quick`, and return their number."""
@@ -68,29 +68,16 @@ class _FunctionRuns:
 
     def report(self, name: str) -> Ran | None:
         """Return the runs since the previous report as a `Ran`, or None if there are none."""
-        counts, seconds, cpu, errors, stopped, elements = self.reported
-        now = self._totals()
-        runs = {
-            bucket: count - before
-            for bucket, (count, before) in enumerate(zip(now[0], counts, strict=True))
-            if count != before
-        }
-        if not runs and now[4] == stopped and now[2] - cpu < NOTABLE_CPU_S:
+        counts = self.counts.copy()
+        totals = self.seconds, self.cpu, self.errors, self.stopped, self.elements
+        runs = {bucket: count for bucket, count in enumerate(map(sub, counts, self._counts)) if count}
+        seconds, cpu, errors, stopped, elements = map(sub, totals, self._totals)
+        if not runs and not stopped and cpu < NOTABLE_CPU_S:
             return None
-        self.reported = now
+        self._counts = counts
+        self._totals = totals
         memory, self.memory = self.memory, 0
-        spent, used = now[1] - seconds, now[2] - cpu
-        return Ran(
-            name,
-            runs,
-            spent,
-            now[3] - errors,
-            self.longest,
-            used,
-            memory,
-            now[4] - stopped,
-            now[5] - elements,
-        )
+        return Ran(name, runs, seconds, errors, self.longest, cpu, memory, stopped, elements)
 
 
 class RunMetrics:
@@ -152,10 +139,8 @@ class RunMetrics:
             function.counts[bisect_left(SECONDS, each)] += runs
             function.seconds += spent
             function.elements += elements
-            if each > function.longest:
-                function.longest = each
-            if error and not elements:
-                function.errors += 1
+            function.longest = max(function.longest, each)
+            function.errors += error and not elements
         self._ended += 1
         if self._reported:
             self._due = 0.0  # the task may be shown as running, so report its end soon

@@ -29,6 +29,7 @@ from rustray.exceptions import (
 from rustray.util.executor import Executor
 from rustray.util.multiprocessing import Pool
 from tests.support import eventually, tick, ticks
+from tests.support.map_counts import check_counts_of_maps
 from tests.unit.cache.programs import run
 
 LARGE = 1_000_000
@@ -370,3 +371,7 @@ def test_the_cache_is_on_the_machine_of_the_program(size: int) -> None:
     (first,) = rustray.map(draw, [size], cache=True)
     (second,) = rustray.map(draw, [size], cache=True)
     assert first.shape == (size,) and np.array_equal(second, first)
+
+
+def test_a_map_counts_its_elements(tmp_path: Path) -> None:
+    check_counts_of_maps(tmp_path)

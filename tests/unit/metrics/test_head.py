@@ -67,14 +67,25 @@ def test_nodes_on_one_machine_count_its_resources_once() -> None:
     metrics = Samples()
     flow = dict.fromkeys(("disk_read_per_s", "disk_write_per_s", "net_in_per_s", "net_out_per_s"), 10.0)
     for node, machine, memory in (("b", "m", 5), ("c", "other", 7), ("a", "m", 6)):
-        own = {"workers": 2, "store": 3, "cpu": 50.0, "cpus": 4, "memory": memory, "memory_total": 8}
+        own = {
+            "workers": 2,
+            "store": 3,
+            "cpu": 10.0,
+            "machine_cpu": 50.0,
+            "cpus": 4,
+            "memory": memory,
+            "memory_total": 8,
+        }
         metrics.add(node, sample(1.0, machine=machine, **own, **flow), lambda: SCHEDULED)
     metrics.add(
-        "b", sample(1.5, machine="m", cpu=100.0, cpus=4, memory=6, memory_total=8, **flow), lambda: SCHEDULED
+        "b",
+        sample(1.5, machine="m", cpu=40.0, machine_cpu=100.0, cpus=4, memory=6, memory_total=8, **flow),
+        lambda: SCHEDULED,
     )
     _first, whole = metrics.since(0.0)
     assert (whole["memory"], whole["memory_total"], whole["cpus"]) == (6 + 7, 16, 8)
-    assert whole["cpu"] == 75.0 and all(whole[name] == 20.0 for name in flow)
+    assert whole["cpu"] == (40 + 10 + 10) * 4 / 8, "each node has its own workers"
+    assert whole["machine_cpu"] == 75.0 and all(whole[name] == 20.0 for name in flow)
     assert (whole["workers"], whole["store"]) == (4, 6)
 
 

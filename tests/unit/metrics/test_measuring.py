@@ -387,12 +387,11 @@ def test_answer_counts_for_all_its_tasks() -> None:
     first: Any = SimpleNamespace(submitted=10.0)
     metrics.answered(first, 5, elapsed=0.5, now=12.5)
     metrics.retried += 1
-    taken = metrics.take("f")
-    assert taken is not None
+    (taken,) = metrics.take("f")
     ((at, times),) = taken.waits.items()
     assert SECONDS[at - 1] < 2.0 <= SECONDS[at] or SECONDS[at] >= 2.0 > SECONDS[at - 1]
     assert (times, taken.waited, taken.failed, taken.cancelled, taken.retried) == (5, 10.0, 0, 0, 1)
-    assert metrics.take("f") is None
+    assert metrics.take("f") == []
 
 
 def test_counting_takes_less_than_a_microsecond_per_task() -> None:
