@@ -426,13 +426,14 @@ class Tasks:
             self._counted = (finished + more, failed + more_failed, now)
             self._link.send(TaskCounts(more, more_failed))
 
-    def count_map(self, id: str, row: Owned, finished: int, failed: int) -> None:
+    def count_map(self, id: str, row: Owned) -> None:
         """Take the state of a map, and the numbers of its elements that have ended since the last call."""
         with self._objects.lock:
-            self.finished += finished
-            self.failed += failed
-            unsent = self._maps.get(id) or row
-            self._maps[id] = row._replace(finished=unsent.finished + finished, failed=unsent.failed + failed)
+            self.finished += row.finished
+            self.failed += row.failed
+            if unsent := self._maps.get(id):
+                row = row._replace(finished=unsent.finished + row.finished, failed=unsent.failed + row.failed)
+            self._maps[id] = row
 
     def take_maps(self) -> list[Owned]:
         """Return the reports of all maps. The caller has the lock."""

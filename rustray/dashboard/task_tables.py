@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from heapq import nlargest
 
 from rustray.dashboard.columns import (
     UNKNOWN,
     Columns,
     PanelTable,
+    Value,
     axis,
     cluster_columns,
     columns,
@@ -26,7 +28,7 @@ from rustray.dashboard.columns import (
 )
 from rustray.dashboard.readers import SHOWN_S, STREAM_S, Answers, ProgressRow, TaskBar, TaskTimeline, Worker
 from rustray.model.rows import LevelRow, numbers
-from rustray.text import duration, short_duration
+from rustray.text import duration, rate_text, short_duration
 from rustray.text.colours import CANCELLED, DONE, FAILED, GREY, LEVELS, RUNNING, SUSPENDED, WAITING
 
 LANES = 32
@@ -129,18 +131,21 @@ def _run_time(bar: TaskBar) -> str:
 
 
 def _task_values(answers: Answers, stream: TaskTimeline) -> Columns:
-    rows = answers["function_metrics"]
     sample = latest_sample(answers["metrics"])
     finished = sample["tasks_per_s"] if sample else None
-    failed = stream.count("outcome")["failed"]
     workers = len({*stream.workers, *stream.running})
     return values(
         ("tasks", "Tasks", UNKNOWN if finished is None else rate(finished), "", finished),
         count_value("workers", "Workers", workers, shown_of(min(LANES, workers), workers)),
-        count_value("running", "Running", sum(row.running for row in rows)),
-        count_value("waiting", "Waiting", sum(row.waiting for row in rows)),
-        count_value("failed", "Failed", failed, f"in the last {STREAM_S:.0f} s"),
+        # The failed bars of the stream may be batches, so all counts come from the functions.
+        *_state_values(answers["function_metrics"], ("running", "waiting", "failed")),
     )
+
+
+def _state_values(rows: list[ProgressRow], states: Iterable[str]) -> list[Value]:
+    return [
+        count_value(state, state.capitalize(), sum(getattr(row, state) for row in rows)) for state in states
+    ]
 
 
 FUNCTIONS_SHOWN = 12
@@ -163,10 +168,7 @@ def progress_table(answers: Answers, now: float) -> PanelTable:
         ),
         "values": values(
             count_value("functions", "Functions", len(rows), shown_of(len(shown), len(rows))),
-            *(
-                count_value(state, state.capitalize(), sum(getattr(row, state) for row in rows))
-                for state in TASK_STATES
-            ),
+            *_state_values(rows, TASK_STATES),
         ),
         "legend": legend(TASK_STATES.items()),
         "note": note("" if shown else f"No tasks in the last {SHOWN_S / 60:.0f} min"),
@@ -187,11 +189,11 @@ def _progress_details(row: ProgressRow) -> str:
     """Return, for example, "120/300 · 52/s · 4 s left"."""
     details = [f"{row.done:,} done" if row.total is None else f"{row.done:,}/{row.total:,}"]
     if row.failed:
-        details.append(f"{number(row.failed)} failed")
+        details.append(f"{row.failed:,} failed")
     if row.cancelled:
-        details.append(f"{number(row.cancelled)} cancelled")
+        details.append(f"{row.cancelled:,} cancelled")
     if row.rate and row.active:
-        details.append(rate(row.rate))
+        details.append(rate_text(row.rate))
     if row.remaining_s is not None:
         details.append(f"{short_duration(row.remaining_s)} left")
     return " · ".join(details)

@@ -9,29 +9,21 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import TYPE_CHECKING
 
 from rustray.client import clock
 from rustray.metrics.errors import ErrorLog
 from rustray.metrics.functions import FunctionMetrics, Owned
-from rustray.metrics.task_events import FAILED, OK, Event, RunningTask, TaskEvents
+from rustray.metrics.task_events import FAILED, Event, RunningTask, TaskEvents
 from rustray.model.ids import NodeNumber
 from rustray.model.rows import FunctionRow, ProfileRow, Sample
 from rustray.wire.messages import queries
 
+if TYPE_CHECKING:
+    from rustray.engines.calls import EngineFunction
+
 TASKS_S = 5.0
 """The number of tasks per second is an average over this time."""
-
-
-class _Function(Protocol):
-    """An `EngineFunction`."""
-
-    name: str
-    is_counted: bool
-    begun: dict[int, float]
-
-    @property
-    def waiting(self) -> int: ...
 
 
 @dataclass
@@ -45,7 +37,7 @@ class Activity:
     """
 
     usage: Callable[[], dict[str, dict[str, float]]]
-    functions: Callable[[], Iterable[_Function]]
+    functions: Callable[[], Iterable[EngineFunction]]
     clock: Callable[[], float] = time.time
     _events: TaskEvents = field(default_factory=TaskEvents)
     _runs: defaultdict[str, FunctionMetrics] = field(default_factory=lambda: defaultdict(FunctionMetrics))
@@ -55,37 +47,27 @@ class Activity:
     """The number of finished tasks in each second."""
     _maps: list[Owned] = field(default_factory=list)
 
-    def add(
-        self,
-        function: str,
-        began: float,
-        seconds: float,
-        node: str,
-        pid: int,
-        failed: bool,
-        is_counted: bool = True,
-    ) -> None:
-        """Record a finished task. `began` is in seconds since the epoch. A batch appears only in the task stream."""
-        self._events.add([Event(began, seconds, node, pid, function, FAILED if failed else OK, "")])
-        if not is_counted:
-            return
-        runs = self._runs[function]
-        runs.run.add(seconds)
-        runs.map = None
-        runs.finished += not failed
-        runs.failed += failed
-        runs.longest = max(runs.longest, seconds)
-        runs.last = self.clock()
-        self._ended[int(runs.last)] += 1
+    def add(self, event: Event, is_counted: bool) -> None:
+        """Record a finished task. A batch appears only in the task stream."""
+        self._events.add([event])
+        if is_counted:
+            failed = event.outcome == FAILED
+            runs = self._count(Owned(event.function, finished=not failed, failed=failed))
+            runs.run.add(event.seconds)
+            runs.longest = max(runs.longest, event.seconds)
 
     def add_maps(self, rows: list[Owned]) -> None:
         """Record the result of `Tasks.take_maps`."""
         self._maps = rows
         for row in rows:
-            runs = self._runs[row.name]
-            runs.add_owned(row)
-            runs.last = self.clock()
-            self._ended[int(runs.last)] += row.finished
+            self._count(row)
+
+    def _count(self, row: Owned) -> FunctionMetrics:
+        runs = self._runs[row.name]
+        runs.add_owned(row)
+        runs.last = self.clock()
+        self._ended[int(runs.last)] += row.finished
+        return runs
 
     def answer(self, query: queries.Query[object]) -> object:
         """Return the result of a query of the panels, or None for another query."""

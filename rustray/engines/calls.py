@@ -44,6 +44,7 @@ from rustray.engines.records import (
     Yielded,
 )
 from rustray.errors import ActorDiedError, RustRayError, UnsupportedError, WorkerCrashedError, error_packing
+from rustray.metrics import task_events
 from rustray.model.descriptions import Description
 from rustray.model.ids import NO_CLIENT, is_internal_code
 from rustray.system.programs import family_of, send_signal
@@ -152,17 +153,14 @@ class Calls:
             self._on_lost(submission, outcome)
             return
         assert isinstance(outcome, Status)
-        target, failed = submission.target, isinstance(outcome.answer.outcome, Failure)
+        target = submission.target
         if not target.is_internal:
-            self._activity.add(
-                target.name_of(submission.task),
-                outcome.began,
-                outcome.seconds,
-                outcome.host,
-                outcome.pid,
-                failed,
-                target.is_counted,
+            name = target.name_of(submission.task)
+            ending = task_events.FAILED if isinstance(outcome.answer.outcome, Failure) else task_events.OK
+            event = task_events.Event(
+                outcome.began, outcome.seconds, outcome.host, outcome.pid, name, ending, ""
             )
+            self._activity.add(event, target.is_counted)
         target.on_run(outcome.seconds)
         submission.status, submission.due = outcome, clock.now() + EVENTS_S
         if outcome.sent > submission.received:

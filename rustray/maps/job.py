@@ -15,12 +15,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from rustray.api.functions import scheduling_class
-from rustray.api.progress import PACE_AFTER
+from rustray.api.progress import Count, seconds_left
 from rustray.client.cancellation import Stop, Stopped, finish_stop
-from rustray.client.leases import ClientLease
 from rustray.client.objects import ObjectRef
 from rustray.client.records import ERROR, INLINE_LIMIT, VALUE, Sink, Task
 from rustray.client.session import Session
@@ -32,7 +31,6 @@ from rustray.maps.records import (
     Chunk,
     Elements,
     MapRequest,
-    Origin,
     Outcome,
     Piece,
     Report,
@@ -43,9 +41,8 @@ from rustray.maps.records import (
     items_text,
 )
 from rustray.metrics.functions import Owned
-from rustray.model.ids import NodeNumber, task_id
+from rustray.model.ids import task_id
 from rustray.model.rows import MapRow
-from rustray.text import pace_left
 from rustray.text.code import kind_of
 
 LOOK_EVERY_S = 0.1
@@ -141,9 +138,8 @@ class MapJob:
         self._is_complete = self._is_cut = self._must_stop = False
         self._new: list[Piece] = []
         # The numbers of elements, for `_count`.
-        self._inputs = self._failed = 0
-        self._done = Counter[Origin]()
-        self._running = Counter[NodeNumber]()
+        self._inputs = self._reused = self._done = self._failed = 0
+        self._running = Counter[Any]()
         self._started = self._last_piece = time.monotonic()
         self._changed = threading.Condition()  # guards the following attributes
         self._pieces: list[Piece] = []
@@ -243,6 +239,7 @@ class MapJob:
                 status = Status.TIMED_OUT
             _recent.append(_Pace(self._content, self._plan.element_s, time.monotonic()))
             self._sent = {}
+            self._running.clear()
             self._plan = Plan(may_batch=False, may_give_up=False)
             del self._target  # its code keeps the shared variables
             running = [one for one in running if one.element not in ended]
@@ -270,40 +267,42 @@ class MapJob:
     def _count(self, is_last: bool) -> None:
         """Count the elements for the dashboard and the metrics, as `state.MapState` does for the card."""
         now = time.monotonic()
-        done = self._done.total()
-        failed = self._failed
-        for piece in self._new:
-            self._done[piece.origin] += len(piece.indices) - len(piece.errors)
-            self._failed += len(piece.errors)
+        failed = sum(len(piece.errors) for piece in self._new)
+        finished = sum(len(piece.indices) for piece in self._new) - failed
+        self._done += finished
+        self._failed += failed
+        if self._new:
             self._last_piece = now
+        # An iterable may claim a wrong length.
         expected = self.layout.expected or 0
         has_all = self._is_complete and not self._is_cut
         total = self._inputs if has_all else max(self._inputs, expected)
-        left = total - self._done.total() - self._failed
-        cancelled = 0
-        if is_last:
-            cancelled = left
-            left = 0
-            self._running.clear()
-        has_total = has_all or expected or is_last
+        count = Count(total, self._done, self._failed, self._running.total())
         seconds = now - self._started + 1e-6
-        computed = self._done[Origin.COMPUTED]
-        ended = computed + self._failed
-        estimate = pace_left(left, ended / seconds, now - self._last_piece)
         progress = MapRow(
-            done=self._done.total(),
-            failed=self._failed,
-            cancelled=cancelled,
-            running=self._running.total(),
-            waiting=max(0, left - self._running.total()),
-            total=total if has_total else None,
-            rate=computed / seconds,
-            remaining_s=estimate if has_total and ended >= PACE_AFTER else None,
+            done=count.done,
+            failed=count.failed,
+            cancelled=count.left if is_last else 0,
+            running=count.running,
+            waiting=0 if is_last else max(0, count.left - count.running),
+            total=total,
+            rate=(count.done - self._reused) / seconds,
+            remaining_s=seconds_left(count, seconds, self._reused, now - self._last_piece),
         )
-        row = Owned(
-            self.layout.name, progress["waiting"], dict(self._running), cancelled=cancelled, map=progress
+        if not (has_all or expected or is_last):
+            progress["total"] = progress["remaining_s"] = None
+        self._session.tasks.count_map(
+            self._id,
+            Owned(
+                self.layout.name,
+                progress["waiting"],
+                dict(self._running),
+                failed=failed,
+                cancelled=progress["cancelled"],
+                finished=finished,
+                map=progress,
+            ),
         )
-        self._session.tasks.count_map(self._id, row, self._done.total() - done, self._failed - failed)
 
     def _save(self, is_last: bool) -> None:
         """Save the results that no kernel takes. At the end, nobody can wait to see whether one does."""
@@ -332,10 +331,7 @@ class MapJob:
                 runners.add(id(task.sent_to))
                 if (seconds := task.sent_to.run_s(task)) is None:
                     continue
-                # An engine does not name the node.
-                self._running[
-                    task.sent_to.node if isinstance(task.sent_to, ClientLease) else NodeNumber(0)
-                ] += 1
+                self._running[getattr(task.sent_to, "node", 0)] += 1  # an engine does not name the node
                 if batch.is_alone or batch.stalled is not None:
                     if min(seconds, time.monotonic() - sent.placed) > UNPLACED_S:
                         sent.place = self._session.describer.place_of(task) or sent.place
@@ -417,7 +413,8 @@ class MapJob:
     def _on_chunk(self, chunk: Chunk) -> None:
         self._is_complete |= chunk.is_last
         self._new += chunk.known
-        self._inputs += len(chunk.indices) + sum(len(piece.indices) for piece in chunk.known)
+        self._inputs += len(chunk.labels)
+        self._reused += len(chunk.labels) - len(chunk.indices)
         self._plan.add(chunk, len(chunk.indices))
         if chunk.known:
             self._plan.on_success()

@@ -71,10 +71,13 @@ def test_details_zoom_and_the_state_of_the_connection(lab: Lab, page: Page) -> N
     panel = stream.locator("[data-rustray-panel=tasks]")
     click_for_details(panel, 0.97, 0.5)
     panel.get_by_role("button", name="Close").click()
-    seen(stream, lambda: stream.evaluate(HEIGHT) > 650)  # until then, the mouse could miss the plot
-    stream.mouse.move(800, 400)
+    seen(stream, lambda: 30 <= stream.evaluate(HEIGHT) <= 60)  # the only lane
+    box = panel.locator(".rustray-figure").bounding_box()
+    assert box is not None
+    middle = box["y"] + box["height"] / 2
+    stream.mouse.move(800, middle)
     stream.mouse.down()
-    stream.mouse.move(1100, 400, steps=4)
+    stream.mouse.move(1100, middle, steps=4)
     stream.mouse.up()
     seen(stream, lambda: stream.evaluate(RANGE) > -30)
     panel.get_by_role("button", name="Resume").click()

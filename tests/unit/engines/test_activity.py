@@ -8,6 +8,7 @@ from typing import Any
 from rustray.api.status import cluster_status
 from rustray.dashboard.feed import Feed
 from rustray.engines.activity import Activity
+from rustray.metrics.task_events import FAILED, OK, Event
 from rustray.util.state import FUNCTIONS
 from rustray.wire.messages import queries
 
@@ -18,8 +19,9 @@ def activity() -> Activity:
     usage: dict[str, Any] = {"node": {"cpu": 75.0, "cpus": 4.0, "busy": 3.0, "workers": 4.0}}
     functions: Any = [SimpleNamespace(name="load", is_counted=True, waiting=2, begun={3: 0.0})]
     found = Activity(lambda: usage, lambda: functions, lambda: 1000.0)
-    found.add("load", 990.0, 2.0, "host", 7, failed=False)
-    found.add("load", 992.0, 4.0, "host", 7, failed=True)
+    found.add(Event(990.0, 2.0, "host", 7, "load", OK, ""), is_counted=True)
+    found.add(Event(992.0, 4.0, "host", 7, "load", FAILED, ""), is_counted=True)
+    found.add(Event(996.0, 1.0, "host", 7, "batch", OK, ""), is_counted=False)
     return found
 
 
@@ -54,5 +56,5 @@ def test_the_status_of_the_cluster() -> None:
         (queries.ListWorkers(), queries.StoreStats(), queries.ClusterSamples(), queries.ListEstimates()),
     )
     status = cluster_status([NODE], *answers)
-    assert (status.busy, status.workers, status.tasks_per_s) == (3.0, 4.0, 0.4)
+    assert (status.busy, status.workers, status.tasks_per_s) == (3.0, 4.0, 0.2)
     assert status.nodes[0].resources == {"CPU": (3.0, 4.0)}
