@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import importlib.util
 import os
 import re
+import stat
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from fnmatch import fnmatch
@@ -169,21 +171,23 @@ def _entries(root: Root, watch: Callable[[str], object]) -> Iterator[tuple[str, 
         if is_home and root.name:
             paths = [one for one in paths if one[0].endswith(_MODULES)]
             yield os.path.join(top, ""), (None, AT_HOME)
-    own = projects_folder()
+    own = os.path.join(projects_folder(), "")
     files = []
     for path, is_ignored in paths:
-        if is_inside(path, own):
+        if path.startswith(own):
             continue
         if path.endswith("/"):
             yield path, (None, incomplete.get(path, ""))
             continue
         with contextlib.suppress(OSError):  # it was just deleted
             names = path.removeprefix(top).split("/")
-            if os.path.islink(path):
+            status = os.lstat(path)
+            if stat.S_ISLNK(status.st_mode):
+                status = os.stat(path)
                 folder, name = os.path.split(os.path.realpath(path))
                 watch(folder)
                 names.insert(0, name)  # a link does not hide a credential
-            files.append((stamp_of(os.stat(path)), path, is_ignored, names))
+            files.append((stamp_of(status), path, is_ignored, names))
     largest, room = (MAX_BYTES, MAX_BYTES) if root.is_named else (MAX_FILE_BYTES, MAX_FOLDER_BYTES)
     included = included_names(project) + included_names(top)
     for stamp, path, is_ignored, names in sorted(files):
@@ -200,13 +204,14 @@ def _entries(root: Root, watch: Callable[[str], object]) -> Iterator[tuple[str, 
         yield path, (stamp, note)
 
 
+@functools.lru_cache(1 << 16)
 def _is_credential(name: str) -> bool:
     return _CREDENTIALS.fullmatch(_COPY.sub("", name)) is not None
 
 
 def _is_secret(names: list[str], included: list[str]) -> bool:
     """Return whether one of the names in a file's path is that of a credential, and the user has not included it."""
-    if names[-1] in included:
+    if names[-1] in included or not any(map(_is_credential, names)):
         return False
     # "!*.pem" is about credentials, but "!*.json" is not.
     return any(

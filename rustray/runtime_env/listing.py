@@ -70,8 +70,10 @@ def walk(
                 continue
             limit -= len(entries)
         for entry in sorted(entries, key=lambda entry: entry.name):
-            is_folder = os.path.isdir(entry)
-            if never_travels(entry.path, is_folder) or not (is_folder or os.path.isfile(entry)):
+            # Only a link needs a system call.
+            is_file = entry.is_file(follow_symlinks=False) or os.path.isfile(entry)
+            is_folder = not is_file and os.path.isdir(entry)
+            if never_travels(entry.path, is_folder) or not (is_folder or is_file):
                 continue  # also sockets, pipes and broken links
             path = entry.path + "/" * is_folder
             is_ignored = _is_ignored(rules + last, path)
