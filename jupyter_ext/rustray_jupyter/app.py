@@ -147,11 +147,10 @@ def dashboard_url(panel: str, cluster: str) -> str:
         if _status(server) == 200:
             query = {"cluster": cluster, **({"token": server["token"]} if server["token"] else {})}
             return f"{server['url']}{page}?{urllib.parse.urlencode(query)}"
-    problem = (
-        f"None of the {len(servers)} running Jupyter servers has RustRay's extension."
-        if servers
-        else "No Jupyter server is running."
-    )
+    if servers:
+        problem = f"None of the {len(servers)} running Jupyter servers has RustRay's extension."
+    else:
+        problem = "No Jupyter server is running."
     raise ClusterStartError(
         f"{problem} Start one in an environment with RustRay: jupyter rustray start --lab"
     )

@@ -275,11 +275,10 @@ def create_actor(
         "handle": handle,
         **placement_fields(session, options),  # type: ignore[typeddict-item]
     }
-    arguments = (
-        session.tasks.arguments.pack(args, kwargs, signature, cls.name, taken)
-        if args or kwargs or taken and taken.generators
-        else PackedArguments()
-    )
+    if args or kwargs or taken and taken.generators:
+        arguments = session.tasks.arguments.pack(args, kwargs, signature, cls.name, taken)
+    else:
+        arguments = PackedArguments()
     captured = session.sharing.share(code.refs) if code.refs else ()
     session.objects.pin(captured)
     pins = (*arguments.pins, *captured)

@@ -185,11 +185,9 @@ class PartHasher(ValueHasher):
         code, variables = function.__code__, function.__globals__
         special = reduce_dispatcher(function) if code is DISPATCHER else reduce_annotate(function)
         if special is not None:
-            return (
-                self._add_attribute(function, function.__name__, special)
-                if code is DISPATCHER
-                else self._add(special)
-            )
+            if code is DISPATCHER:
+                return self._add_attribute(function, function.__name__, special)
+            return self._add(special)
         self._write(function.__module__, function.__name__, function.__doc__)
         self._add_bytecode(code, variables)
         defaults = zip(

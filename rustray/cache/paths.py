@@ -116,11 +116,10 @@ class Paths:
         return Stamp(_digest(facts), changed)
 
     def _stamp_tree(self, path: str, whole: str) -> Stamp:
-        waiting = (
-            [path]
-            if os.path.exists(whole)
-            else sorted(glob.glob(path, root_dir=self._folder, recursive=True))
-        )
+        if os.path.exists(whole):
+            waiting = [path]
+        else:
+            waiting = sorted(glob.glob(path, root_dir=self._folder, recursive=True))
         stamps = []
         for name in waiting:
             if len(waiting) > MAX_FILES:

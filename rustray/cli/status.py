@@ -188,13 +188,10 @@ def recently_gone(rows: list[GoneNodeRow], now: float) -> list[GoneNodeRow]:
 
 def _heads(addresses: Sequence[str], leader: str) -> list[HeadStatus]:
     pids = {process.address: process.pid for process in registry.processes() if process.role == "head"}
+    states = {one: "follower" if is_up else "unreachable" for one, is_up in reachable(addresses).items()}
     return [
-        {
-            "address": address,
-            "state": "leader" if address == leader else "follower" if is_running else "unreachable",
-            "pid": pids.get(address),
-        }
-        for address, is_running in reachable(addresses).items()
+        {"address": address, "state": "leader" if address == leader else state, "pid": pids.get(address)}
+        for address, state in states.items()
     ]
 
 
@@ -258,11 +255,10 @@ def waiting_lines(slots: list[WaitingRow], tasks: list[TaskCountRow]) -> list[st
     requests: dict[str, list[str]] = {}
     for row in slots:
         if row["class"] not in all_started:
-            state = (
-                "no node has the resources"
-                if row["infeasible"]
-                else f"{row['held']} of {row['wanted']} slots"
-            )
+            if row["infeasible"]:
+                state = "no node has the resources"
+            else:
+                state = f"{row['held']} of {row['wanted']} slots"
             requests.setdefault(row["class"], []).append(f"job {row['job']}: {state}")
     lines = []
     for name in dict.fromkeys((*requests, *counts)):

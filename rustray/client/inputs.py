@@ -41,9 +41,9 @@ class _Outline(pickle.Unpickler):
             return pathlib.PosixPath
         if (module, name) == ("builtins", "range"):
             return range
-        return _unread(
-            name if name[0].isupper() else "NumPy value" if module.startswith("numpy") else "object"
-        )
+        if name[0].isupper():
+            return _unread(name)
+        return _unread("NumPy value" if module.startswith("numpy") else "object")
 
 
 def input_text(args: Sequence[object], kwargs: Mapping[str, object]) -> str:

@@ -173,11 +173,10 @@ class NodeBackend:
                     ),
                 )
             except Exception as error:
-                reason = (
-                    error
-                    if isinstance(error, RustRayError)
-                    else SessionError(f"{type(error).__name__}: {error}")
-                )
+                if isinstance(error, RustRayError):
+                    reason = error
+                else:
+                    reason = SessionError(f"{type(error).__name__}: {error}")
                 self.send(
                     client_node.DriverAnswer(
                         ask.client,

@@ -240,11 +240,10 @@ class Requests:
         Raises OutcomeUnknownError or SessionError if no head answers: see `HeadContact.wait_for_answer`.
         """
         request = client_node.Ask(0, query)
-        reply = (
-            self.ask_head(request, query.title, query.changes)
-            if isinstance(query, HeadQuery)
-            else self.ask(request)
-        )
+        if isinstance(query, HeadQuery):
+            reply = self.ask_head(request, query.title, query.changes)
+        else:
+            reply = self.ask(request)
         return reply.result(query.result_type)
 
     def query_soon(self, query: Query[T], then: Callable[[T], object]) -> None:

@@ -140,11 +140,9 @@ class Reader:
             if state == VALUE:
                 if type(payload) is tuple:
                     return self.read(*payload)
-                return (
-                    serialization.deserialize(payload)
-                    if len(payload) < MANY_REFS_BYTES
-                    else self.read(payload)
-                )
+                if len(payload) < MANY_REFS_BYTES:
+                    return serialization.deserialize(payload)
+                return self.read(payload)
             if state == ERROR:
                 raise _error_of(entry, payload)
             parts = self.block_parts(entry)

@@ -275,13 +275,14 @@ def health(group: Collection[Process]) -> tuple[str, str]:
     heads_down = _count_heads(group) - _count_heads(running)
     nodes = len(group) - _count_heads(group)
     nodes_down = nodes - (len(running) - _count_heads(running))
-    remarks = [
-        f"{down} of {count} {word}s {'is' if down == 1 else 'are'} down"
-        if count > 1
-        else f"its {word} is down"
-        for down, count, word in ((heads_down, heads, "head"), (nodes_down, nodes, "node"))
-        if down
-    ] + ["no nodes on this machine"] * (not nodes)
+    remarks = []
+    for down, count, word in ((heads_down, heads, "head"), (nodes_down, nodes, "node")):
+        if down and count > 1:
+            remarks.append(f"{down} of {count} {word}s {'is' if down == 1 else 'are'} down")
+        elif down:
+            remarks.append(f"its {word} is down")
+    if not nodes:
+        remarks.append("no nodes on this machine")
     has_majority = 2 * (heads - heads_down) > heads or not heads
     return "running" if has_majority and nodes_down < nodes else "broken", ", ".join(remarks)
 
@@ -438,8 +439,6 @@ def stop_on_server(address: str) -> str:
     from rustray.clusters.ssh.login import stop_clusters
 
     count = stop_clusters(address)
-    return (
-        f"Stopped {counted(count, 'cluster')} at {address}."
-        if count
-        else f"No cluster is running at {address}."
-    )
+    if count:
+        return f"Stopped {counted(count, 'cluster')} at {address}."
+    return f"No cluster is running at {address}."

@@ -174,12 +174,13 @@ def _group(registered: Sequence[Process]) -> dict[str, list[Process]]:
 
 
 def _belongs(process: Process, group: Collection[Process]) -> bool:
-    return any(
-        process.ssh_cluster == other.ssh_cluster and process.cluster == other.cluster
-        if process.ssh or other.ssh  # the address of a head on a server means something else here
-        else process.folder == other.folder or not set(process.heads).isdisjoint(other.heads)
-        for other in group
-    )
+    for other in group:
+        if process.ssh or other.ssh:  # the address of a head on a server means something else here
+            if process.ssh_cluster == other.ssh_cluster and process.cluster == other.cluster:
+                return True
+        elif process.folder == other.folder or not set(process.heads).isdisjoint(other.heads):
+            return True
+    return False
 
 
 def _title(group: Sequence[Process]) -> str:

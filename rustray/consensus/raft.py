@@ -172,7 +172,12 @@ class RaftThread:
         rows = [row(self._membership.address, own, committed, committed - raft.raftLastApplied, None)]
         for address, rtt in self._transport.round_trips().items():
             matched = raft.match_index(address) if is_leader else 0
-            state = "unreachable" if rtt is None else "leader" if address == self.leader else "follower"
+            if rtt is None:
+                state = "unreachable"
+            elif address == self.leader:
+                state = "leader"
+            else:
+                state = "follower"
             rows.append(row(address, state, matched, last - matched, rtt))
         return rows
 

@@ -38,7 +38,11 @@ class Box(NamedTuple):
     @property
     def colour(self) -> str:
         """A background for black text."""
-        return "#f0b64e" if self.is_own else colours.SKY if self.file else "#c3c7cb"
+        if self.is_own:
+            return "#f0b64e"
+        if self.file:
+            return colours.SKY
+        return "#c3c7cb"
 
 
 class HotLine(NamedTuple):

@@ -100,7 +100,12 @@ def _worker_row(worker: WorkerLoad, has_nodes: bool) -> tuple[float, str, str, s
     place = f"{short_node(worker['node'], 14)} " * has_nodes
     share = UNKNOWN if cpu is None else f"{cpu:.0f}"
     details = f"{byte_size(worker['memory'])} · {share} % CPU · {place}pid {worker['pid']}"
-    colour = SUSPENDED if worker["suspended"] else RUNNING if (cpu or 0.0) >= COMPUTES_PERCENT else WAITING
+    if worker["suspended"]:
+        colour = SUSPENDED
+    elif (cpu or 0.0) >= COMPUTES_PERCENT:
+        colour = RUNNING
+    else:
+        colour = WAITING
     return worker["memory"], colour, name, details, target
 
 

@@ -227,14 +227,17 @@ _ROWS: dict[str, tuple[tuple[str, str | Callable[[Row], float | None], str], ...
 }
 """(name, key in a row or function of the row, help) by source."""
 
+
+def _kind(name: str, value: object) -> str:
+    if name.endswith("_total"):
+        return "counter"
+    return "histogram" if str(value).endswith("_histogram") else "gauge"
+
+
 METRICS = tuple(
     ExportedMetric(
         f"rustray_{name}",
-        "counter"
-        if name.endswith("_total")
-        else "histogram"
-        if str(value).endswith("_histogram")
-        else "gauge",
+        _kind(name, value),
         text,
         source,
         itemgetter(value) if isinstance(value, str) else value,

@@ -454,11 +454,9 @@ def execute(packed: bytes, *ready: object) -> object:
         if pool is not None and threading.current_thread() not in pool._threads:
             # `release` has started another thread in place of this one, which therefore ends after its task.
             threadpoolexecutor.thread_state.proceed = False
-    return (
-        status
-        if isinstance(status, list)
-        else with_stored_values(worker_of_process(DaskEngine, "").engine, status)
-    )
+    if isinstance(status, list):
+        return status
+    return with_stored_values(worker_of_process(DaskEngine, "").engine, status)
 
 
 def create_actor(packed: bytes) -> _DaskActor:

@@ -128,12 +128,10 @@ class EngineStore:
         elif isinstance(source, Promised):
             self._when_done(source.job.status, lambda outcome: self.deliver(oid, self.kept(source, outcome)))
         else:
-            self.deliver(
-                oid,
-                source
-                if isinstance(source, Known)
-                else Known(Failure(error_packing.pack_object_lost(oid)), {}),
-            )
+            if isinstance(source, Known):
+                self.deliver(oid, source)
+            else:
+                self.deliver(oid, Known(Failure(error_packing.pack_object_lost(oid)), {}))
 
     def kept(self, promise: Promised, outcome: object) -> Known:
         """Return the result that was promised. `outcome` is the value or the exception of the job's status."""

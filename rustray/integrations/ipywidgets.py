@@ -39,13 +39,11 @@ def _reduce_widget(widget: Widget) -> Reduced:
         return [call for call in callbacks if getattr(call, "__self__", None) is widget]
 
     def to_send(values: dict[str, Any]) -> dict[str, object]:
-        return {
-            name: CallbackDispatcher(callbacks=own(value.callbacks))
-            if type(value) is CallbackDispatcher
-            else value
-            for name, value in values.items()
-            if name not in _CREATED_AGAIN
-        }
+        state = {name: value for name, value in values.items() if name not in _CREATED_AGAIN}
+        for name, value in state.items():
+            if type(value) is CallbackDispatcher:
+                state[name] = CallbackDispatcher(callbacks=own(value.callbacks))
+        return state
 
     observers = [
         (call, None if name is All else name, event)

@@ -66,7 +66,8 @@ class FailureGroups:
                 rows.append((f"{', '.join(map(name_of, named))} {more}".rstrip(), lines[named[0]]))
             else:
                 rows += [(name_of(index), lines[index]) for index in named]
-                rows += [(more, f"{kind.type}, at {kind.place}" if kind.place else kind.type)] if more else []
+                if more:
+                    rows.append((more, f"{kind.type}, at {kind.place}" if kind.place else kind.type))
         if others := sum(len(lines) for _kind, lines in groups[MAX_GROUPS:]):
             rows.append((f"and {others:,} more", "with other errors"))
         return rows

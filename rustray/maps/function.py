@@ -119,7 +119,7 @@ def map(
         seed=seed,
         block=block,
         keep=keep,
-        quiet_s=(QUIET_S if block else 0.0) if progress else math.inf,
+        quiet_s=QUIET_S * block if progress else math.inf,
     )
     if not inputs.has_keys:
         run.state.repeat = functools.partial(_repeat, function, task_options, spreads)

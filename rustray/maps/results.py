@@ -120,7 +120,12 @@ class MapResults(Sequence[T]):
             if (element := tasks[task.task]) is not None:
                 task.input = state.name_of(element)
         text = "\n".join([f"{state.layout.name}: {state.summary()}", *state.details()])
-        ending = "done" if state.is_success else "failed" if state.errors else "cancelled"
+        if state.is_success:
+            ending = "done"
+        elif state.errors:
+            ending = "failed"
+        else:
+            ending = "cancelled"
         related = [task for task in related if task.state not in ("done", "ended")]
         return Explanation.of_several(ending if state.has_ended else "running", text, related)
 
@@ -364,7 +369,11 @@ class ResultList(list[T], MapResults[T]):  # type: ignore[misc]
 def _cell(value: object) -> str:
     if isinstance(value, float):
         return f"{value:.6g}"
-    return "" if value is None else value[:200] if isinstance(value, str) else label(value)
+    if value is None:
+        return ""
+    if isinstance(value, str):
+        return value[:200]
+    return label(value)
 
 
 def _add_columns(columns: dict[object, list[object]], values: Sequence[Any], name: str) -> None:

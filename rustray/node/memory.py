@@ -253,9 +253,12 @@ class MemoryGuard:
         log.warning("worker %s %s", worker.pid, text)
         if victim.demand is not None:
             # Other tasks of the same class will show how much it really needs.
-            more = (
-                1.5 if not rivals else 1.0 if any(each.demand == victim.demand for each in rivals) else 1.25
-            )
+            if not rivals:
+                more = 1.5
+            elif any(each.demand == victim.demand for each in rivals):
+                more = 1.0
+            else:
+                more = 1.25
             now, key = time.monotonic(), victim.demand[0]
             killed_at, factor = self._kills.get(key, (-inf, 1.0))
             if (since_kill := victim.started - killed_at) > 0:

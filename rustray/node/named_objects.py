@@ -227,11 +227,10 @@ class NamedObjects:
                 then, *others = self._reading.pop(message.object)
                 for other in others:
                     self._read(message.object, other)  # each of them ends its own reading
-                then(
-                    self._store.place_of(message.location)
-                    if isinstance(message, client_node.ObjectInBlock)
-                    else None
-                )
+                if isinstance(message, client_node.ObjectInBlock):
+                    then(self._store.place_of(message.location))
+                else:
+                    then(None)
             case client_node.Allocated():
                 oid, data, written = self._writing.pop(message.request)
                 written(self._store.add_bytes(oid, data, message.segment, message.offset))

@@ -296,11 +296,10 @@ def _imports(tree: ast.Module) -> dict[str, str]:
     for node in ast.walk(tree):
         if isinstance(node, ast.Import | ast.ImportFrom):
             for alias in node.names:
-                one = (
-                    ast.Import([alias])
-                    if isinstance(node, ast.Import)
-                    else ast.ImportFrom(node.module, [alias], node.level)
-                )
+                if isinstance(node, ast.Import):
+                    one: ast.stmt = ast.Import([alias])
+                else:
+                    one = ast.ImportFrom(node.module, [alias], node.level)
                 statements[alias.asname or alias.name.partition(".")[0]] = ast.unparse(one)
     return statements
 

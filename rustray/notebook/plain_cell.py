@@ -126,7 +126,11 @@ def _size(value: object) -> int:
     if type(value).__module__.partition(".")[0] not in _LIBRARIES:
         return 0
     size, count = getattr(value, "nbytes", None), getattr(value, "size", None)
-    return size if isinstance(size, int) else 16 * count if isinstance(count, int) else 0
+    if isinstance(size, int):
+        return size
+    if isinstance(count, int):
+        return 16 * count
+    return 0
 
 
 class _Owner(map_owner.ServerOwner):

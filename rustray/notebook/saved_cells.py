@@ -79,10 +79,10 @@ def _saved(session: Session, record: Record) -> SavedCell:
         if isinstance(value, Item):
             _check(value)
     # Large inputs are left out.
-    labels: list[Sequence[object] | Rows] = [
-        [None] * len(chunk) if isinstance(chunk, Rows) else [None if refs_in([one]) else one for one in chunk]
-        for chunk in job.labels
-    ]
+    labels: list[Sequence[object] | Rows] = []
+    for chunk in job.labels:
+        items = [None] * len(chunk) if isinstance(chunk, Rows) else chunk
+        labels.append([None if refs_in([one]) else one for one in items])
     ended = EndedMap(job.layout, labels, dataclasses.replace(report, pieces=pieces))
     return SavedCell(record.state(), record.log(), [_raw(session, ref) for ref in job.refs], ended)
 

@@ -184,11 +184,10 @@ class WorkerFiles:
         unsent = {
             path: file.note for path, (file, _stamp) in self._copy.record.files.items() if not file.digest
         }
-        named = (
-            os.path.abspath(error.filename).removeprefix(self._copy.top)
-            if type(error.filename) is str
-            else ""
-        )
+        if type(error.filename) is str:
+            named = os.path.abspath(error.filename).removeprefix(self._copy.top)
+        else:
+            named = ""
         # Many libraries name the file only in the text of their error.
         paths = [
             path for path in unsent if (path == named if named else os.path.basename(path) in str(error))

@@ -277,7 +277,12 @@ def _requirements(tool: str, lines: Iterable[str], folder: str) -> Iterator[str]
         line = re.sub(r"(^|\s)#.*", "", line.replace("${RAY_RUNTIME_ENV_CREATE_WORKING_DIR}", folder)).strip()
         option = re.fullmatch(r"(-[rcf]|--requirement|--constraint|--find-links)[ =]*(.+)", line)
         package = _LOCAL_PACKAGE.fullmatch(line)
-        name = option[2] if option else package[1] if package else ""
+        if option:
+            name = option[2]
+        elif package:
+            name = package[1]
+        else:
+            name = ""
         if not name or not os.path.exists(path := os.path.realpath(os.path.join(folder, name))):
             yield from filter(None, [line])
         elif option is None:

@@ -76,7 +76,12 @@ class SlotRequest:
         shape = demand.cls.shape
         self.demand = demand
         self.lease = lease
-        self.resources = shape.request if lease is None else NOTHING if lease.blocked else shape.lent
+        if lease is None:
+            self.resources = shape.request
+        elif lease.blocked:
+            self.resources = NOTHING
+        else:
+            self.resources = shape.lent
 
     def allows(self, node: Node) -> bool:
         """Return whether the node could be used if it had room."""

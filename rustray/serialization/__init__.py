@@ -150,19 +150,17 @@ def deserialize(data: bytes | memoryview, buffers: Iterable[bytes | bytearray | 
             return _loads(data)
         if data == _BYTES_OF_BUFFER:
             return bytes(next(iter(buffers)))
-        writable = [
-            buffer
-            if type(buffer) is memoryview and not buffer.readonly
-            else bytearray(buffer)
-            if len(buffer) < ALIGNED_FROM
-            else _aligned_copy(buffer)
-            for buffer in buffers
-        ]
-        return _loads(data, buffers=writable)
+        return _loads(data, buffers=list(map(_writable, buffers)))
     except Exception as error:
         if isinstance(error, (MemoryError, DeserializationError)):
             raise  # a DeserializationError comes from a value inside this value
         raise _deserialization_error(error) from error
+
+
+def _writable(buffer: bytes | bytearray | memoryview) -> bytearray | memoryview:
+    if type(buffer) is memoryview and not buffer.readonly:
+        return buffer
+    return bytearray(buffer) if len(buffer) < ALIGNED_FROM else _aligned_copy(buffer)
 
 
 def _aligned_copy(buffer: bytes | bytearray | memoryview) -> memoryview:

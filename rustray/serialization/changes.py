@@ -79,7 +79,7 @@ class _Hasher(DigestPickler):
     def update(self, data: bytes | memoryview, /) -> None:
         self._hash.update(data)
 
-    def digest(self, value: object) -> bytes | None:
+    def digest(self, value: Any) -> bytes | None:
         """Return None if the value cannot be pickled."""
         self._hash = hashlib.sha1(usedforsecurity=False)
         if _is_long_and_flat(value):

@@ -149,22 +149,19 @@ def _task_text(state: str, facts: Description) -> str:
         case "cancelled":
             return "was cancelled"
         case "running":
-            verb = (
-                f"has been running for {short_duration(facts['since_s'])}"
-                if facts.get("since_s")
-                else "is running"
-            )
+            if facts.get("since_s"):
+                verb = f"has been running for {short_duration(facts['since_s'])}"
+            else:
+                verb = "is running"
             return f"{verb} {worker}" + (". It is being cancelled" if facts.get("cancelled") else "")
         case "suspended":
             what = "is suspended" if facts["state"] == "running" else "is behind a suspended task"
             return f"{what} {worker}: a more urgent task uses the slot"
         case "sent":
             before = facts["behind"]
-            return (
-                f"is queued {worker}, behind {counted(before, 'task')}{busy}"
-                if before
-                else f"starts next {worker}"
-            )
+            if before:
+                return f"is queued {worker}, behind {counted(before, 'task')}{busy}"
+            return f"starts next {worker}"
         case "waiting for arguments":
             ids = tuple(facts.get("missing", ())) or tuple(facts.get("blocked_by", ()))
             objects = f"{counted(len(ids), 'object')}: {', '.join(ids[:OBJECTS_SHOWN])}"

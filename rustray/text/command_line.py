@@ -100,7 +100,8 @@ class Parser(argparse.ArgumentParser):
         words = list(args or ())
         if self.commands and words and words[0] not in self.commands and not words[0].startswith("-"):
             self.error(f"unknown command {words[0]!r}.{suggestion(words[0], self.commands)}")
-        for word in words[:1] if self.commands else words[: words.index("--") if "--" in words else None]:
+        end = words.index("--") if "--" in words else None
+        for word in words[: 1 if self.commands else end]:
             option = word.partition("=")[0]
             if option.startswith("--") and option not in self._option_string_actions:
                 self.error(f"unknown option {option!r}.{suggestion(option, self._option_string_actions)}")

@@ -55,11 +55,12 @@ class Executor(concurrent.futures.Executor):
         )
         self._max_workers = default if max_workers is None else max_workers  # Dask reads this attribute
         self._threads = concurrent.futures.ThreadPoolExecutor(self._max_workers, "rustray-executor")
-        self._workers = (
-            ActorWorkers(options, self._max_workers, initializer, tuple(initargs), max_tasks_per_child)
-            if has_actors
-            else TaskWorkers(options)
-        )
+        if has_actors:
+            self._workers: ActorWorkers | TaskWorkers = ActorWorkers(
+                options, self._max_workers, initializer, tuple(initargs), max_tasks_per_child
+            )
+        else:
+            self._workers = TaskWorkers(options)
 
     def submit(
         self, fn: Callable[..., T], /, *args: object, **kwargs: object

@@ -122,11 +122,10 @@ class Decoder:
                 raise ValueError("a message must have a name")
         if kind is None:
             return Invalid(name, f"there is no message {name[:40]!r} here")
-        fields = (
-            dict(zip(kind.__struct_fields__, plain[1:], strict=False))
-            if isinstance(plain, list | tuple)
-            else plain
-        )
+        if isinstance(plain, list | tuple):
+            fields: Any = dict(zip(kind.__struct_fields__, plain[1:], strict=False))
+        else:
+            fields = plain
         assert isinstance(fields, dict)
         try:
             return from_plain(plain if kind.__struct_config__.array_like else fields, kind)

@@ -188,11 +188,9 @@ class Channel:
 
 def _is_small(outcome: Outcome) -> bool:
     """Return whether an outcome has only small values. Others lead to a retry, or must follow other messages."""
-    return (
-        all(map(_is_small, outcome.results))
-        if type(outcome) is Several
-        else type(outcome) in (bytes, Pickled)
-    )
+    if type(outcome) is Several:
+        return all(map(_is_small, outcome.results))
+    return type(outcome) in (bytes, Pickled)
 
 
 class OwnerChannel:

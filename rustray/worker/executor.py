@@ -204,7 +204,12 @@ class Executor:
             failed = type(outcome) is not bytes and any(
                 isinstance(one, Failure) for one in results_of(outcome)
             )
-            text = "" if spent <= LONG_S else input_of_call(call) if task.input is None else task.input
+            if spent <= LONG_S:
+                text = ""
+            elif task.input is None:
+                text = input_of_call(call)
+            else:
+                text = task.input
             metrics.end(task.name, spent, failed, cancelled, task.channel.client, task.number, text)
         if self.files is not None:
             self.files.after_task(partial(task.channel.log, number=task.number))
@@ -432,7 +437,7 @@ class Executor:
         if isinstance(error, WorkerStopped):
             raise Exit("", 0)
         if isinstance(error, SystemExit):
-            code = error.code if isinstance(error.code, int) else 1 if error.code else 0
+            code = error.code if isinstance(error.code, int) else int(bool(error.code))
             if self.session.hooks.hosted_actor is not None:
                 raise Exit(f"{name}() called sys.exit({error.code!r}) (pid {pid})", code)
             packed = error_packing.pack_system_error(
@@ -500,4 +505,4 @@ def _exit_child(error: BaseException | None = None) -> NoReturn:
     elif error is not None:
         code = 1
         traceback.print_exception(error, file=sys.__stderr__)
-    os._exit(code if isinstance(code, int) else 0 if code is None else 1)
+    os._exit(code if isinstance(code, int) else int(code is not None))

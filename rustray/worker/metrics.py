@@ -138,7 +138,12 @@ class RunMetrics:
             self._due = 0.0  # the task may be shown as running, so report its end soon
         if self._room > 0 or spent > LONG_S or ((error or cancelled) and self._room > -EVENTS):
             self._room -= 1
-            outcome = CANCELLED if cancelled else FAILED if error else OK
+            if cancelled:
+                outcome = CANCELLED
+            elif error:
+                outcome = FAILED
+            else:
+                outcome = OK
             self._events.append(
                 (
                     time.time() - spent,

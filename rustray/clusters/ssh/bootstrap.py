@@ -371,7 +371,12 @@ def download_uv() -> bytes:
     from urllib.request import urlopen
 
     page = f"{(configured_index() or 'https://pypi.org/simple').rstrip('/')}/uv/"
-    system = "macosx" if sys.platform == "darwin" else "manylinux" if platform.libc_ver()[0] else "musllinux"
+    if sys.platform == "darwin":
+        system = "macosx"
+    elif platform.libc_ver()[0]:
+        system = "manylinux"
+    else:
+        system = "musllinux"
     link = (
         rf'href="([^"#]*uv-(\d+)\.(\d+)\.(\d+)-py3-none-[^"#]*{system}[^"#]*_{platform.machine()}[^"#]*\.whl)'
     )

@@ -105,7 +105,12 @@ def test_tables_have_the_fields_of_inputs_the_index_of_a_series_and_the_failed_r
         rustray.map(same, frame)
     records = rustray.map(lambda row: {"a": -row["a"]}, frame.to_dict("records")).to_pandas()
     assert records.to_dict("list") == {"a": [1, 2], "b": [3, 4], "a (value)": [-1, -2]}
-    assert list(rustray.map(lambda row: row.a, frame.itertuples()).to_pandas()) == ["Index", "a", "b", "value"]
+    assert list(rustray.map(lambda row: row.a, frame.itertuples()).to_pandas()) == [
+        "Index",
+        "a",
+        "b",
+        "value",
+    ]
     for results in (rustray.map(abs, frame["a"]), rustray.map(min, [5, 6], frame["a"])):
         assert pickle.loads(pickle.dumps(results)).to_pandas()["value"].to_dict() == {"p": 1, "q": 2}
     html = rustray.map(lambda x: 1 / (x - 47), range(100), errors="keep")._repr_html_() or ""
