@@ -123,7 +123,7 @@ class Decoder:
         if kind is None:
             return Invalid(name, f"there is no message {name[:40]!r} here")
         if isinstance(plain, list | tuple):
-            fields: Any = dict(zip(kind.__struct_fields__, plain[1:], strict=False))
+            fields: object = dict(zip(kind.__struct_fields__, plain[1:], strict=False))
         else:
             fields = plain
         assert isinstance(fields, dict)
