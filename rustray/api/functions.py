@@ -6,7 +6,7 @@ import functools
 import hashlib
 import os
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from types import CodeType
 from typing import Any, NamedTuple
 
@@ -176,7 +176,9 @@ class RemoteFunction:
         settings = call_settings.watch()
         limit = self._options.max_concurrency
         content = code_hash(self._function)
-        target = scheduling_class(session, code.packed, self._name, self._options, content, limit=limit)
+        target = scheduling_class(
+            session, code.packed, self._name, self._options, content, limit=limit, recipes=code.recipes
+        )
         self._limit = session.tasks.limit_of(self._function, limit)
         self._target = settings, target
         self._code = code if code.generators or code.classes else None
@@ -237,13 +239,14 @@ def scheduling_class(
     place: Changes | None = None,
     is_batch: bool = False,
     limit: int | None = None,
+    recipes: Sequence[bytes] = (),
 ) -> Target:
     """Return the scheduling class of a function's tasks, for `Tasks.submit`.
 
     `content` is the key under which the function's run times are kept: see `code_hash`. By default it is the hash of
     the pickle. `environment` is a result of `class_environment`, and `place` has the changed working directory and
     variables. By default, both come from this process. `is_batch` is described at `Code`. `limit` is the number of
-    tasks with this `content` that may run at once in the whole job.
+    tasks with this `content` that may run at once in the whole job. `recipes` is described at `Taken`.
     """
     session.backend.check_options(options)
     key = hashlib.sha1(code.pickle, usedforsecurity=False).digest()[:KEY_BYTES]
@@ -264,6 +267,7 @@ def scheduling_class(
         "runtime_env": env,
         "env_key": env_key,
         "import_key": import_key(place),
+        "recipes": list(recipes),
         **places,
     }
     return session.backend.function(

@@ -14,7 +14,7 @@ from hashlib import sha256
 from typing import Any, NamedTuple
 
 from rustray.cache.observer import BYTES, PROGRAM, Reads, inherit
-from rustray.cache.paths import EXISTS, NAMED, WRITTEN, Entry, Paths, Search, Stamp, Stamps
+from rustray.cache.paths import EXISTS, EXPANDED, NAMED, TREE, WRITTEN, Entry, Paths, Search, Stamp, Stamps
 from rustray.durable.results import CacheEntry, ResultTable, size_limit
 
 # The event of SQLite shows only the first file of a connection, and not those of ATTACH.
@@ -80,7 +80,7 @@ class Files:
                 observed.append(own | common)
             if own and reads.is_cumulative:
                 common = inherit(common, own)
-        verdicts = list(map(self._judge, observed))
+        verdicts = [judge(stamps, self._libraries) for stamps in observed]
         searches = {
             at: Search(one, has_trees=verdicts[at][1], is_input=True) for at, one in enumerate(texts) if one
         }
@@ -92,7 +92,7 @@ class Files:
         for at, (stamps, (is_seen, has_trees)) in enumerate(zip(observed, verdicts, strict=True)):
             named = self._shared_paths(has_trees)
             # What the worker has seen is exact. But long lists must be the same for all elements.
-            known = frozenset((NAMED, path) for _use, path in stamps)
+            known = frozenset((TREE if use == EXPANDED else NAMED, path) for use, path in stamps)
             left_out = frozenset(filter(named.__contains__, known if len(named) <= _FEW else ()))
             if (has_trees, left_out) not in shared:
                 shared[has_trees, left_out] = self._save_list(_unchanged(named, left_out, reads.since))
@@ -103,13 +103,6 @@ class Files:
             else:
                 results.append(_reason(stamps) or self.note(Evidence(stamps, key, is_seen)))
         return results
-
-    def _judge(self, stamps: Stamps) -> tuple[bool, bool]:
-        """Remove the marks of unseen reads. Return `Evidence.is_seen`, and whether folders count with their files."""
-        has_program = stamps.pop(PROGRAM, None) is not None
-        has_bytes = stamps.pop(BYTES, None) is not None and not self._libraries <= _SEEN
-        is_seen = not (has_program or has_bytes or self._libraries & _HIDDEN)
-        return is_seen, not (is_seen and self._libraries <= _COUNTED)
 
     def _shared_paths(self, has_trees: bool) -> dict[Entry, Stamp]:
         """An older stamp can only cause a miss. So a slow search is not repeated for each batch."""
@@ -163,6 +156,14 @@ class Files:
         for (use, path), stamp in stamps.items():
             if stamp and (use, stamp) != (NAMED, EXISTS):
                 self.watched.add(path)
+
+
+def judge(stamps: Stamps, libraries: set[str]) -> tuple[bool, bool]:
+    """Remove the marks of unseen reads. Return `Evidence.is_seen`, and whether folders count with their files."""
+    has_program = stamps.pop(PROGRAM, None) is not None
+    has_bytes = stamps.pop(BYTES, None) is not None and not libraries <= _SEEN
+    is_seen = not (has_program or has_bytes or libraries & _HIDDEN)
+    return is_seen, not (is_seen and libraries <= _COUNTED)
 
 
 def _unchanged(named: dict[Entry, Stamp], left_out: Iterable[Entry], since: float) -> Stamps:

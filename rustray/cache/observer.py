@@ -13,6 +13,7 @@ import contextlib
 import functools
 import os
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
 from types import FrameType
@@ -84,19 +85,26 @@ class Observer:
         self._since = time.time() - FINE_TICK_S
         self._loaded: Stamps = {}
         self._perhaps_loaded: Stamps = {}
+        self._depended_on: list[Stamps] = []
+        self.is_muted = False
 
     @contextlib.contextmanager
-    def observing(self, position: Callable[[], int]) -> Iterator[None]:
-        """Observe a batch. `position` gives the element that runs."""
+    def observing(self, position: Callable[[], int], instead_of: Observer | None = None) -> Iterator[None]:
+        """Observe a batch. `position` gives the element that runs. The other observer only counts bytes meanwhile."""
+        self.thread = threading.get_ident()
         self._position = position
         self._own: dict[int, Stamps] = {}
         self._created: set[tuple[int, str]] = set()
         self.expected = _bytes_read()
         _observers.append(self)
+        if instead_of is not None:
+            instead_of.is_muted = True
         try:
             yield
         finally:
             _observers.remove(self)
+            if instead_of is not None:
+                instead_of.is_muted = False
 
     @contextlib.contextmanager
     def loading(self) -> Iterator[None]:
@@ -104,6 +112,16 @@ class Observer:
         with self.observing(int):
             yield
         self._loaded = inherit(self._loaded, self._own.get(0, {}))
+
+    def depend_on(self, files: Stamps) -> None:
+        """Let the files of a value from `per_worker` count from now on. An element may keep the value in a variable."""
+        if files not in self._depended_on:
+            self._depended_on.append(files)
+            # This observer may have other stamps for the same files. So it takes its own, and then checks the others.
+            stamps = {entry: self._paths.stamp(entry).value for entry in files}
+            if not are_unchanged(files):
+                stamps[READ, ""] = "a file of per_worker has changed during the run"
+            self._loaded = stamps | self._loaded
 
     def reads(self) -> Reads:
         """Return the reads so far. Another thread may call it while an element runs."""
@@ -184,9 +202,26 @@ class Observer:
             stamps[use, path] = stamp.value if left <= FINE_TICK_S else f"{path} has changed only just now"
 
 
+def observer_of_thread() -> Observer | None:
+    """Return the observer of the batch or the loading that this thread runs."""
+    return next((one for one in _observers[::-1] if one.thread == threading.get_ident()), None)
+
+
+def depend_on(files: Stamps) -> None:
+    """Call `Observer.depend_on`. A thread without an observer may work for any running element."""
+    own = observer_of_thread()
+    for observer in [own] if own else _observers.copy():
+        observer.depend_on(files)
+
+
+def are_unchanged(files: Stamps) -> bool:
+    paths = Paths("", is_copy=False)
+    return all(paths.stamp(entry).value == files[entry] for entry in files.keys() - {PROGRAM, BYTES})
+
+
 @functools.cache
 def _install() -> None:
-    """A hook cannot be removed, and it slows some libraries down. So only a worker that runs a map gets it."""
+    """A hook cannot be removed, and it slows some libraries down. So only a map or a loading installs it."""
     sys.addaudithook(_on_event)
     audit_links()
 
@@ -202,7 +237,7 @@ def _on_event(event: str, args: tuple[Any, ...]) -> None:
     is_ignored = _reads_code(caller.f_back if caller and event == READ_LINK else caller)
     for observer in _observers.copy():
         observer.expected += size
-        if not is_ignored:
+        if not (is_ignored or observer.is_muted):
             # The call itself raises the right error for a wrong argument.
             with contextlib.suppress(OSError, TypeError, ValueError):
                 observer.add(event, args)

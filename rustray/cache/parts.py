@@ -122,6 +122,11 @@ class PartHasher(ValueHasher):
             name, value, is_code_part = self._waiting.popleft()
             self._set(name, self.digest(name, value), is_code_part)
 
+    def classes(self) -> frozenset[object]:
+        """Return the classes that the parts use, and the identities of their markers."""
+        classes = (code for code in self._bindings.code.values() if isinstance(code, type))
+        return frozenset((*classes, *self.identities))
+
     def _add_global(self, variables: dict[str, Any], name: str) -> str:
         value = variables.get(name, _Body(lambda: None))
         if name == "__file__":

@@ -24,6 +24,8 @@ NAMED = "named"
 """A whole path in a value or in the code. Of a folder, only its existence counts."""
 TREE = "tree"
 """A folder with all files in it, or all matches of a pattern."""
+EXPANDED = "expanded"
+"""A folder whose files have their own entries, in place of a `TREE`. See `loading`."""
 LINK = "link"
 """A symbolic link whose target an element has read, as `realpath` does."""
 

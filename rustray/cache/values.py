@@ -28,7 +28,7 @@ from rustray.integrations import class_name
 from rustray.integrations.modules import imported
 from rustray.serialization.hooks import collecting
 from rustray.serialization.markers import reduce_marker
-from rustray.serialization.pickler import ByValuePickler, dispatch_table
+from rustray.serialization.pickler import PER_WORKER, ByValuePickler, dispatch_table
 
 _ATOMS = frozenset({int, float, complex, str, bytes, bool, type(None), type(Ellipsis)})
 _MARSHAL = 2  # later formats depend on reference counts
@@ -205,6 +205,8 @@ def _stable_state(value: Any, name: str) -> tuple[object, ...] | None:
     if name.startswith("pandas.") and name.endswith((".DatetimeArray", ".TimedeltaArray")):
         # Their pickles change when the user only looks at a row.
         return value.dtype, value.view("i8"), getattr(value, "freq", None)
+    if name == PER_WORKER:
+        return (value.recipe,)
     if name == "numba.core.registry.CPUDispatcher":  # it has a random identity
         signatures = None if value._can_compile else repr(value.signatures)
         return value.py_func, value.targetoptions, repr(value.locals), signatures

@@ -6,13 +6,16 @@ numbers do not depend on the worker. This file imports none of the libraries.
 
 from __future__ import annotations
 
+import contextlib
 import importlib.util
 import pickle
 import random
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
+
+from rustray.integrations.modules import imported
 
 Seed = int | dict[str, Any]
 """A number, or the state of a `SeedSequence` of NumPy."""
@@ -121,3 +124,15 @@ def global_seeder(seed: int, with_torch: bool) -> Callable[[int], object]:
             torch.manual_seed(_number(seed, index))
 
     return prepare
+
+
+@contextlib.contextmanager
+def keeping_global_numbers() -> Iterator[None]:
+    """After this block, the global generators continue as if it had not run."""
+    with contextlib.ExitStack() as stack:
+        stack.callback(random.setstate, random.getstate())
+        if numpy := imported("numpy.random"):
+            stack.callback(numpy.set_state, numpy.get_state(legacy=False))
+        if torch := imported("torch"):
+            stack.callback(torch.set_rng_state, torch.get_rng_state())
+        yield

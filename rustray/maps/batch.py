@@ -204,9 +204,9 @@ class _Run:
                         if size >= INLINE_LIMIT:  # the next element may overwrite the memory of a large value
                             self._deadline = 0.0
                 except Exception as error:
-                    if (
-                        len(items) == 1
-                    ):  # the task fails, so `retry_exceptions` and the dashboard see the error
+                    outcome.has_failed_to_load = "_has_failed_to_load" in vars(error)
+                    # The task fails, so `retry_exceptions` and the dashboard see the error.
+                    if len(items) == 1 or outcome.has_failed_to_load:
                         raise
                     outcome.errors[len(outcome.values)] = self._pack(error)
                     value = None

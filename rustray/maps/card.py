@@ -148,9 +148,7 @@ class MapBar:
         if not state.has_ended and time.monotonic() - self._shown < EVERY_S:
             return
         self._shown, summary = time.monotonic(), state.summary()
-        will_raise = (
-            state.has_ended and self._is_blocking and not (state.is_success or state.layout.keeps_errors)
-        )
+        will_raise = state.has_ended and self._is_blocking and state.has_failed
         failures = [(text, f"{inputs}   {text}") for inputs, text in state.failures.rows(state.name_of)]
         for key, line in (
             () if will_raise else (*failures, *zip(state.sentences(), state.sentences(), strict=True))

@@ -90,6 +90,7 @@ class MapJob:
             request.environment,
             request.surroundings,
             is_batch=True,
+            recipes=request.recipes,
         )
         self._limit = session.tasks.limit_of(request.id, options.max_concurrency)
         # These options count or repeat single calls, or forbid a second run after a crash.
@@ -101,6 +102,7 @@ class MapJob:
         self._asked = time.monotonic()
         self._notes: dict[str, None] = {}
         self._is_complete = self._is_cut = self._must_stop = False
+        self._has_failed_to_load = False
         self._new: list[Piece] = []
         self._changed = threading.Condition()  # guards the following attributes
         self._pieces: list[Piece] = []
@@ -190,6 +192,8 @@ class MapJob:
             ended = {index for piece in self._new for index in piece.indices} if running else ()
             if self._is_complete and not (self._is_cut or self._plan.waiting or self._plan.batches):
                 status = Status.DONE
+            if self._has_failed_to_load:
+                status = Status.NOT_LOADED
             if self._is_late:
                 status = Status.TIMED_OUT
             self._sent, self._plan = {}, Plan(False, False)
@@ -340,6 +344,10 @@ class MapJob:
             except RustRayError as lost:
                 error = pack_system_error(lost)
         if outcome is not None:
+            if outcome.has_failed_to_load and not self.layout.is_plain_cell:
+                # Only the first worker reports this error. The elements of other workers count as stopped.
+                is_cancelled |= self._has_failed_to_load
+                self._has_failed_to_load = self._must_stop = True
             count = len(outcome.values) - (outcome.has_raised and is_cancelled)
             if (
                 task := sent.task

@@ -127,7 +127,7 @@ class MapRequest:
     Attributes
     ----------
     code: the pickled `batch.BatchRunner`.
-    content: the key of its run times. environment, surroundings: see `api.functions.scheduling_class`.
+    content: the key of its run times. environment, surroundings, recipes: see `api.functions.scheduling_class`.
     cache, host: where a cell server saves results while its kernel is away, and the machine of this cache.
     """
 
@@ -141,6 +141,7 @@ class MapRequest:
     cache: Recorder | None
     host: str
     observer: int = 0
+    recipes: Sequence[bytes] = ()
 
 
 @dataclass
@@ -156,6 +157,7 @@ class Outcome:
     drawn: the numbers of the generators from which an element has drawn, by its index.
     reads: the files of the elements, or None if they were not observed.
     is_plain: whether it is known that no value needs `decode`.
+    has_failed_to_load: whether the error of `has_raised` comes from the factory of `rustray.per_worker`.
     """
 
     values: list[object] = field(default_factory=list)
@@ -166,6 +168,7 @@ class Outcome:
     drawn: dict[int, Sequence[int]] = field(default_factory=dict)
     reads: Reads | None = None
     is_plain: bool = False
+    has_failed_to_load: bool = False
 
 
 class Stall(NamedTuple):
@@ -230,6 +233,7 @@ class Status(Enum):
     """All elements have ended, with a value or an error."""
     STOPPED = "stopped"
     GAVE_UP = "stopped early"
+    NOT_LOADED = "stopped because per_worker could not load its value,"
     TIMED_OUT = "timed out"
     LEFT = "left running"
     """The kernel restarts."""

@@ -98,7 +98,7 @@ class MapResults(Sequence[T]):
         state = self._wait(timeout)
         if state.problem is not None:
             raise state.problem
-        if not (state.is_success or state.layout.keeps_errors):
+        if state.has_failed:
             raise self._error()
         return self
 

@@ -244,6 +244,7 @@ class MapRun(Follower):
             cache,
             os.uname().nodename,
             session.tasks.observer,
+            taken.recipes,
         )
         if card is None and kernel_shell() is not None and not session.is_worker:
             card = MapCard(state, id)

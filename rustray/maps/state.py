@@ -134,6 +134,11 @@ class MapState:
     def is_success(self) -> bool:
         return self.report.status is Status.DONE and not self.errors and self.problem is None
 
+    @property
+    def has_failed(self) -> bool:
+        """Whether the map raises an error."""
+        return not (self.is_success or self.layout.keeps_errors) or self.report.status is Status.NOT_LOADED
+
     def summary(self) -> str:
         """Return a line such as "40 of 100 done, 2 failed, 4 running, 6/s, for 7.0 s, about 10 s left"."""
         report, computed = self.report, self.counts[Origin.COMPUTED]

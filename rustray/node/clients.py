@@ -77,6 +77,7 @@ class WorkerProcess:
     retired_at: float = -inf  # when it was last asked to end because it is idle
     is_spent: bool = False  # it gets no further lease, but may stay for its objects
     is_retiring: bool = False  # it has not refused that
+    labels: frozenset[bytes] = frozenset()  # see `ValuesLoaded`
     import_key: bytes = b""  # of its warm zygote, if it has one
     preloaded_s: float = 0.0  # the CPU time of the imports of that zygote
     package_folders: dict[str, object] = field(
@@ -96,6 +97,15 @@ class WorkerProcess:
         """Return the bytes that the process has added to those of its zygote, or 0 if it is ending."""
         size = private_memory(self.pid)
         return size and max(1, size - self.inherited)
+
+    def appeal(self, recipes: Sequence[bytes]) -> int:
+        """Return how much a class with these recipes should prefer this worker to one without loaded values.
+
+        An edited recipe should replace its earlier value. Other work should leave the values alone.
+        """
+        if not self.labels:
+            return 0
+        return 1 + len(self.labels.intersection(recipes)) if recipes else -1
 
     def exit_reason(self, exit_code: int) -> tuple[str, str]:
         """Return (kind, text) for the end of the process. The text completes the sentence "the worker ..."."""

@@ -8,6 +8,7 @@ import math
 import os
 import socket
 import time
+from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -111,12 +112,19 @@ class WorkerLeases:
         self, number: LeaseNumber, client: ClientNumber, key: bytes, job: JobNumber, spec: ClassSpec
     ) -> WorkerProcess:
         share = spec["resources"].get("GPU", 0.0)
-        gpus = self._gpus.take(number, share)
+        recipes = spec.get("recipes", ())
+        gpus = self._gpus.take(number, share, self._pool.appeal_of_gpus(recipes) if share else Counter())
         setting = Setting(job, spec["env_key"], max(1, int(spec["resources"].get("CPU", 1))), gpus, share)
         zygote = self._pool.warm.find(setting, spec)
-        worker = self._pool.take_idle(
-            setting, lambda worker: (bool(client) or self._may_host(worker)) and suits(worker, spec, zygote)
-        )
+
+        def is_usable(worker: WorkerProcess) -> bool:
+            if not worker.labels:
+                return (bool(client) or self._may_host(worker)) and suits(worker, spec, zygote)
+            # An actor would end the worker. Other work needs the memory that the values take on a GPU.
+            is_in_the_way = bool(gpus) and not recipes and worker.key != key
+            return bool(client) and not is_in_the_way and suits(worker, spec, None)
+
+        worker = self._pool.take_idle(setting, recipes, is_usable)
         if worker is None:
             info = self._jobs.by_number[job]
             if spec.get("runtime_env") is not None:
@@ -315,17 +323,22 @@ class GpuSlots:
         self._free = [1.0] * count
         self._taken: dict[int, list[tuple[int, float]]] = {}
 
-    def take(self, lease: LeaseNumber, amount: float) -> tuple[int, ...]:
-        """Return the device numbers for a lease. The scheduler has checked that enough GPUs are free."""
+    def take(self, lease: LeaseNumber, amount: float, appeal: Counter[int]) -> tuple[int, ...]:
+        """Return the device numbers for a lease. The scheduler has checked that enough GPUs are free.
+
+        Among the devices with room, those with the highest `appeal` are used.
+        """
         if amount <= 0:
             return ()
         if amount < _WHOLE:
             # Of the devices with enough room, use the fullest one, so that other devices stay whole.
             fitting = [i for i, free in enumerate(self._free) if free + 1e-9 >= amount]
-            chosen = [min(fitting or range(len(self._free)), key=lambda i: self._free[i])]
+            chosen = [min(fitting or range(len(self._free)), key=lambda i: (-appeal[i], self._free[i]))]
             share = amount
         else:
-            order = sorted(range(len(self._free)), key=lambda i: -self._free[i])
+            order = sorted(
+                range(len(self._free)), key=lambda i: (self._free[i] < _WHOLE, -appeal[i], -self._free[i])
+            )
             chosen = sorted(order[: round(amount)])
             share = 1.0
         for index in chosen:

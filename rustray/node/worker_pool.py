@@ -7,6 +7,7 @@ metrics.
 - A worker that has never had a task or an actor has nothing to write, so it is killed immediately.
 - Libraries keep the memory of a GPU until their process ends. So a new worker waits until the idle workers of its GPUs
   have retired.
+- A worker with values of `rustray.per_worker` retires only if its GPU or its memory is needed.
 """
 
 from __future__ import annotations
@@ -19,7 +20,8 @@ import shutil
 import signal
 import socket
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from rustray.model.ids import ClientNumber, JobNumber
@@ -30,7 +32,7 @@ from rustray.node.zygote import JOB_VARIABLE
 from rustray.system.children import signal_group
 from rustray.system.files import write_private
 from rustray.wire.clock_file import add_suspension, clock_path, read_deadline
-from rustray.wire.messages.client_node import ProgramImports, Resting, RetireWorker, Terminate
+from rustray.wire.messages.client_node import ProgramImports, Resting, RetireWorker, Terminate, ValuesLoaded
 from rustray.wire.messages.node_head import JobInfo
 from rustray.wire.messages.node_zygote import Fork
 from rustray.wire.messages.specs import Environment
@@ -159,15 +161,27 @@ class WorkerPool:
 
     # -- idle workers ----------------------------------------------------------------------------------
 
-    def take_idle(self, setting: Setting, suits: Callable[[WorkerProcess], bool]) -> WorkerProcess | None:
-        """Return the most recently used idle worker that has this setting and that `suits` accepts, or None."""
+    def take_idle(
+        self, setting: Setting, recipes: Sequence[bytes], suits: Callable[[WorkerProcess], bool]
+    ) -> WorkerProcess | None:
+        """Return an idle worker that has this setting and that `suits` accepts, or None.
+
+        Among those with the same `WorkerProcess.appeal`, it is the most recently used one.
+        """
         idle = self._idle.get(setting, [])
         idle[:] = [worker for worker in idle if not worker.exited and worker.termination is None]
-        for worker in idle[::-1]:
+        for worker in sorted(idle, key=lambda worker: worker.appeal(recipes))[::-1]:
             if suits(worker) and worker in idle:
                 idle.remove(worker)
                 return worker
         return None
+
+    def appeal_of_gpus(self, recipes: Sequence[bytes]) -> Counter[int]:
+        """Return for each GPU the sum of `WorkerProcess.appeal` of its idle workers."""
+        appeal: Counter[int] = Counter()
+        for worker in self._idle_workers():
+            appeal.update(dict.fromkeys(worker.setting.gpus, worker.appeal(recipes)))
+        return appeal
 
     def put_idle(self, worker: WorkerProcess) -> None:
         worker.idle_since = time.monotonic()
@@ -179,7 +193,7 @@ class WorkerPool:
 
     def _retire_idle(self, now: float) -> None:
         """Retire the workers that have been idle for a while. They were started for a burst or for blocked workers."""
-        idle = self._idle_workers()
+        idle = [worker for worker in self._idle_workers() if not worker.labels]
         for worker in idle[: max(0, len(idle) - self._keep)]:
             if now - worker.idle_since > RETIRE_AFTER_S:
                 self.retire(worker)
@@ -291,6 +305,11 @@ class WorkerPool:
         worker = self._clients.connected[client].worker
         if worker is not None:
             worker.is_resting = message.is_resting
+
+    def on_values_loaded(self, message: ValuesLoaded, client: ClientNumber) -> None:
+        worker = self._clients.connected[client].worker
+        if worker is not None:
+            worker.labels = frozenset(message.labels)
 
     def on_terminating(self, client: ClientNumber) -> None:
         self._deadlines[client] = time.monotonic() + EXIT_S

@@ -23,7 +23,7 @@ from weakref import WeakValueDictionary
 import cloudpickle
 
 from rustray.errors.exception_state import create_exception, read_state
-from rustray.integrations import Reduced, Reducer, pickles_like, set_attributes
+from rustray.integrations import Reduced, Reducer, class_name, pickles_like, set_attributes
 from rustray.integrations.cloudpickle import (
     REDUCERS,
     function_slots,
@@ -181,6 +181,8 @@ dispatch_table = _DispatchTable({**REDUCERS, **_reducers})
 
 MAX_SOURCE = 64 * 1024
 """The longest source of a cell that is sent, in characters. Tracebacks do not show the lines of longer cells."""
+PER_WORKER = "rustray.worker.loaded_values.PerWorker"
+"""Its pickle also has hints for the receiver, which must not be a part of any hash."""
 
 
 class OnArrival:
@@ -325,6 +327,8 @@ class DigestPickler(ByValuePickler):
             if travels_by_value(value):
                 return str, (identity_of(value),)
             return cloudpickle.Pickler.reducer_override(self, value)
+        if class_name(type(value)) == PER_WORKER:
+            return list, (), value.recipe
         return super().reducer_override(value)
 
 

@@ -35,7 +35,7 @@ from rustray.serialization import Packed, classes, modules
 from rustray.serialization.bindings import ABSENT, ATOMS, NUMBA_FUNCTION, Address, Bindings, Variable, is_code
 from rustray.serialization.changes import Step, content_hash, unpicklable_parts
 from rustray.serialization.modules import Path
-from rustray.serialization.pickler import ByValuePickler, OnArrival
+from rustray.serialization.pickler import PER_WORKER, ByValuePickler, OnArrival
 
 PIECE_BYTES = 4 << 20
 """A long pickle is divided, so that the object store can keep its unchanged beginning."""
@@ -67,11 +67,15 @@ class Snapshot:
 
 
 class Taken(NamedTuple):
-    """A pickled `Snapshot`, the program's generators that need their own streams, and the own classes in it."""
+    """A pickled `Snapshot`, the program's generators that need their own streams, and the own classes in it.
+
+    `recipes` are the labels of the results of `rustray.per_worker` in it.
+    """
 
     packed: Packed
     generators: list[object]
     classes: frozenset[type]
+    recipes: Sequence[bytes] = ()
 
 
 # -- in the program ------------------------------------------------------------------------------------------
@@ -125,7 +129,7 @@ def take(value: object, name: str, cell: CodeType | None = None, is_shared: bool
     own_classes = (
         code for code in bindings.code.values() if isinstance(code, type) and modules.home_of(code)
     )
-    return Taken(packed, pickler.generators, frozenset(own_classes))
+    return Taken(packed, pickler.generators, frozenset(own_classes), pickler.recipes)
 
 
 def _is_compiled(value: object) -> bool:
@@ -151,6 +155,7 @@ class _Pickler(ByValuePickler):
         self.imported = imported
         self.constants: list[tuple[Address, object]] = []
         self.generators: list[object] = []
+        self.recipes: list[bytes] = []
         self._parameters: set[int] = set()
         self._written = 0
         self.globals_ref: dict[int, Any] = {}
@@ -180,6 +185,8 @@ class _Pickler(ByValuePickler):
             return getattr, (os, "environ")
         if is_code(value) or kind is FunctionType:
             return self._reduce_code(value)
+        if class_name(kind) == PER_WORKER:
+            self.recipes.append(value.label())
         if any(class_name(base) == "sklearn.base.BaseEstimator" for base in kind.__mro__):
             self._parameters.update(map(id, vars(value).values()))
         reduced = super().reducer_override(value)

@@ -29,6 +29,7 @@ from rustray.client.surroundings import Changes, Surroundings
 from rustray.console import wait_warnings
 from rustray.console.output import Output
 from rustray.errors import RuntimeEnvSetupError
+from rustray.integrations.modules import imported
 from rustray.integrations.settings.task_settings import task_settings
 from rustray.model.ids import LeaseNumber, is_internal_code
 from rustray.model.inspection import ThreadStack
@@ -424,6 +425,7 @@ class Worker:
         if self._is_spent and self._interruption.current is None:
             # The variables of functions may hold objects, which would keep this process.
             self._functions = LoadedFunctions()
+            _free_loaded_values()
             self._release()
             gc.collect()
         self._lease_has_ended = self._actor is None
@@ -511,6 +513,7 @@ class Worker:
 
     def _on_retire(self) -> None:
         """The node no longer needs this idle worker. Continue if objects or tasks would be lost."""
+        _free_loaded_values()
         if self._is_needed():
             self._session.send(client_node.StillBusy())
         else:
@@ -542,6 +545,7 @@ class Worker:
         self._session.send(client_node.Terminating())
         self._send_rest()
         self._functions = LoadedFunctions()  # functions may keep files open
+        _free_loaded_values()
         self._release()
         kept_failures.actor = None
         kept_failures.clear()
@@ -564,6 +568,12 @@ class Worker:
             if time.monotonic() > deadline:
                 break
             time.sleep(0.001)
+
+
+def _free_loaded_values() -> None:
+    """The values of `rustray.per_worker` may hold objects and files. Most workers never import their module."""
+    if loaded_values := imported("rustray.worker.loaded_values"):
+        loaded_values.free_values()
 
 
 def _refuse(reason: str, *_call: object) -> NoReturn:

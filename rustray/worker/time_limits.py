@@ -7,13 +7,14 @@ TaskTimeoutError, even if it catches the interrupt. If it does not end, another 
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import math
 import os
 import sys
 import threading
 import traceback
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from types import FrameType
 from typing import TypeVar
 
@@ -139,6 +140,18 @@ class Clock:
         self._used += now - self._began
         if now >= self.deadline and self.frames is None:  # compiled code has kept the lock of the interpreter
             self.frames = last_stack(self._file.path, self._thread) if now > self.deadline + GRACE_S else []
+
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        """The time in this block does not count, unless the limit was reached before."""
+        was_running = self in self._clocks.running and self.frames is None
+        if was_running:
+            self.stop()
+        try:
+            yield
+        finally:
+            if was_running:
+                self.start()
 
     def _publish(self) -> None:
         running = self._clocks.running

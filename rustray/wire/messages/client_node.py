@@ -329,6 +329,12 @@ class Resting(ClientToNode):
     is_resting: bool
 
 
+class ValuesLoaded(ClientToNode):
+    """The labels of all values that the worker has loaded for `rustray.per_worker`."""
+
+    labels: list[bytes]
+
+
 class RetireWorker(NodeToClient):
     """The worker exits, unless it has something left to do."""
 

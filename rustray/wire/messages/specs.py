@@ -152,6 +152,7 @@ class ClassSpec(PlacingSpec):
     import_key: NotRequired[bytes]  # see `client.imports.import_key`
     function: NotRequired[bytes]
     limit: NotRequired[int | None]  # the option `max_concurrency` of a function
+    recipes: NotRequired[list[bytes]]  # the labels of `worker.loaded_values` in its snapshot
 
 
 class MethodSpec(TypedDict):
