@@ -95,9 +95,9 @@ class Files:
             known = frozenset((TREE if use == EXPANDED else NAMED, path) for use, path in stamps)
             left_out = frozenset(filter(named.__contains__, known if len(named) <= _FEW else ()))
             if (has_trees, left_out) not in shared:
-                shared[has_trees, left_out] = self._save_list(_unchanged(named, left_out, reads.since))
+                shared[has_trees, left_out] = self._save_list(unchanged(named, left_out, reads.since))
             key = shared[has_trees, left_out]
-            stamps |= _unchanged(found.get(at, {}), known, reads.since)
+            stamps |= unchanged(found.get(at, {}), known, reads.since)
             if isinstance(key, str):
                 results.append(key)
             else:
@@ -166,7 +166,7 @@ def judge(stamps: Stamps, libraries: set[str]) -> tuple[bool, bool]:
     return is_seen, not (is_seen and libraries <= _COUNTED)
 
 
-def _unchanged(named: dict[Entry, Stamp], left_out: Iterable[Entry], since: float) -> Stamps:
+def unchanged(named: dict[Entry, Stamp], left_out: Iterable[Entry], since: float) -> Stamps:
     """These stamps were taken after the element. They are valid if the files have not changed since its start."""
     return {
         entry: stamp.value if stamp.changed <= since else f"{entry[1]} has changed during the run"

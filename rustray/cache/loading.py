@@ -10,7 +10,7 @@ import os
 from collections.abc import Callable, Collection
 from typing import Any, TypeVar
 
-from rustray.cache.files import judge
+from rustray.cache.files import judge, unchanged
 from rustray.cache.observer import Observer, observer_of_thread
 from rustray.cache.paths import EXPANDED, NAMED, READ, TREE, WRITTEN, Paths, Search, Stamps
 
@@ -21,7 +21,7 @@ class _LoadObserver(Observer):
     """`written` has the paths that the loading has written, and whether each was a file before."""
 
     def __init__(self) -> None:
-        super().__init__(is_copy=False, waits=False)
+        super().__init__(is_copy=False, waits=True)
         self.written: dict[str, bool] = {}
 
     def _add(self, use: str, name: Any, is_new: bool = False) -> None:
@@ -37,22 +37,20 @@ class _LoadObserver(Observer):
 def observed_load(load: Callable[[], T], texts: Collection[str], libraries: set[str]) -> tuple[T, Stamps]:
     """Return a value and its files. `texts` and `libraries` are described at `PartHasher`."""
     paths = Paths("", is_copy=False)
-    named, with_trees = paths.find([Search(texts, has_trees, is_input=False) for has_trees in (False, True)])
     observer = _LoadObserver()
     with observer.observing(int, instead_of=observer_of_thread()):
         value = load()
         reads = observer.reads()
     stamps = reads.own.get(0, {}) | reads.common
     _is_seen, has_trees = judge(stamps.copy(), libraries)
-    known = {(NAMED, path) for _use, path in stamps}
-    for entry, stamp in (with_trees if has_trees else named).items():
-        if entry not in known:
-            stamps.setdefault(entry, stamp.value)
+    (named,) = paths.find([Search(texts, has_trees, is_input=False)])
+    stamps = unchanged(named, {(NAMED, path) for _use, path in stamps}, reads.since) | stamps
     written = [_as_folder(path) for path in observer.written]
     outdated = [one for one in stamps if any(path.startswith(_as_folder(one[1])) for path in written)]
     for use, path in outdated:
         entries = [(use, path)]
-        if use == TREE:
+        # A folder with too many files has a text in place of its stamp.
+        if use == TREE and isinstance(paths.stamp((use, path)).value, bytes):
             del stamps[use, path]
             files = (
                 os.path.join(folder, name) for folder, _folders, names in os.walk(path) for name in names

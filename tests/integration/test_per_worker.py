@@ -6,9 +6,7 @@ import functools
 import os
 import pickle
 import random
-import threading
 import time
-import uuid
 import weakref
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -20,25 +18,9 @@ import pytest
 import rustray
 from rustray.errors import OptionError, TaskTimeoutError
 from rustray.node import worker_pool
-from tests.support import is_running, run_program
+from tests.support import is_running, models, run_program
+from tests.support.models import Model, download, follow, slow_pid
 from tests.support.notebook import Notebook
-
-SCALE = 1
-
-
-class Model:
-    """Cannot be pickled. Each loading has its own `id`."""
-
-    def __init__(self, *paths: Path) -> None:
-        self.id = uuid.uuid4().hex
-        self.lock = threading.Lock()
-        self.scale = SCALE
-        self.text = "".join(path.read_text() for path in paths if path.exists())
-
-
-def follow(pointer: Path) -> Model:
-    """Reads a file that no value names."""
-    return Model(pointer.with_name(pointer.read_text()))
 
 
 @pytest.fixture(scope="class")
@@ -60,7 +42,7 @@ def test_the_program_loads_once_for_each_content(tmp_path: Path, monkeypatch: py
         assert len({one.id for one in threads.map(lambda _n: model(), range(8))}) == 1
     assert rustray.per_worker(Model, path)() is model() is pickle.loads(pickle.dumps(model))()
     first = weakref.ref(model())
-    monkeypatch.setitem(globals(), "SCALE", 2)
+    monkeypatch.setattr(models, "SCALE", 2)
     assert model().scale == 2 and first() is None
     path.write_text("new")
     assert model().text == "new"
@@ -83,18 +65,6 @@ def test_a_recipe_in_a_recipe_adds_its_files(tmp_path: Path) -> None:
     assert outer() == "new"
 
 
-def download(pointer: Path) -> Model:
-    folder = pointer.with_name("downloads")
-    folder.mkdir(exist_ok=True)
-    (folder / "lock").write_text(str(os.getpid()))
-    (folder / "lock").read_text()
-    if "weights" not in os.listdir(folder):
-        (folder / "part").write_text("weights")
-        (folder / "part").read_text()
-        (folder / "part").rename(folder / "weights")
-    return Model(folder / "weights")
-
-
 @pytest.mark.usefixtures("cluster")
 class TestWorkers:
     def test_maps_and_tasks_find_the_worker_with_the_value(self, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -103,12 +73,12 @@ class TestWorkers:
         rustray.map(time.sleep, [0.02] * 8)
         assert rustray.map(lambda n: model().id * n, [1]) == [first] == [ask(rustray.per_worker(Model))]
         assert rustray.get(rustray.remote(lambda: model().id).remote()) == first
-        monkeypatch.setitem(globals(), "SCALE", 2)
+        monkeypatch.setattr(models, "SCALE", 2)
         assert ask(model, "scale") == 2
 
     def test_a_variable_that_a_task_has_changed_reaches_no_later_map(self) -> None:
         settings = {"scale": 1}
-        model = rustray.per_worker(lambda: dict(settings))
+        model = rustray.per_worker(dict, settings)
         assert rustray.map(lambda n: settings.update(scale=n) or model(), [5]) == [{"scale": 5}]
         assert rustray.map(lambda _n: model(), [0]) == [{"scale": 1}]
 
@@ -142,20 +112,20 @@ class TestWorkers:
         assert ask(model, "text") == "other"
 
     def test_a_failed_loading_stops_the_map_with_one_error(self) -> None:
-        model = rustray.per_worker(lambda: 1 / 0)
+        model = rustray.per_worker(divmod, 1, 0)
         with pytest.raises(rustray.MapError, match="per_worker could not load") as caught:
             rustray.map(lambda n: n if n < 50 else model(), range(5000), errors="keep")
         assert len(caught.value.results.failed) == 1 and isinstance(caught.value.__cause__, ZeroDivisionError)
 
     def test_loading_takes_no_random_numbers_from_an_element(self) -> None:
-        model = rustray.per_worker(lambda: random.random() and 0)
+        model = rustray.per_worker(models.draw)
         assert rustray.map(lambda _n: model() + random.random(), [0], seed=1) == rustray.map(
             lambda _n: random.random(), [0], seed=1
         )
 
     @pytest.mark.slow
     def test_loading_does_not_count_for_the_time_limit(self) -> None:
-        model = rustray.per_worker(lambda: time.sleep(2.5) or os.getpid())
+        model = rustray.per_worker(slow_pid, 2.5)
         (pid,) = rustray.map(lambda _n: model(), [0], timeout=1)
         (error,) = rustray.map(lambda _n: model() and time.sleep(60), [0], timeout=1, errors="keep")
         assert isinstance(error, TaskTimeoutError)
@@ -227,4 +197,4 @@ def test_cells(notebook: Notebook) -> None:
     assert second and second.startswith("(True, ") and second != first
     notebook.run("model = rustray.per_worker(int, 'x')")
     assert notebook.run("%%remote\nmodel()").kind == "TaskError(ValueError)"
-    assert "could not load" in notebook.run("%%remote --map n=range(99) --keep-errors\nmodel()").error
+    assert "could not load" in notebook.run("%%remote --map 'n in range(99)' --keep-errors\nmodel()").error
