@@ -20,6 +20,7 @@ pytestmark = pytest.mark.slow
 
 RESTART = "Now restart the kernel"
 HOW_TO = sorted(page for page in (ROOT / "docs/how-to").glob("*.md") if page.stem != "ssh")  # see tests/ssh
+HOW_TO.append(ROOT / "docs/models.md")
 
 
 def cells_of(page: str) -> list[tuple[str, str]]:

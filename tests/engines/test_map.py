@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import itertools
+import os
+import uuid
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -39,3 +41,18 @@ def test_a_stop_keeps_the_neighbours_of_a_long_element(tmp_path: Path) -> None:
         assert results[:299] == [*range(299)]
     finally:
         gate.open()
+
+
+def test_a_model_is_loaded_once_in_each_process_and_gets_groups() -> None:
+    model = rustray.per_worker(lambda: (os.getpid(), uuid.uuid4().hex))
+    loads = set()
+    for _map in range(3):
+        results = rustray.map(
+            lambda xs: [1 / x and model() for x in xs], range(50), batch_size=8, errors="keep"
+        )
+        assert [x for x, _error in results.failed] == [0]
+        loads |= set(results[1:])
+    assert len(loads) == len(dict(loads))
+    broken = rustray.per_worker(divmod, 1, 0)
+    with pytest.raises(rustray.MapError, match="1 failed.*could not load"):
+        rustray.map(lambda _x: broken(), range(50), errors="keep")

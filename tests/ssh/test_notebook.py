@@ -70,6 +70,23 @@ def test_one_line_leads_to_a_map_with_a_module_and_a_data_file(first: tuple[Lapt
     eventually(lambda: len(list(notebook.folder.glob("out?.txt"))) == 3)
 
 
+def test_a_model_stays_until_its_file_changes(hosts: Hosts, notebook: LaptopNotebook) -> None:
+    hosts.write(notebook.folder / "weights.txt", "2")
+    notebook.ok(
+        "import os, socket, uuid\n"
+        "def load():\n    return int(open('weights' + os.extsep + 'txt').read()), socket.gethostname(), uuid.uuid4().hex\n"
+        "model = rustray.per_worker(load)\n"
+        "def run(**options):\n"
+        "    return rustray.map(lambda xs: [model()] * len(xs), range(4), batch_size=4, **options)[3]"
+    )
+    first = notebook.ok("run()")
+    assert first.startswith("(2, 'srv1', ")
+    assert notebook.ok("%%remote\nmodel()") == first == notebook.ok("run(cache=True)")
+    assert "4 from the cache" in notebook.run("run(cache=True)").card
+    hosts.write(notebook.folder / "weights.txt", "3")
+    assert notebook.ok("run(cache=True)").startswith("(3, 'srv1', ")
+
+
 def test_later_packages_and_upgrades_follow(hosts: Hosts, notebook: LaptopNotebook) -> None:
     cell = "%%remote\nimport tiny\ntiny.VERSION"
     assert notebook.ok(cell) == "'1.0'"
