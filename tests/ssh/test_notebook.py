@@ -74,7 +74,8 @@ def test_a_model_stays_until_its_file_changes(hosts: Hosts, notebook: LaptopNote
     hosts.write(notebook.folder / "weights.txt", "2")
     notebook.ok(
         "import os, socket, uuid\n"
-        "def load():\n    return int(open('weights' + os.extsep + 'txt').read()), socket.gethostname(), uuid.uuid4().hex\n"
+        "def load():\n"
+        "    return int(open('weights' + os.extsep + 'txt').read()), socket.gethostname(), uuid.uuid4().hex\n"
         "model = rustray.per_worker(load)\n"
         "def run(**options):\n"
         "    return rustray.map(lambda xs: [model()] * len(xs), range(4), batch_size=4, **options)[3]"
