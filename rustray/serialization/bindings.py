@@ -196,7 +196,8 @@ class Bindings:
         elif home is not None and modules.with_variables(value.__globals__) is None:
             # A library has made this function, so its closure has the library's state.
             self._waiting += [*map(_content, value.__closure__ or ()), *vars(value).values()]
-        elif home is not None or not travels_by_name(value):
+        elif home is not None or modules.find(value.__module__) or not travels_by_name(value):
+            # A function of an own module travels by value unless the import has defined it, whatever its name is.
             self._visit_function(value)
 
     def _visit_namespace(self, owner: Any) -> None:
@@ -339,8 +340,10 @@ class Bindings:
 def _named_classes(cls: type, module: ModuleType) -> list[object]:
     """Return the classes in the annotations of a class. Libraries such as pydantic create their instances."""
     annotate = vars(cls).get("__annotate_func__")  # since Python 3.14
-    names = re.findall(r"\w+", str(vars(cls).get("__annotations__", "")))
-    names += code_names(annotate.__code__) if type(annotate) is FunctionType else ()
+    annotations = vars(cls).get("__annotations__", "")
+    if type(annotate) is FunctionType:
+        annotations = code_names(annotate.__code__), annotate.__code__.co_consts
+    names = re.findall(r"\w+", str(annotations))
     return [value for value in map(vars(module).get, names) if issubclass(type(value), type)]
 
 
