@@ -123,6 +123,14 @@ class Observer:
                 stamps[READ, ""] = "a file of per_worker has changed during the run"
             self._loaded = stamps | self._loaded
 
+    def end_group(self, positions: range, reason: str) -> None:
+        """One call has computed these elements, so all have the files of the first. With a `reason`, none is saved."""
+        stamps = self._own.get(positions.start, {})
+        if reason:
+            stamps[READ, ""] = reason
+        if stamps:
+            self._own |= dict.fromkeys(positions, stamps)
+
     def reads(self) -> Reads:
         """Return the reads so far. Another thread may call it while an element runs."""
         common = self._perhaps_loaded | self._loaded

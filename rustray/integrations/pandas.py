@@ -11,7 +11,6 @@ import pandas
 
 from rustray.integrations import Settings, SettingsAccess
 
-
 _config = pandas._config.config
 
 

@@ -30,6 +30,7 @@ from rustray.integrations import Settings
 from rustray.integrations.modules import imported
 from rustray.integrations.random_numbers import global_seeder
 from rustray.integrations.settings.cell_settings import use_settings
+from rustray.maps.groups import HAS_DRAWN, rows_of, wrong_result
 from rustray.maps.random_numbers import Seeded
 from rustray.maps.records import (
     COPIED_BYTES,
@@ -135,9 +136,10 @@ class BatchRunner:
         if source is not None:
             items = list(map(decode(source).__getitem__, items))
         run = _Run(self.name, task, observer, elements)
+        run.is_seeded = self.seed is not None
         copy.drawn = run.outcome.drawn
         with use_settings(settings):
-            call = self._caller(task, copy, elements.indices, elements.is_plain)
+            call = self._caller(task, copy, elements)
             if observer is None or loads is None:
                 error = run.run(call, items)
             else:
@@ -168,18 +170,20 @@ class BatchRunner:
         is_eager = self.is_cached or not self.shared.packed.refs
         return _Loaded(map, settings, copy, observer, Loads(copy, self.cell, is_eager))
 
-    def _caller(
-        self, task: Running, copy: SharedCopy, indices: Sequence[int], is_plain: bool
-    ) -> Callable[[Any], object]:
-        """Return the function for the items, in their order. If nothing else must be done, it is the user's."""
-        if is_plain and self.seed is None and not (copy.streams or task.clock or _PLOTS in sys.modules):
+    def _caller(self, task: Running, copy: SharedCopy, elements: Elements) -> Callable[[Any], object]:
+        """Return the function for the items or groups, in their order. If that is enough, it is the user's."""
+        if (
+            elements.is_plain
+            and self.seed is None
+            and not (copy.streams or task.clock or _PLOTS in sys.modules)
+        ):
             return copy.call.for_plain if isinstance(copy.call, FunctionCaller) else copy.call
         seed_globals = None if self.seed is None else global_seeder(self.seed, self.with_torch)
-        remaining = iter(indices)
+        remaining = iter(elements.indices[:: elements.batch_size])
 
-        def call(item: object) -> object:
+        def call(item: Any) -> object:
             index = next(remaining)
-            value = decode(item)
+            value = list(map(decode, item)) if elements.batch_size else decode(item)
             if seed_globals is not None:
                 seed_globals(index)
             run = copy.call if task.clock is None else partial(task.clock.run_element, index, copy.call)
@@ -197,7 +201,9 @@ class _Run:
 
     def __init__(self, name: str, task: Running, observer: Observer | None, elements: Elements) -> None:
         self._observer = observer
+        self._elements = elements
         self._is_trial = elements.is_trial
+        self.is_seeded = False
         self._name = name
         self._task = task
         self._thread = threading.get_ident()
@@ -220,15 +226,16 @@ class _Run:
         ticks.append(self._tick)
         began = last = perf_counter()
         try:
+            if self._elements.batch_size:
+                return self._run_groups(call, self._elements.batch_size, what)
             for item in items:
                 try:
                     value = call(item)
                     if type(value) not in NUMBERS and type(value := encode(value, what)) is Item:
                         self._add_size(value.size)
                 except Exception as error:
-                    outcome.has_failed_to_load = "_has_failed_to_load" in vars(error)
                     # The task of one element fails, so that `retry_exceptions` and the dashboard see the error.
-                    if len(items) == 1 or outcome.has_failed_to_load:
+                    if len(items) == 1 or _has_failed_to_load(error):
                         raise
                     if self._is_trial and not values:
                         self._deadline = 0.0
@@ -247,6 +254,7 @@ class _Run:
             if len(values) < len(items):
                 values.append(None)
                 outcome.has_raised = True
+                outcome.has_failed_to_load = _has_failed_to_load(error)
             return error
         finally:
             with self._lock:
@@ -255,6 +263,35 @@ class _Run:
             self._record_time(last)
             outcome.is_plain = {Item, dict, list}.isdisjoint(map(type, values))
         return None
+
+    def _run_groups(self, call: Callable[[Any], object], size: int, what: str) -> None:
+        """Do the work of `run` with `batch_size`. A failed call ends the task."""
+        outcome = self.outcome
+        for first in range(0, len(self._items), size):
+            group = self._items[first : first + size]
+            count = len(group)
+            began = perf_counter()
+            try:
+                result = call(group)
+                error = wrong_result(self._name, result, count)
+                values = [None] * count if error else [encode(row, what) for row in rows_of(result, count)]
+            except BaseException as raised:
+                if count > 1 and not _has_failed_to_load(raised):
+                    outcome.failed_group = count
+                raise
+            # The next call may need the memory of a GPU.
+            del result
+            if error is not None:
+                outcome.errors |= dict.fromkeys(range(first, first + count), self._pack(error))
+            if self._observer is not None:
+                has_drawn = self.is_seeded or self._elements.indices[first] in outcome.drawn
+                self._observer.end_group(range(first, first + count), HAS_DRAWN if has_drawn else "")
+            self._add_size(sum(value.size for value in values if type(value) is Item))
+            outcome.seconds += array("d", [(perf_counter() - began) / count]) * count
+            # This comes last, because `_tick` may report these elements at any time.
+            outcome.values += values
+            if error is not None or perf_counter() > self._deadline:
+                break
 
     def _add_size(self, size: int) -> None:
         self.outcome.size += size
@@ -317,3 +354,8 @@ class _Run:
         seconds = outcome.seconds + array("d", [0.0]) * GROUP  # the last group has no time yet
         reads = self._observer.reads() if self._observer else None
         return Outcome(values, seconds[:count], dict(outcome.errors), drawn=outcome.drawn.copy(), reads=reads)
+
+
+def _has_failed_to_load(error: BaseException) -> bool:
+    """Return whether the factory of `rustray.per_worker` has raised this error."""
+    return "_has_failed_to_load" in vars(error)

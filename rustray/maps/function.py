@@ -15,6 +15,7 @@ from rustray.errors import OptionError
 from rustray.integrations.ipykernel import kernel_shell
 from rustray.integrations.settings.cell_settings import read_settings
 from rustray.maps.batch import FunctionCaller
+from rustray.maps.groups import group_caller
 from rustray.maps.inputs import arguments_of
 from rustray.maps.records import Layout
 from rustray.maps.results import MapResults
@@ -34,6 +35,7 @@ def map(
     function: Callable[..., T] | RemoteFunction,
     /,
     *iterables: Iterable[Any],
+    batch_size: int | None = None,
     resume: bool | MapResults[Any] = False,
     errors: Literal["raise", "keep"] = "raise",
     block: bool = True,
@@ -49,6 +51,8 @@ def map(
     function: a plain or a remote function, or a `functools.partial` of one.
     iterables: one for each argument. A dict or a groupby gives its values, and the results keep its keys. The points of
         `rustray.grid` are passed as keyword arguments. A generator is read only as fast as its elements finish.
+    batch_size: call the function with a list of up to this many inputs, or one list for each iterable. It returns
+        one value for each input. docs/models.md has the rules.
     resume: keep the values of this function's runs that failed or were stopped, if only the code has changed. Or pass
         earlier results, to keep their values without any check.
     errors: "keep" returns the results even if elements have failed, and never stops early.
@@ -83,12 +87,23 @@ def map(
         )
     if seed is not None:
         seed = check.count(least=0)("seed", seed)
+    values: dict[str, object] = {"the number of iterables": len(iterables), "the seed": seed}
+    if batch_size is not None:
+        batch_size = check.count(least=1)("batch_size", batch_size)
+        # The number itself does not count, because a value must not depend on its group.
+        values["the option batch_size"] = True
+        if task_options.max_retries == 0:
+            raise OptionError(
+                f"map({name}): batch_size does not work with max_retries=0, because the inputs of a failed call "
+                "run again. Remove one of these options."
+            )
     signature = signature_of(function)[0]
     parameters = signature.parameters.values() if signature else ()
     positional = [one.name for one in parameters if one.kind <= inspect.Parameter.POSITIONAL_OR_KEYWORD]
     session = auto_init()
     session.check_open()
     inputs, names, spreads = arguments_of(iterables, positional or ["input"])
+    inputs.group = batch_size or 1
     start_owner, keep = own_job, None
     if kernel_shell() is not None and not session.is_worker:
         from rustray.notebook.map_owner import keeper, start_in_server
@@ -97,12 +112,20 @@ def map(
     subject = Subject(
         name,
         function,
-        values={"the number of iterables": len(iterables), "the seed": seed},
+        values=values,
         settings=read_settings(),
         is_named=bool(task_options.name),
     )
-    work = Work(subject, function, functools.partial(FunctionCaller, spreads), code_hash(function))
-    layout = Layout(name, inputs.total, names, keeps_errors=errors == "keep", expected=inputs.expected)
+    build = functools.partial(group_caller if batch_size else FunctionCaller, spreads)
+    work = Work(subject, function, build, code_hash(function))
+    layout = Layout(
+        name,
+        inputs.total,
+        names,
+        keeps_errors=errors == "keep",
+        expected=inputs.expected,
+        batch_size=batch_size,
+    )
     run = MapRun(
         session,
         start_owner,
@@ -116,16 +139,18 @@ def map(
         keep=keep,
     )
     if not inputs.has_keys:
-        run.state.repeat = functools.partial(_repeat, function, task_options, spreads)
+        run.state.repeat = functools.partial(_repeat, function, task_options, spreads, batch_size)
     del inputs, work, subject  # a traceback keeps this frame
     run.run()
     results = MapResults[T](run.state)
     return results._as_list().wait() if block else results
 
 
-def _repeat(function: Callable[..., object], options: TaskOptions, spreads: bool, given: Any) -> object:
+def _repeat(
+    function: Callable[..., object], options: TaskOptions, spreads: bool, batch_size: int | None, given: Any
+) -> object:
     once = RemoteFunction(function, options.updated({"cache": False}))
-    return map(once, *([part] for part in (given if spreads else [given])))
+    return map(once, *([part] for part in (given if spreads else [given])), batch_size=batch_size)
 
 
 def _name_of(function: object) -> str:

@@ -23,6 +23,7 @@ from rustray.errors import OptionError, RustRayError
 from rustray.integrations import class_name
 from rustray.integrations.registry import integration
 from rustray.maps.failures import label
+from rustray.maps.plan import whole_groups
 from rustray.maps.random_numbers import Repeats
 from rustray.maps.records import Item, Point, Rows, are_plain, decode, encode
 from rustray.model.option_checks import type_text
@@ -141,6 +142,7 @@ class Inputs:
     count: how many were read. is_exhausted: whether these are all.
     repeats: finds a random generator that is in several inputs.
     describe: if it is set, it gets each input that may change, before the next one is read.
+    group: the option `batch_size`. Each read but the last gives a multiple of it.
     """
 
     def __init__(self, iterable: Iterable[Any], has_keys: bool = False, expected: int | None = None) -> None:
@@ -159,14 +161,15 @@ class Inputs:
             self._iterator = iter(iterable)
         self.total = len(self._values) if self._iterator is None else None
         self.count = 0
+        self.group = 1
         self.repeats = Repeats()
         self.describe: Callable[[object], Key] | None = None
         self.is_exhausted = self.total == 0
 
     def read(self, session: Session, count: int, name: str, keep: Keep | None) -> Read:
-        """Read at most `count` inputs. Raises SerializationError, and the errors of the iterator."""
+        """Read at most `count` inputs, or one group. Raises SerializationError, and the errors of the iterator."""
         first = self.count
-        count = min(count, MAX_CHUNK)
+        count = whole_groups(min(count, MAX_CHUNK), self.group)
         if self._iterator is None:
             values = self._values[first : first + count]
             shown = self.shown[first : first + count]
@@ -185,8 +188,9 @@ class Inputs:
     def _join(self, values: Sequence[Any]) -> Sequence[object] | None:
         """Return the first of these inputs as one value, if its elements are equal to them."""
         if self._array is not None:
-            count = max(1, CHUNK_BYTES // values[0].nbytes)
+            count = whole_groups(CHUNK_BYTES // values[0].nbytes, self.group)
             return self._array[self.count : self.count + min(count, len(values))]  # type: ignore[index,no-any-return]
+        self._are_groups &= self.group == 1
         joined = integration("pandas").join_groups(values, CHUNK_BYTES) if self._are_groups else None
         self._are_groups = joined is not None  # another attempt would probably fail, too
         return joined
@@ -235,7 +239,7 @@ class Inputs:
                     item = session.writer.put_pickled(Packed(item.pickle, item.buffers, item.refs))
             is_described = self.has_keys or type(shown) is str and shown is not value
             rows.append((value, shown, item, encode(shown, what) if is_described else item, key))
-            if size > CHUNK_BYTES or time.monotonic() > deadline:
+            if (size > CHUNK_BYTES or time.monotonic() > deadline) and not len(rows) % self.group:
                 break
         values, shown_values, items, labels, keys = list(map(list, zip(*rows, strict=True))) or [[]] * 5
         return Read(values, shown_values, items, labels, keys if self.describe else None, is_plain, size)

@@ -127,7 +127,12 @@ class MapJob:
         self._limit = session.tasks.limit_of(request.id, options.max_concurrency)
         # These options count or repeat single calls, or forbid a second run after a crash.
         may_batch = options.max_retries != 0 and not (options.retry_exceptions or options.max_calls)
-        self._plan = Plan[Chunk](may_batch, not self.layout.keeps_errors, _recent_element_s(request.content))
+        self._plan = Plan[Chunk](
+            may_batch,
+            not self.layout.keeps_errors,
+            _recent_element_s(request.content),
+            self.layout.batch_size or 1,
+        )
         self._events: queue.SimpleQueue[Callable[[], object]] = queue.SimpleQueue()
         self._sent: dict[Batch[Chunk], _Sent] = {}
         self._unsaved: list[tuple[int, Piece, Outcome, Chunk, slice]] = []
@@ -313,6 +318,7 @@ class MapJob:
             added=chunk.added,
             seconds=batch.seconds,
             is_trial=self._plan.may_give_up,
+            batch_size=self.layout.batch_size,
         )
 
         def output(kind: str, text: str, name: str, pid: int, task: Task | None) -> None:
@@ -399,7 +405,7 @@ class MapJob:
                 # Only the first worker reports this error. The elements of other workers count as stopped.
                 is_cancelled |= self._has_failed_to_load
                 self._has_failed_to_load = self._must_stop = True
-            count = len(outcome.values) - (outcome.has_raised and is_cancelled)
+            count = len(outcome.values) - (outcome.has_raised and bool(is_cancelled or outcome.failed_group))
             if (
                 task := sent.task
             ) is not None:  # the task has succeeded, but the dashboard must show these errors
@@ -410,7 +416,7 @@ class MapJob:
                 outcome.errors[len(outcome.values) - 1] = error
             if count > len(outcome.errors):
                 self._plan.on_success()
-            positions = self._plan.on_outcome(batch, count, sum(outcome.seconds))
+            positions = self._plan.on_outcome(batch, count, sum(outcome.seconds), outcome.failed_group)
             self._finish(batch, positions, outcome, None if ref._entry.state == VALUE else ref)
             if outcome.changed:
                 self._notes[changed_note(outcome.changed)] = None

@@ -5,8 +5,9 @@
 2. If one element takes long, the elements behind it go to other workers at once.
 3. If a batch is lost with its worker, it runs again in parts. So an element is only blamed for a crash if it ran alone.
 4. If the first elements all fail in the same way, the map gives up.
+5. With `batch_size`, a batch consists of whole groups. If the call of a group fails, its halves run again.
 
-Each element is waiting, in exactly one batch, or ended. It runs again only if its batch was lost.
+Each element is waiting, in exactly one batch, or ended. It runs again only if its batch was lost, or its group failed.
 """
 
 from __future__ import annotations
@@ -28,6 +29,11 @@ FIRST_ELEMENTS = 10
 C = TypeVar("C")
 
 
+def whole_groups(count: int, group: int) -> int:
+    """Round down to a multiple of `group`, but not to 0."""
+    return max(1, count // group) * group
+
+
 def shortest_s(workers: int) -> float:
     """The program needs about 1 ms for each batch. So shorter batches could not keep all workers busy."""
     return 0.001 * max(workers, 2)
@@ -44,7 +50,7 @@ class Batch(Generic[C]):
 
     Attributes
     ----------
-    largest: the limit for batches of these elements.
+    largest: the limit for batches of these elements, and so also for their groups.
     first: the position of the first element that the worker has received.
     is_alone: whether the worker has received only one element.
     stalled: the position of the element that takes long, if the worker has reported one.
@@ -71,8 +77,11 @@ class Plan(Generic[C]):
     may_give_up: whether the map stops if its first elements fail in the same way. A value ends this trial.
     """
 
-    def __init__(self, may_batch: bool, may_give_up: bool, element_s: float | None = None) -> None:
-        self._largest = MAX_BATCH if may_batch else 1
+    def __init__(
+        self, may_batch: bool, may_give_up: bool, element_s: float | None = None, group: int = 1
+    ) -> None:
+        self._group = group
+        self._largest = whole_groups(MAX_BATCH if may_batch else 1, group)
         self.may_give_up = may_give_up
         self._queue: deque[Batch[C]] = deque()
         self.element_s = element_s
@@ -102,8 +111,8 @@ class Plan(Generic[C]):
     def _count(self, seconds: float) -> int:
         """Return how many elements fit into this time."""
         if self.element_s is None or self.may_give_up and self._first_errors:
-            return 1
-        return max(1, min(self._largest, int(seconds / self.element_s)))
+            return self._group
+        return whole_groups(min(self._largest, int(seconds / self.element_s)), self._group)
 
     def next_batch(self, workers: int) -> Batch[C] | None:
         """Return a batch to submit, if there should be another one. `workers` is the number of busy workers."""
@@ -112,7 +121,7 @@ class Plan(Generic[C]):
         rest = self._queue[0]
         share = -(-self.waiting // max(2, workers))  # at the end, all workers should still have work
         longest = self._longest_s(workers)
-        count = max(share, self._count(shortest_s(workers)))
+        count = max(whole_groups(share, self._group), self._count(shortest_s(workers)))
         count = min(count, self._count(longest), rest.largest, rest.stop - rest.start)
         expected_s = count * (self.element_s or 0.0)
         batch = Batch(
@@ -138,15 +147,17 @@ class Plan(Generic[C]):
         if batch.stalled is None:
             self.element_s = None  # the next elements may be long, too
         batch.stalled = position
-        self._return(batch, position + 1, batch.largest)
+        self._return(batch, position + self._group, batch.largest)
         if has_results:
             batch.start = position
         return range(start, batch.start)
 
-    def on_outcome(self, batch: Batch[C], finished: int, seconds: float) -> range:
-        """The worker has run the first `finished` elements in `seconds`."""
+    def on_outcome(self, batch: Batch[C], finished: int, seconds: float, failed: int = 0) -> range:
+        """The worker has run the first `finished` elements in `seconds`. Then a group of `failed` ones has failed."""
         self.batches.remove(batch)
-        self._return(batch, max(batch.start, batch.first + finished), batch.largest)
+        position = max(batch.start, batch.first + finished)
+        self._return(batch, position + failed, batch.largest)
+        self._return(batch, position, -(-failed // 2))
         if finished:
             self.element_s = max(seconds / finished, 1e-9)
         return range(batch.start, batch.stop)
@@ -159,12 +170,14 @@ class Plan(Generic[C]):
         self.batches.remove(batch)
         if batch.is_alone:
             return range(batch.start, batch.stop)
-        if overdue is not None and batch.start <= overdue < batch.stop:
+        if overdue is not None and self._group == 1 and batch.start <= overdue < batch.stop:
             self._return(batch, overdue + 1, batch.largest)
             batch.stop = overdue
             self._return(batch, batch.start, batch.largest)
             return range(overdue, overdue + 1)
-        self._return(batch, batch.start, -(-(batch.stop - batch.start) // PARTS))
+        count = batch.stop - batch.start
+        largest = whole_groups(-(-count // PARTS), self._group) if count > self._group else -(-count // 2)
+        self._return(batch, batch.start, largest)
         return range(0)
 
     def _return(self, batch: Batch[C], position: int, largest: int) -> None:

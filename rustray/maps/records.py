@@ -190,6 +190,7 @@ class Layout(NamedTuple):
     keeps_errors: the option errors="keep".
     expected: see `Inputs.expected`.
     is_plain_cell: whether it is a cell without `--map`. Then the outputs are further results of its only task.
+    batch_size: the option, or None.
     """
 
     name: str
@@ -200,6 +201,7 @@ class Layout(NamedTuple):
     keeps_errors: bool = False
     expected: int | None = None
     is_plain_cell: bool = False
+    batch_size: int | None = None
 
 
 @dataclass(frozen=True)
@@ -240,6 +242,7 @@ class Outcome:
     reads: the files of the elements, or None if they were not observed.
     is_plain: whether it is known that no value needs `decode`. size: the bytes of the values that are items.
     has_failed_to_load: whether the error of `has_raised` comes from the factory of `rustray.per_worker`.
+    failed_group: if this error belongs to a group that must be divided, its number of inputs. Otherwise 0.
     """
 
     values: list[object] = field(default_factory=list)
@@ -252,6 +255,7 @@ class Outcome:
     is_plain: bool = False
     size: int = 0
     has_failed_to_load: bool = False
+    failed_group: int = 0
 
 
 class Elements(NamedTuple):
@@ -261,6 +265,7 @@ class Elements(NamedTuple):
     ----------
     map: the id of the map. seconds: after this time, no further element starts.
     is_trial: whether the batch ends with its first error, because no element of the map has a value yet.
+    batch_size: see `Layout`.
     """
 
     map: str
@@ -270,6 +275,7 @@ class Elements(NamedTuple):
     added: Seeded | None
     seconds: float
     is_trial: bool
+    batch_size: int | None
 
 
 class Stall(NamedTuple):

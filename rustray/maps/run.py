@@ -326,7 +326,9 @@ class MapRun(Follower):
             report, unfinished = state.report, inputs.count - state.done - len(state.errors)
             # Inputs with a length are sent early, so that the map survives a restart of the kernel.
             room = report.room if inputs.expected is None else max(report.room, inputs.expected + 1)
-            most = max(report.window + 1, min(room, int(AHEAD_BYTES / (self._input_bytes + 1))))
+            most = max(
+                (report.window + 1) * inputs.group, min(room, int(AHEAD_BYTES / (self._input_bytes + 1)))
+            )
             count = min(count, most - unfinished)
             if count <= 0:
                 return False

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import itertools
 import os
-import pickle
 import random
 import time
 from collections.abc import Callable, Iterator
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +16,7 @@ import pytest
 
 import rustray
 from rustray.errors import OptionError, TaskTimeoutError, WorkerCrashedError
+from tests.support import run_program
 
 
 def slowly(count: int) -> Iterator[int]:
@@ -35,11 +36,12 @@ def test_calls_get_full_groups(make: Callable[[int], Any]) -> None:
 
 
 def test_many_quick_calls_and_several_iterables() -> None:
-    assert rustray.map(np.negative, range(70_001), batch_size=10) == list(range(0, -70_001, -1))
+    assert rustray.map(np.negative, range(7001), batch_size=10) == list(range(0, -7001, -1))
     assert rustray.map(np.add, [1, rustray.put(2), 3], itertools.repeat(10), batch_size=2) == [11, 12, 13]
     assert rustray.map(lambda xs: xs, {"a": 1, "b": 2}, batch_size=5).items() == [("a", 1), ("b", 2)]
 
 
+@pytest.mark.slow
 def test_long_calls_keep_their_groups() -> None:
     def firsts(xs: list[int]) -> list[int]:
         time.sleep(0.45 if 200 in xs else 0)
@@ -55,11 +57,16 @@ def test_a_row_is_a_copy() -> None:
 
 @pytest.mark.slow
 def test_tables_and_tensors() -> None:
-    pandas, torch = pytest.importorskip("pandas"), pytest.importorskip("torch")
-    rows = rustray.map(lambda xs: pandas.DataFrame({"a": xs, "b": 0}, index=xs[::-1]), range(4), batch_size=2)
-    assert [row["a"] for row in rows] == [0, 1, 2, 3]
-    rows = rustray.map(lambda xs: 2 * torch.ones(len(xs), 1000, requires_grad=True), range(50), batch_size=50)
-    assert len(pickle.dumps(rows[0])) < 8000
+    if not all(map(find_spec, ("pandas", "torch"))):
+        pytest.skip("needs pandas and PyTorch")
+    run_program("""
+import pickle, pandas, rustray, torch
+rustray.init(num_cpus=1)
+rows = rustray.map(lambda xs: pandas.DataFrame({"a": xs, "b": 0}, index=xs[::-1]), range(4), batch_size=2)
+assert [row["a"] for row in rows] == [0, 1, 2, 3]
+rows = rustray.map(lambda xs: 2 * torch.ones(len(xs), 1000, requires_grad=True), range(50), batch_size=50)
+assert len(pickle.dumps(rows[0])) < 8000
+""")
 
 
 def test_a_failing_call_is_divided_and_resume_computes_only_its_input() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import random
 
 import pytest
@@ -110,3 +111,35 @@ def test_each_element_ends_once_and_only_crashing_elements_are_blamed(seed: int)
         else:
             ended += plan.on_outcome(batch, finished, finished * 1e-4)
     assert sorted(ended) == list(range(count)) and blamed == crashing
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_groups_are_whole_until_they_fail_and_only_bad_inputs_are_blamed(seed: int) -> None:
+    chance = random.Random(seed)
+    size = chance.choice([1, 2, 7, 64])
+    bad = set(chance.sample(range(3000), 3))
+    plan = Plan[str](may_batch=True, may_give_up=False, group=size)
+    plan.add("chunk", 3000)
+    ended: list[int] = []
+    blamed: set[int] = set()
+    while plan.waiting or plan.batches:
+        while plan.next_batch(chance.randrange(4)):
+            pass
+        batch = chance.choice(sorted(plan.batches, key=span))
+        positions = range(batch.start, batch.stop)
+        groups = [positions[at : at + size] for at in range(0, len(positions), size)]
+        for group in groups:
+            first = group.start // size * size
+            whole = range(first, min(first + size, 3000))
+            assert group == whole or not bad.isdisjoint(whole)
+        good = list(itertools.takewhile(bad.isdisjoint, groups[: chance.randint(1, len(groups))]))
+        finished = sum(map(len, good))
+        failed = groups[len(good)] if len(good) < len(groups) and bad & {*groups[len(good)]} else ()
+        if chance.random() < 0.2 and (failed or good):
+            ended += plan.on_stall(batch, finished - (0 if failed else len(good[-1])), chance.random() < 0.5)
+        if len(failed) == 1 or failed and chance.random() < 0.5:
+            ended += (lost := plan.on_lost(batch))
+            blamed |= set(lost)
+        else:
+            ended += plan.on_outcome(batch, finished, finished * 1e-4, len(failed))
+    assert sorted(ended) == list(range(3000)) and blamed == bad
