@@ -78,6 +78,7 @@ class WorkerProcess:
     is_spent: bool = False  # it gets no further lease, but may stay for its objects
     is_retiring: bool = False  # it has not refused that
     labels: frozenset[bytes] = frozenset()  # see `ValuesLoaded`
+    had_recipes: bool = False  # in the class of its latest lease
     import_key: bytes = b""  # of its warm zygote, if it has one
     preloaded_s: float = 0.0  # the CPU time of the imports of that zygote
     package_folders: dict[str, object] = field(

@@ -120,9 +120,10 @@ class WorkerLeases:
         def is_usable(worker: WorkerProcess) -> bool:
             if not worker.labels:
                 return (bool(client) or self._may_host(worker)) and suits(worker, spec, zygote)
-            # An actor would end the worker. Other work needs the memory that the values take on a GPU.
-            is_in_the_way = bool(gpus) and not recipes and worker.key != key
-            return bool(client) and not is_in_the_way and suits(worker, spec, None)
+            # An actor or an interrupt would end the worker, and other work needs the memory of a GPU. But if the last
+            # class has got its recipe in another way, such as an argument, this class may do so too.
+            may_use_values = recipes or worker.key == key or not (gpus or worker.had_recipes)
+            return bool(client and may_use_values) and suits(worker, spec, None)
 
         worker = self._pool.take_idle(setting, recipes, is_usable)
         if worker is None:
@@ -131,6 +132,7 @@ class WorkerLeases:
                 info = replace(info, environment={**info.environment, "runtime_env": spec["runtime_env"]})
             worker = self._pool.start(setting, info, zygote)
         worker.leases[number] = client
+        worker.had_recipes = bool(recipes)
         self._pool.assign(worker, key)
         self.here[number] = WorkerLease(worker, client, key)
         return worker

@@ -70,7 +70,8 @@ class TestWorkers:
     def test_maps_and_tasks_find_the_worker_with_the_value(self, monkeypatch: pytest.MonkeyPatch) -> None:
         model = rustray.per_worker(Model)
         first = ask(model)
-        rustray.map(time.sleep, [0.02] * 8)
+        others = rustray.map(lambda _n: time.sleep(0.02) or os.getpid(), range(8))
+        assert ask(model, "pid") not in others
         assert rustray.map(lambda n: model().id * n, [1]) == [first] == [ask(rustray.per_worker(Model))]
         assert rustray.get(rustray.remote(lambda: model().id).remote()) == first
         monkeypatch.setattr(models, "SCALE", 2)

@@ -17,6 +17,7 @@ class Model:
 
     def __init__(self, *paths: Path) -> None:
         self.id = uuid.uuid4().hex
+        self.pid = os.getpid()
         self.lock = threading.Lock()
         self.scale = SCALE
         self.text = "".join(path.read_text() for path in paths if path.exists())
