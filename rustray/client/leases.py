@@ -224,11 +224,11 @@ class LeaseManager:
             if target is None:
                 target = self._classes[key] = SchedulingClass(self, key, code, spec)
                 self.cache.add(target)
-                # The workers of idle leases may have its values. The node would choose other workers, which must load.
-                for lease in list(self._leases.values()) if spec.get("recipes") else ():
-                    if not (lease.in_flight or lease.target.queue):
-                        lease.target.lower_demand()
-                        self._return(lease)
+            # The workers of idle leases may have its values. The node would choose other workers, which must load.
+            for lease in list(self._leases.values()) if spec.get("recipes") else ():
+                if lease.target is not target and not (lease.in_flight or lease.target.queue):
+                    lease.target.lower_demand()
+                    self._return(lease)
             return target
 
     def classes(self) -> list[SchedulingClass]:
