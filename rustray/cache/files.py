@@ -7,26 +7,27 @@ there count with all their files, unless all reads of the element were seen. Tha
 from __future__ import annotations
 
 import marshal
-import sys
 import time
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from hashlib import sha256
 from typing import Any, NamedTuple
 
-from rustray.cache.observer import BYTES, PROGRAM, Reads, inherit
-from rustray.cache.paths import EXISTS, EXPANDED, NAMED, TREE, WRITTEN, Entry, Paths, Search, Stamp, Stamps
+from rustray.cache.observer import Reads, inherit, judge
+from rustray.cache.paths import (
+    EXISTS,
+    EXPANDED,
+    NAMED,
+    TREE,
+    WRITTEN,
+    Entry,
+    Paths,
+    Search,
+    Stamp,
+    Stamps,
+    unchanged,
+)
 from rustray.durable.results import CacheEntry, ResultTable, size_limit
 
-# The event of SQLite shows only the first file of a connection, and not those of ATTACH.
-_INDIRECT = frozenset({"concurrent", "ctypes", "dbm", "importlib", "multiprocessing", "shelve", "sqlite3"})
-_SEEN = sys.stdlib_module_names - _INDIRECT | {"numpy", "PIL"}
-"""These libraries open all files with Python."""
-_COUNTED = _SEEN | {"concurrent", "matplotlib", "pandas", "scipy", "sklearn", "xarray", "zarr"}
-"""If these libraries open a file in another way, the number of read bytes shows it."""
-_HIDDEN = frozenset(
-    {"ctypes", "duckdb", "joblib", "lmdb", "multiprocessing", "polars", "pyarrow", "rustray", "safetensors"}
-)
-"""These libraries may map files into memory, or let other processes read them. No counter shows that."""
 LISTS = "(lists of files)"
 """The name in `rustray cache` for the paths in variables and code. Elements share them, so they are saved once."""
 _LISTS_DIGEST = sha256(LISTS.encode()).digest()[:20]
@@ -156,23 +157,6 @@ class Files:
         for (use, path), stamp in stamps.items():
             if stamp and (use, stamp) != (NAMED, EXISTS):
                 self.watched.add(path)
-
-
-def judge(stamps: Stamps, libraries: set[str]) -> tuple[bool, bool]:
-    """Remove the marks of unseen reads. Return `Evidence.is_seen`, and whether folders count with their files."""
-    has_program = stamps.pop(PROGRAM, None) is not None
-    has_bytes = stamps.pop(BYTES, None) is not None and not libraries <= _SEEN
-    is_seen = not (has_program or has_bytes or libraries & _HIDDEN)
-    return is_seen, not (is_seen and libraries <= _COUNTED)
-
-
-def unchanged(named: dict[Entry, Stamp], left_out: Iterable[Entry], since: float) -> Stamps:
-    """These stamps were taken after the element. They are valid if the files have not changed since its start."""
-    return {
-        entry: stamp.value if stamp.changed <= since else f"{entry[1]} has changed during the run"
-        for entry, stamp in named.items()
-        if entry not in left_out
-    }
 
 
 def _reason(stamps: Stamps) -> str:

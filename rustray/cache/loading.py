@@ -10,9 +10,8 @@ import os
 from collections.abc import Callable, Collection
 from typing import Any, TypeVar
 
-from rustray.cache.files import judge, unchanged
-from rustray.cache.observer import Observer, observer_of_thread
-from rustray.cache.paths import EXPANDED, NAMED, READ, TREE, WRITTEN, Paths, Search, Stamps
+from rustray.cache.observer import Observer, judge, observer_of_thread
+from rustray.cache.paths import EXPANDED, NAMED, READ, TREE, WRITTEN, Paths, Search, Stamps, unchanged
 
 T = TypeVar("T")
 

@@ -3,7 +3,7 @@
 1. A file gets its stamp before it is opened. So a change during the element causes a miss later.
 2. An element may load a file into the worker's copy of the variables. Such files count for all later elements.
 3. Compiled code and other programs raise no events. On Linux, the number of bytes that the process has read shows
-   whether the opened files explain all reads. `files.Files` decides what follows from this.
+   whether the opened files explain all reads. `judge` decides what follows from this.
 4. An event of any thread counts for all running elements of the process, because an element may start threads.
 """
 
@@ -41,6 +41,16 @@ _EVENTS = _STARTS | {
 }
 _STANDARD = os.path.dirname(os.__file__) + os.sep
 _READERS_OF_CODE = frozenset({"importlib", "linecache", "rustray", "tokenize", "zipimport"})
+# The event of SQLite shows only the first file of a connection, and not those of ATTACH.
+_INDIRECT = frozenset({"concurrent", "ctypes", "dbm", "importlib", "multiprocessing", "shelve", "sqlite3"})
+_SEEN = sys.stdlib_module_names - _INDIRECT | {"numpy", "PIL"}
+"""These libraries open all files with Python."""
+_COUNTED = _SEEN | {"concurrent", "matplotlib", "pandas", "scipy", "sklearn", "xarray", "zarr"}
+"""If these libraries open a file in another way, the number of read bytes shows it."""
+_HIDDEN = frozenset(
+    {"ctypes", "duckdb", "joblib", "lmdb", "multiprocessing", "polars", "pyarrow", "rustray", "safetensors"}
+)
+"""These libraries may map files into memory, or let other processes read them. No counter shows that."""
 
 _observers: list[Observer] = []
 
@@ -69,6 +79,14 @@ def inherit(earlier: Stamps, stamps: Stamps) -> Stamps:
             (READ, ""): f"earlier elements may have loaded more than {MAX_INHERITED:,} files into variables"
         }
     return merged
+
+
+def judge(stamps: Stamps, libraries: set[str]) -> tuple[bool, bool]:
+    """Remove the marks of unseen reads. Return `Evidence.is_seen`, and whether folders count with their files."""
+    has_program = stamps.pop(PROGRAM, None) is not None
+    has_bytes = stamps.pop(BYTES, None) is not None and not libraries <= _SEEN
+    is_seen = not (has_program or has_bytes or libraries & _HIDDEN)
+    return is_seen, not (is_seen and libraries <= _COUNTED)
 
 
 class Observer:

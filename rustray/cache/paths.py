@@ -11,7 +11,7 @@ import posix
 import re
 import stat
 import time
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from rustray.system.files import is_virtual
@@ -166,6 +166,15 @@ class Paths:
                 yield TREE, path
             elif not exists and (folder := os.path.dirname(_FIELD.split(text)[0])).strip("./~"):
                 yield TREE, self.short(os.path.expanduser(folder))
+
+
+def unchanged(named: dict[Entry, Stamp], left_out: Iterable[Entry], since: float) -> Stamps:
+    """These stamps were taken after the element. They are valid if the files have not changed since its start."""
+    return {
+        entry: stamp.value if stamp.changed <= since else f"{entry[1]} has changed during the run"
+        for entry, stamp in named.items()
+        if entry not in left_out
+    }
 
 
 def _names(folder: str) -> list[str]:

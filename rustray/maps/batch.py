@@ -228,7 +228,8 @@ class _Run:
         began = last = perf_counter()
         try:
             if self._elements.batch_size:
-                return self._run_groups(call, self._elements.batch_size, what)
+                self._run_groups(call, self._elements.batch_size, what)
+                return None
             for item in items:
                 try:
                     value = call(item)
