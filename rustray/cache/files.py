@@ -7,26 +7,27 @@ there count with all their files, unless all reads of the element were seen. Tha
 from __future__ import annotations
 
 import marshal
-import sys
 import time
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from hashlib import sha256
 from typing import Any, NamedTuple
 
-from rustray.cache.observer import BYTES, PROGRAM, Reads, inherit
-from rustray.cache.paths import EXISTS, NAMED, WRITTEN, Entry, Paths, Search, Stamp, Stamps
+from rustray.cache.observer import Reads, inherit, judge
+from rustray.cache.paths import (
+    EXISTS,
+    EXPANDED,
+    NAMED,
+    TREE,
+    WRITTEN,
+    Entry,
+    Paths,
+    Search,
+    Stamp,
+    Stamps,
+    unchanged,
+)
 from rustray.durable.results import CacheEntry, ResultTable, size_limit
 
-# The event of SQLite shows only the first file of a connection, and not those of ATTACH.
-_INDIRECT = frozenset({"concurrent", "ctypes", "dbm", "importlib", "multiprocessing", "shelve", "sqlite3"})
-_SEEN = sys.stdlib_module_names - _INDIRECT | {"numpy", "PIL"}
-"""These libraries open all files with Python."""
-_COUNTED = _SEEN | {"concurrent", "matplotlib", "pandas", "scipy", "sklearn", "xarray", "zarr"}
-"""If these libraries open a file in another way, the number of read bytes shows it."""
-_HIDDEN = frozenset(
-    {"ctypes", "duckdb", "joblib", "lmdb", "multiprocessing", "polars", "pyarrow", "rustray", "safetensors"}
-)
-"""These libraries may map files into memory, or let other processes read them. No counter shows that."""
 LISTS = "(lists of files)"
 """The name in `rustray cache` for the paths in variables and code. Elements share them, so they are saved once."""
 _LISTS_DIGEST = sha256(LISTS.encode()).digest()[:20]
@@ -80,7 +81,7 @@ class Files:
                 observed.append(own | common)
             if own and reads.is_cumulative:
                 common = inherit(common, own)
-        verdicts = list(map(self._judge, observed))
+        verdicts = [judge(stamps, self._libraries) for stamps in observed]
         searches = {
             at: Search(one, has_trees=verdicts[at][1], is_input=True) for at, one in enumerate(texts) if one
         }
@@ -92,24 +93,17 @@ class Files:
         for at, (stamps, (is_seen, has_trees)) in enumerate(zip(observed, verdicts, strict=True)):
             named = self._shared_paths(has_trees)
             # What the worker has seen is exact. But long lists must be the same for all elements.
-            known = frozenset((NAMED, path) for _use, path in stamps)
+            known = frozenset((TREE if use == EXPANDED else NAMED, path) for use, path in stamps)
             left_out = frozenset(filter(named.__contains__, known if len(named) <= _FEW else ()))
             if (has_trees, left_out) not in shared:
-                shared[has_trees, left_out] = self._save_list(_unchanged(named, left_out, reads.since))
+                shared[has_trees, left_out] = self._save_list(unchanged(named, left_out, reads.since))
             key = shared[has_trees, left_out]
-            stamps |= _unchanged(found.get(at, {}), known, reads.since)
+            stamps |= unchanged(found.get(at, {}), known, reads.since)
             if isinstance(key, str):
                 results.append(key)
             else:
                 results.append(_reason(stamps) or self.note(Evidence(stamps, key, is_seen)))
         return results
-
-    def _judge(self, stamps: Stamps) -> tuple[bool, bool]:
-        """Remove the marks of unseen reads. Return `Evidence.is_seen`, and whether folders count with their files."""
-        has_program = stamps.pop(PROGRAM, None) is not None
-        has_bytes = stamps.pop(BYTES, None) is not None and not self._libraries <= _SEEN
-        is_seen = not (has_program or has_bytes or self._libraries & _HIDDEN)
-        return is_seen, not (is_seen and self._libraries <= _COUNTED)
 
     def _shared_paths(self, has_trees: bool) -> dict[Entry, Stamp]:
         """An older stamp can only cause a miss. So a slow search is not repeated for each batch."""
@@ -163,15 +157,6 @@ class Files:
         for (use, path), stamp in stamps.items():
             if stamp and (use, stamp) != (NAMED, EXISTS):
                 self.watched.add(path)
-
-
-def _unchanged(named: dict[Entry, Stamp], left_out: Iterable[Entry], since: float) -> Stamps:
-    """These stamps were taken after the element. They are valid if the files have not changed since its start."""
-    return {
-        entry: stamp.value if stamp.changed <= since else f"{entry[1]} has changed during the run"
-        for entry, stamp in named.items()
-        if entry not in left_out
-    }
 
 
 def _reason(stamps: Stamps) -> str:

@@ -122,17 +122,24 @@ class MapJob:
             request.environment,
             request.surroundings,
             is_batch=True,
+            recipes=request.recipes,
         )
         self._limit = session.tasks.limit_of(request.id, options.max_concurrency)
         # These options count or repeat single calls, or forbid a second run after a crash.
         may_batch = options.max_retries != 0 and not (options.retry_exceptions or options.max_calls)
-        self._plan = Plan[Chunk](may_batch, not self.layout.keeps_errors, _recent_element_s(request.content))
+        self._plan = Plan[Chunk](
+            may_batch,
+            not self.layout.keeps_errors,
+            _recent_element_s(request.content),
+            self.layout.batch_size or 1,
+        )
         self._events: queue.SimpleQueue[Callable[[], object]] = queue.SimpleQueue()
         self._sent: dict[Batch[Chunk], _Sent] = {}
         self._unsaved: list[tuple[int, Piece, Outcome, Chunk, slice]] = []
         self._asked = time.monotonic()
         self._notes: dict[str, None] = {}
         self._is_complete = self._is_cut = self._must_stop = False
+        self._has_failed_to_load = False
         self._new: list[Piece] = []
         self._changed = threading.Condition()  # guards the following attributes
         self._pieces: list[Piece] = []
@@ -228,6 +235,8 @@ class MapJob:
             ended = {index for piece in self._new for index in piece.indices} if running else ()
             if self._is_complete and not (self._is_cut or self._plan.waiting or self._plan.batches):
                 status = Status.DONE
+            if self._has_failed_to_load:
+                status = Status.NOT_LOADED
             if self._is_late:
                 status = Status.TIMED_OUT
             _recent.append(_Pace(self._content, self._plan.element_s, time.monotonic()))
@@ -309,6 +318,7 @@ class MapJob:
             added=chunk.added,
             seconds=batch.seconds,
             is_trial=self._plan.may_give_up,
+            batch_size=self.layout.batch_size,
         )
 
         # Without refs and code, the standard pickler is enough. It takes a tenth of the time.
@@ -392,7 +402,11 @@ class MapJob:
             except RustRayError as lost:
                 error = pack_system_error(lost)
         if outcome is not None:
-            count = len(outcome.values) - (outcome.has_raised and is_cancelled)
+            if outcome.has_failed_to_load and not self.layout.is_plain_cell:
+                # Only the first worker reports this error. The elements of other workers count as stopped.
+                is_cancelled |= self._has_failed_to_load
+                self._has_failed_to_load = self._must_stop = True
+            count = len(outcome.values) - (outcome.has_raised and bool(is_cancelled or outcome.failed_group))
             if (
                 task := sent.task
             ) is not None:  # the task has succeeded, but the dashboard must show these errors
@@ -403,7 +417,7 @@ class MapJob:
                 outcome.errors[len(outcome.values) - 1] = error
             if count > len(outcome.errors):
                 self._plan.on_success()
-            positions = self._plan.on_outcome(batch, count, sum(outcome.seconds))
+            positions = self._plan.on_outcome(batch, count, sum(outcome.seconds), outcome.failed_group)
             is_passed_on = ref._entry.state != VALUE and (self._keeps or outcome.size >= INLINE_LIMIT)
             self._finish(batch, positions, outcome, ref if is_passed_on else None)
             if outcome.changed:
