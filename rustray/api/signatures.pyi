@@ -73,22 +73,25 @@ class _PlacementKeywords(_CommonKeywords, total=False):
     placement_group_bundle_index: int
     placement_group_capture_child_tasks: bool | None
 
-class _CallKeywords(_CommonKeywords, total=False):
+class _UntimedKeywords(_CommonKeywords, total=False):
     retry_exceptions: bool | Sequence[type[BaseException]] | None
     _generator_backpressure_num_objects: int | None
+
+class _CallKeywords(_UntimedKeywords, total=False):
     timeout: float | None
 
-class TaskKeywords(_PlacementKeywords, _CallKeywords, total=False):
-    """The fields of `TaskOptions` as users write them, without `num_returns`."""
+class MapKeywords(_PlacementKeywords, _UntimedKeywords, total=False):
+    """The fields of `TaskOptions` that are not parameters of `rustray.map`."""
 
     max_retries: int | None
     max_calls: int | None
     preemptible: bool | None
     replicas: int | None
-    max_concurrency: int | None
 
-class MapKeywords(TaskKeywords, total=False):
-    cache: bool | None
+class TaskKeywords(MapKeywords, _CallKeywords, total=False):
+    """The fields of `TaskOptions` as users write them, without `num_returns` and `cache`."""
+
+    max_concurrency: int | None
 
 class ActorKeywords(_PlacementKeywords, total=False):
     """The fields of `ActorOptions` as users write them."""

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import marshal
 import pickle
+import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from inspect import CO_ASYNC_GENERATOR, CO_GENERATOR
@@ -38,6 +39,7 @@ from rustray.errors.task_error import (
     plain_error,
 )
 
+MAX_STDERR = 2000
 MAX_CAUSE_BYTES = 95 << 20  # The largest pickled exception that is sent. Functions have the same limit.
 MAX_TEXT = 1 << 20
 """The longest message in an `ErrorSummary`, in characters. The exception itself has the whole message."""
@@ -123,8 +125,17 @@ def pack_error(
     if includes_cause and isinstance(cause, TaskError):  # such as the error of an actor's constructor
         own = sections[0]._replace(message=sections[0].message.partition(str(cause))[0].rstrip())
         sections = own, *plain_error(cause)._trace.sections
+    trace = Trace(sections, arguments, keep(frames))
+    # The message of a failed program leaves out the output that its caller has captured.
+    subprocess = sys.modules.get("subprocess")
+    if subprocess and isinstance(error, subprocess.CalledProcessError) and error.stderr:
+        printed = error.stderr[-MAX_STDERR:]
+        printed = printed.decode(errors="replace") if isinstance(printed, bytes) else printed
+        text, trace = _with_note(
+            text, trace, f"The error output of the program ends with:\n{printed.rstrip()}"
+        )
     failed = TaskError(function_name, text, error, pid=pid, task_id=task_id)
-    failed._trace = Trace(sections, arguments, keep(frames))
+    failed._trace = trace
     return pack_task_error(failed)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import subprocess
 from typing import Any
 
 from IPython.core import page
@@ -10,6 +11,7 @@ from IPython.core.displaypub import DisplayPublisher
 from IPython.core.events import EventManager, available_events
 from IPython.core.formatters import DisplayFormatter
 from IPython.core.interactiveshell import InteractiveShell
+from IPython.utils import process
 from IPython.utils.ipstruct import Struct
 from traitlets.config import SingletonConfigurable
 
@@ -61,12 +63,22 @@ class TaskShell(InteractiveShell):
 
 
 class CellShell(TaskShell):
-    """Runs the magics and shell commands of a `%%remote` cell, with its variables."""
+    """Runs the magics and shell commands of a `%%remote` cell, with its variables.
 
-    def __init__(self, space: dict[str, Any]) -> None:
+    With `is_mapped`, a failed shell command raises CalledProcessError. Otherwise its element would count as done.
+    """
+
+    def __init__(self, space: dict[str, Any], is_mapped: bool = False) -> None:
+        if is_mapped:
+            self.system = self._checked_system  # type: ignore[method-assign]
         InteractiveShell.__init__(self, user_ns=space)
         space["get_ipython"] = self.get_ipython
         space["_dh"] = [os.getcwd()]  # %cd needs this list of folders
+
+    def _checked_system(self, cmd: str) -> None:
+        command = self.var_expand(cmd, depth=1)  # type: ignore[no-untyped-call]
+        if status := process.system(command):
+            raise subprocess.CalledProcessError(status, command)
 
     def enable_matplotlib(self, gui: str | None = None) -> tuple[str | None, str]:
         """Do nothing, because the notebook shows figures in any case."""

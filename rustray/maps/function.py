@@ -38,6 +38,9 @@ def map(
     function: Callable[..., T] | RemoteFunction,
     /,
     *iterables: Iterable[Any],
+    timeout: float | None = None,
+    cache: bool = False,
+    max_concurrency: int | None = None,
     batch_size: int | None = None,
     resume: bool | MapResults[Any] = False,
     errors: Literal["raise", "keep"] = "raise",
@@ -55,6 +58,9 @@ def map(
     function: a plain or a remote function, or a `functools.partial` of one.
     iterables: one for each argument. A dict or a groupby gives its values, and the results keep its keys. The points of
         `rustray.grid` are passed as keyword arguments. A generator is read only as fast as its elements finish.
+    timeout: the seconds after which an element is interrupted and fails.
+    cache: save each value on disk. Later runs compute only new or changed elements.
+    max_concurrency: how many elements may run at the same time.
     batch_size: call the function with a list of up to this many inputs, or one list for each iterable. It returns
         one value for each input. docs/models.md has the rules.
     resume: keep the values of this function's runs that failed or were stopped, if only the code has changed. Or pass
@@ -63,8 +69,7 @@ def map(
     block: if False, return `MapResults` at once, which are then not a `list`. See their `as_completed` and `wait`.
     seed: seed the global generators of `random`, NumPy and PyTorch for each element, from this number and its index.
     progress: if False, show a card or a bar only for failures and notes. A quick map does that anyway.
-    options: the options of tasks, such as `timeout`, `max_concurrency` and `num_gpus`. They apply to each element.
-        With `cache=True`, each value is saved on disk, and later runs compute only new or changed elements.
+    options: the options of tasks, such as `num_gpus` and `max_retries`. They apply to each element.
 
     Raises
     ------
@@ -82,7 +87,19 @@ def map(
     elif type(function) is functools.partial and isinstance(remote := function.func, RemoteFunction):
         task_options = remote._options
         function = functools.partial(remote._function, *function.args, **function.keywords)
-    task_options = task_options.updated(options)
+    # An option that is left out keeps the value of a remote function.
+    named = {"timeout": timeout, "max_concurrency": max_concurrency, "cache": cache or None}
+    try:
+        task_options = task_options.updated(
+            {**options, **{key: one for key, one in named.items() if one is not None}}
+        )
+    except OptionError as error:
+        if unknown := options.keys() - TaskOptions.__dataclass_fields__.keys():
+            raise OptionError(
+                f"{error} To pass an argument to each call, map over "
+                f"functools.partial({_name_of(function)}, {min(unknown)}=...)."
+            ) from None
+        raise
     name = task_options.name or _name_of(function)
     _check(function, name, iterables, task_options)
     check.one_of("raise", "keep")("errors", errors)

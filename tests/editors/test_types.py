@@ -49,7 +49,7 @@ def test_pyright_finds_exactly_the_mistakes(tmp_path: Path, monkeypatch: pytest.
 
 @pytest.mark.parametrize(
     ("name", "options"),
-    [("MapKeywords", TaskOptions), ("ActorKeywords", ActorOptions), ("MethodKeywords", MethodOptions)],
+    [("TaskKeywords", TaskOptions), ("ActorKeywords", ActorOptions), ("MethodKeywords", MethodOptions)],
 )
 def test_type_checkers_know_every_option(name: str, options: type) -> None:
     stub = ast.parse((ROOT / "rustray/api/signatures.pyi").read_text())
@@ -62,5 +62,5 @@ def test_type_checkers_know_every_option(name: str, options: type) -> None:
         )
 
     known = keywords(classes[name])
-    assert known >= {field.name for field in fields(options)} - {"num_returns"}
+    assert known >= {field.name for field in fields(options)} - {"num_returns", "cache"}
     options.build(dict.fromkeys(known - {"placement_group_bundle_index"}))  # raises for an unknown name

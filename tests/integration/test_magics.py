@@ -78,6 +78,11 @@ def test_errors_name_the_variable_that_cannot_be_pickled(notebook: Notebook) -> 
     assert "result 1 of cell_" in shown.error
 
 
+def test_a_failed_shell_command_fails_its_element(notebook: Notebook) -> None:
+    notebook.run("%%remote --map 'n in [0, 3]' --keep-errors -o ended\n!exit {n}\nn")
+    assert notebook.run("[(n, error.returncode) for n, error in ended.failed]").value == "[(3, 3)]"
+
+
 def test_magics_in_functions_and_classes(notebook: Notebook) -> None:
     notebook.run(
         "def double(x):\n    return 2 * x\ndef local(word):\n    lines = !echo {word}\n    return lines"

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import shutil
+import subprocess
 import sys
 import time
 from collections.abc import Callable
@@ -52,6 +54,19 @@ def error_of(ref: rustray.ObjectRef) -> TaskError:
     with pytest.raises(TaskError) as caught:
         rustray.get(ref)
     return caught.value
+
+
+def test_the_debugger_opens_in_the_innermost_frame_of_the_user(debug: Debug) -> None:
+    error = error_of(rustray.remote(lambda text: json.loads(text)).remote("{"))
+    assert "<lambda>" in debug(error, "down").split("(Pdb)")[0]
+
+
+def test_a_failed_program_shows_its_captured_error_output() -> None:
+    command = "echo no $0 here >&2; exit 3"
+    run = rustray.remote(
+        lambda: subprocess.run(["sh", "-c", command, "license"], check=True, capture_output=True)
+    )
+    assert "no license here" in str(error_of(run.remote()))
 
 
 def test_the_debugger_opens_in_the_failed_frame(debug: Debug) -> None:
