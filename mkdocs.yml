@@ -12,6 +12,7 @@ nav:
       - docs/map.md
       - docs/how-to/large-data.md
       - docs/how-to/cores-and-gpus.md
+      - docs/workspaces.md
       - docs/how-to/own-modules.md
       - docs/how-to/ssh.md
       - docs/libraries.md

@@ -90,6 +90,7 @@ __all__ = [
     "TaskID",
     "UniqueID",
     "WorkerID",
+    "Workspace",
     "alias",
     "available_resources",
     "cancel",
@@ -136,7 +137,12 @@ ONLY_IN_RAY = frozenset(
 LOADED_ON_USE = frozenset(
     "actor cloudpickle clusters dashboard experimental runtime_env testing util".split()
 )
-_IN_MAPS = {"map": "function", "grid": "inputs", "MapResults": "results"}
+_HOMES = {
+    "map": "maps.function",
+    "grid": "maps.inputs",
+    "MapResults": "maps.results",
+    "Workspace": "workspaces.workspace",
+}
 """These names are also loaded on use. `map` is not in `__all__`, so that `import *` does not hide Python's `map`."""
 
 if TYPE_CHECKING:  # with `__getattr__`, type checkers would accept every misspelt name
@@ -153,6 +159,7 @@ if TYPE_CHECKING:  # with `__getattr__`, type checkers would accept every misspe
     from rustray.maps.function import map as map
     from rustray.maps.inputs import grid
     from rustray.maps.results import MapResults
+    from rustray.workspaces.workspace import Workspace
 
     dashboard: DashboardModule
 else:
@@ -160,8 +167,8 @@ else:
     def __getattr__(name: str) -> object:
         if name in LOADED_ON_USE:
             return importlib.import_module(f"rustray.{name}")
-        if name in _IN_MAPS:
-            return getattr(importlib.import_module(f"rustray.maps.{_IN_MAPS[name]}"), name)
+        if name in _HOMES:
+            return getattr(importlib.import_module(f"rustray.{_HOMES[name]}"), name)
         message = f"module 'rustray' has no attribute {name!r}"
         if name in ONLY_IN_RAY:
             message += ". RustRay does not have this part of Ray. See docs/ray.md for the supported parts"

@@ -11,10 +11,12 @@ from html import escape
 from typing import Any
 
 from rustray.client.session import current
+from rustray.errors import UnsupportedError
 from rustray.metrics.task_events import RUNNING, Event, chrome_trace
+from rustray.model.ids import WORKSPACE_PREFIX
 from rustray.model.resources import is_shown
 from rustray.model.rows import EstimateRow, NodeRow, Sample, numbers
-from rustray.text import byte_size, duration, launch_lines
+from rustray.text import amounts, byte_size, duration, launch_lines
 from rustray.text.table import html_table
 from rustray.wire.messages import queries
 
@@ -74,6 +76,7 @@ class ClusterStatus:
     functions: the recent functions, the latest first.
     stops: when the cluster stops by itself, in words; "" if it does not.
     launches: why nodes on other machines have not started yet, such as Slurm's reason for a pending job.
+    workspaces: for each workspace of the cluster, its name, its resources and its namespace.
     """
 
     nodes: tuple[NodeStatus, ...]
@@ -88,6 +91,7 @@ class ClusterStatus:
     functions: tuple[FunctionStatus, ...] = ()
     stops: str = ""
     launches: Sequence[str] = ()
+    workspaces: Sequence[str] = ()
 
     def facts(self) -> list[tuple[str, str]]:
         workers = f"{self.workers}" if self.busy is None else f"{self.busy} busy of {self.workers}"
@@ -102,6 +106,7 @@ class ClusterStatus:
                 ("Tasks", f"{self.tasks_per_s:,.0f}/s"),
             ]
         rows += [("Starting on", line) for line in self.launches]
+        rows += [("Workspace", line) for line in self.workspaces]
         return rows + [("Stops", self.stops)] * bool(self.stops)
 
     def __repr__(self) -> str:
@@ -149,7 +154,21 @@ def query_status(query: queries.Querier) -> ClusterStatus:
         cluster_status(nodes, workers, store, samples, functions),
         stops=str(query(queries.GetIdleState())),
         launches=launch_lines(query(queries.ListLaunches())),
+        workspaces=_workspaces(query),
     )
+
+
+def _workspaces(query: queries.Querier) -> list[str]:
+    try:
+        groups = query(queries.ListGroups(None))
+    except UnsupportedError:  # Ray and Dask
+        return []
+    return [
+        f"{group['name'].removeprefix(WORKSPACE_PREFIX)}: {len(group['bundles'])} × {amounts(group['bundles'][0])}"
+        f"{'' if group['state'] == 'CREATED' else ', waiting'} (namespace {group['namespace']})"
+        for group in groups
+        if group["name"].startswith(WORKSPACE_PREFIX) and group["state"] != "REMOVED"
+    ]
 
 
 def cluster_status(

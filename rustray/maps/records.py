@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from rustray.maps.random_numbers import Seeded
     from rustray.maps.saved import Recorder
     from rustray.model.options import TaskOptions
+    from rustray.workspaces.job import Ranks
 
 MAX_TEXT = 1000
 """Longer texts are pickled, so that their size counts."""
@@ -141,6 +142,7 @@ class MapRequest:
     cache: Recorder | None
     host: str
     observer: int = 0
+    ranks: Ranks | None = None  # only for a run in a workspace
 
 
 @dataclass

@@ -153,6 +153,9 @@ class WorkerID(UniqueID): ...
 CELL_SERVER_CLASS = "CellServer"
 CELL_SERVER_PREFIX = "rustray-cells-"
 """The names of cell servers start with this."""
+RANK_CLASS = "WorkspaceRank"
+WORKSPACE_PREFIX = "rustray-workspace-"
+"""The names of a workspace's placement group, actors and keys start with this."""
 KEEPER_PREFIX = "rustray-files-"
 """The names of the keepers of projects start with this. It is also their namespace."""
 

@@ -37,7 +37,9 @@ from rustray.notebook.plain_cell import run_cell
 from rustray.notebook.worker_cell import GLOBALS_NAME
 from rustray.serialization.global_names import names_in_text
 from rustray.serialization.pickler import can_be_pickled
+from rustray.serialization.snapshot import Overlay
 from rustray.text.command_line import Parser, parse_line
+from rustray.workspaces.workspace import Prepared, prepare
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import ExecutionResult, InteractiveShell
@@ -203,6 +205,15 @@ REMOTE.add_argument(
     action="store_true",
     help="do not wait: the value of the cell and the variables of -o are refs",
 )
+REMOTE.add_argument(
+    "-w",
+    "--workspace",
+    metavar="NAME",
+    help="run in this workspace, which keeps its variables for later cells",
+)
+REMOTE.add_argument(
+    "--ranks", type=int, metavar="N", help="with -w: run in N processes, which get the variables of torchrun"
+)
 add_map_options(REMOTE)
 REMOTE.add_argument(
     "--name",
@@ -236,6 +247,13 @@ ONLY_RUNNING = {
     "profile": "--profile",
 }
 """Options that have no meaning for a cell of definitions."""
+NOT_IN_WORKSPACE = {
+    "loops": "--map",
+    "cache": "--cache",
+    "max_retries": "--retries",
+    "priority": "--priority",
+}
+OF_WORKSPACE = "ranks", "num_cpus", "num_gpus", "memory", "resources"
 
 
 def remote_cell_magic(shell: InteractiveShell, options: CellOptions, body: str) -> object:
@@ -244,10 +262,16 @@ def remote_cell_magic(shell: InteractiveShell, options: CellOptions, body: str) 
         return None
     loops = options.get("loops", [])
     code, number, file = read_shell_cell(shell, body, tuple(name for loop in loops for name in loop.names))
+    workspace = options.get("workspace")
+    if "ranks" in options and workspace is None:
+        raise OptionError("%%remote: --ranks needs a workspace. Add -w NAME.")
+    for option, flag in NOT_IN_WORKSPACE.items():
+        if option in options and workspace is not None:
+            raise OptionError(f"%%remote: {flag} cannot be combined with -w. Remove one of them.")
     for option, flag in MAP_OPTIONS.items():
         if option in options and not loops:
             raise OptionError(f"%%remote: {flag} needs --map.")
-    if code.only_defines:
+    if code.only_defines and workspace is None:
         for option, flag in ONLY_RUNNING.items():
             if option in options:
                 raise OptionError(
@@ -262,8 +286,9 @@ def remote_cell_magic(shell: InteractiveShell, options: CellOptions, body: str) 
         with profile():
             return remote_cell_magic(shell, options, body)
     wanted = tuple(name for word in options.pop("wanted", ()) for name in word)
+    prepared = None if workspace is None else _prepare_workspace(options)
     for name in wanted:
-        if name not in code.binds and name not in code.reads:
+        if name not in {*code.binds, *code.reads, *(prepared.own if prepared else ())}:
             if code.has_value and (loops or not suggestion(name, code.binds)):
                 continue  # it gets the value of the cell
             if not code.binds:
@@ -271,20 +296,46 @@ def remote_cell_magic(shell: InteractiveShell, options: CellOptions, body: str) 
             raise unknown_name("variable that this cell assigns", name, code.binds)
     name = options.get("name", wanted[0] if loops and wanted else f"cell_{number}")
     cell_repeats[name] = functools.partial(_repeat, shell, options.copy(), body)
+    options.pop("workspace", None)
     own: frozenset[str] = frozenset()
     if loops:
         own = element_variables(code.source, {name for loop in loops for name in loop.names})
         code = replace(code, reads=tuple(name for name in code.reads if name not in own))
     session = notebook_session()
-    cell = Cell(code, file, wanted, name, _variables_of(shell, code))
+    cell = Cell(
+        code, file, wanted, name, _overlay(shell, code, prepared) if prepared else _variables_of(shell, code)
+    )
     if loops:
         value = run_map(shell, session, cell, options, own)
     else:
-        value = run_cell(shell, session, cell, options.copy())
-    note_unreturned(name, code.binds.difference(wanted), code.imports)
+        value = run_cell(shell, session, cell, options.copy(), prepared.ranks if prepared else None)
+    if prepared and prepared.ranks.gives_lists and type(value) is list and all(one is None for one in value):
+        value = None
+    note_unreturned(name, code.binds.difference(wanted), code.imports, workspace)
     if "name" in options and not (loops or options.get("background")):
         named_cells(shell.user_ns)[name] = value
     return value
+
+
+def _prepare_workspace(options: CellOptions) -> Prepared:
+    """Start or find the workspace of a cell, and remove the workspace's options from `options`."""
+    notebook_session()
+    name = options["workspace"]
+    given = {option: cast(dict[str, object], options).pop(option, None) for option in OF_WORKSPACE}
+    prepared = prepare(name, given)
+    if prepared.is_new:
+        print(f"rustray: Started the workspace {name!r}. To free its resources: %rustray close {name}")
+    return prepared
+
+
+def _overlay(shell: InteractiveShell, code: CellCode, prepared: Prepared) -> Overlay:
+    """Return the notebook's variables that the cell, or a function that the workspace has kept, may read."""
+    own = prepared.own
+    reads = tuple(name for name in code.reads if name not in own)
+    # The cell may not call these functions. So their variables need not allow a pickle, like those in texts.
+    mentions = code.mentions | prepared.read
+    code = replace(code, reads=reads, mentions=mentions, binds=code.binds - prepared.read | own)
+    return Overlay(_variables_of(shell, code), shell.user_ns, own)
 
 
 def _repeat(shell: InteractiveShell, options: CellOptions, body: str, *only: object) -> None:
@@ -398,13 +449,20 @@ _hints: dict[str, str] = {}
 """For each variable, how to get it into the notebook."""
 
 
-def note_unreturned(cell: str, names: Iterable[str], imports: Mapping[str, str]) -> None:
+def note_unreturned(
+    cell: str, names: Iterable[str], imports: Mapping[str, str], workspace: str | None = None
+) -> None:
     """Record the variables that a cell has assigned but not returned, and the imports that assign them."""
     for name in names:
         _hints.pop(name, None)
         if name in imports:
             _hints[name] = (
                 f"The cell {cell} imported {name} only on its worker. To use it here, run: {imports[name]}"
+            )
+        elif workspace:
+            _hints[name] = (
+                f"A cell of the workspace {workspace!r} has assigned {name}. To copy it to the notebook, use "
+                f"%%remote -w {workspace} -o {name}"
             )
         else:
             _hints[name] = (

@@ -16,6 +16,7 @@ from rustray.console.output import LogEntry, RecentOutput, TaskLog
 from rustray.maps.job import MapJob
 from rustray.maps.records import Layout, Report, Status
 from rustray.worker.channel import running
+from rustray.workspaces.job import RanksJob
 
 
 class CellState(NamedTuple):
@@ -70,7 +71,7 @@ class Record:
     is_seen: whether a later kernel has asked for its results after its end. Then they are not saved.
     """
 
-    job: MapJob | EndedMap
+    job: MapJob | RanksJob | EndedMap
 
     def __init__(self, id: str, loop: asyncio.AbstractEventLoop) -> None:
         self.id = id

@@ -20,7 +20,7 @@ import logging
 import time
 from collections import deque
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from rustray.actor import exit_actor
 from rustray.api.progress import RunTimeQuery
@@ -28,7 +28,6 @@ from rustray.cache import Uncacheable
 from rustray.client import clock
 from rustray.client.cancellation import Stopped
 from rustray.client.objects import ObjectRef
-from rustray.client.records import VALUE
 from rustray.client.session import current
 from rustray.console.output import TaskLog, output_of
 from rustray.console.wait_warnings import WaitWarnings
@@ -43,6 +42,7 @@ from rustray.runtime_context import get_runtime_context
 from rustray.serialization import Packed
 from rustray.wire.messages.queries import GetIdleState
 from rustray.worker.channel import Channel, running
+from rustray.workspaces.job import RanksJob, item_or_ref
 
 log = logging.getLogger(__name__)
 
@@ -96,10 +96,13 @@ class CellServer:
         record = self._start_cell(request, chunk, timeout)
         with record.followed():
             await record.ended.wait()
-        return CellEnd(record.job.report(0, 0.0), [_item_or_ref(ref) for ref in record.job.refs])
+        return CellEnd(record.job.report(0, 0.0), [item_or_ref(ref) for ref in record.job.refs])
 
     async def submit(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> list[ObjectRef]:
         """Start a background cell, and return the refs of its value and of the variables of `-o`."""
+        # Ranks must have this cell before the kernel prepares the next one. So it must not wait for connections.
+        for actor in request.ranks.actors if request.ranks else ():
+            await actor.__ray_ready__.remote()
         if request.id in self._refused:
             raise TaskCancelledError(f"{request.layout.name} was stopped before it started.")
         record = self._start_cell(request, chunk, timeout)
@@ -120,14 +123,15 @@ class CellServer:
         self._session.sharing.hold_now(item.refs)
         return [self._session.writer.put_pickled(Packed(item.pickle, item.buffers, item.refs), in_store=True)]
 
-    def _start(self, request: MapRequest) -> tuple[Record, MapJob]:
+    def _start(self, request: MapRequest) -> tuple[Record, MapJob | RanksJob]:
         # Until this call ends, only the kernel holds the variables. They must survive its restart.
         self._session.sharing.hold_now(request.code.refs)
         self._remove_old()
         record = Record(request.id, self._loop)
         # A new context has no running call, so the tasks do not end with the kernel's call.
-        job = contextvars.Context().run(
-            MapJob, self._session, request, record.show, record.on_end, keeps=True
+        kind: type[MapJob | RanksJob] = MapJob if request.ranks is None else RanksJob
+        job: Any = contextvars.Context().run(
+            kind, self._session, request, record.show, record.on_end, keeps=True
         )
         record.job = job
         self._cells[request.id] = record
@@ -135,7 +139,7 @@ class CellServer:
 
     def _start_cell(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> Record:
         record, job = self._start(request)
-        job.add(chunk)
+        contextvars.Context().run(job.add, chunk)
         job.add(None)
         if timeout is not None:
             record.timer = self._loop.call_later(timeout, job.time_out)
@@ -155,7 +159,7 @@ class CellServer:
     async def start_map(self, request: MapRequest) -> None:
         self._start(request)
 
-    def _job(self, cell: str) -> MapJob | EndedMap:
+    def _job(self, cell: str) -> MapJob | RanksJob | EndedMap:
         record = self._cells.get(cell)
         if record is None or not record.has_results:
             raise RustRayError("The results of this map are no longer available. Run it again.")
@@ -198,7 +202,7 @@ class CellServer:
             self._refused.append(cell)
             return Stopped(dropped=1)
         job = self._cells[cell].job
-        if not isinstance(job, MapJob) or job.state.status is not Status.RUNNING:
+        if isinstance(job, EndedMap) or job.state.status is not Status.RUNNING:
             return Stopped()
         return await self._loop.run_in_executor(self._threads, job.stop)
 
@@ -206,6 +210,8 @@ class CellServer:
         """Cancel the task that creates this object, as `rustray.cancel` does."""
         cell = self._cell_of(oid)
         if cell is not None and cell.job.refs and (task := cell.job.refs[0]._entry.task) is not None:
+            if isinstance(cell.job, RanksJob):  # its first rank may have ended
+                await self.stop(cell.id)
             self._session.tasks.cancel(task, force, recursive)
 
     def _cell_of(self, oid: bytes) -> Record | None:
@@ -300,12 +306,3 @@ class CellServer:
 
     async def end(self) -> None:
         exit_actor()
-
-
-def _item_or_ref(ref: ObjectRef) -> Item | ObjectRef:
-    """Return the value if it is small, is in this process and contains no refs. Otherwise return the ref."""
-    entry = ref._entry
-    if entry.state != VALUE or entry.contains:
-        return ref
-    data, buffers = entry.payload if type(entry.payload) is tuple else (entry.payload, [])
-    return Item(data, buffers, [])

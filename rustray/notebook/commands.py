@@ -27,7 +27,7 @@ from rustray.client.streams import ObjectRefGenerator
 from rustray.clusters import Cluster
 from rustray.console.output import TaskLog
 from rustray.console.tracebacks import running_shell
-from rustray.errors import OptionError, RustRayError, UnsupportedError
+from rustray.errors import OptionError, PlacementGroupNotFoundError, RustRayError, UnsupportedError
 from rustray.integrations.ipykernel import kernel_shell
 from rustray.maps.records import Status
 from rustray.model.ids import is_internal_code, is_internal_name, make_object_id, task_of
@@ -39,6 +39,7 @@ from rustray.text import counted
 from rustray.text.table import Table
 from rustray.util import state
 from rustray.wire.messages.queries import ListActorNames
+from rustray.workspaces import workspace
 
 LOG_LINES = 50
 
@@ -103,6 +104,16 @@ def _cluster_with_logs() -> Cluster:
             f"%rustray logs: this notebook's cluster has no name. Its logs are in {current().info['folder']}/logs"
         )
     return cluster or clusters.find()
+
+
+def close(name: str, namespace: str = "") -> None:
+    try:
+        workspace.close(name, namespace)
+    except PlacementGroupNotFoundError:
+        raise OptionError(
+            f"%rustray close: found no workspace {name!r}. %rustray status lists them."
+        ) from None
+    print(f"Closed the workspace {name!r}.")
 
 
 def timeline(file: str = TIMELINE_FILE) -> None:

@@ -77,6 +77,17 @@ RUSTRAY.add_command(
 )
 RUSTRAY.add_command("status", status, "Show nodes, resources and tasks.", python="rustray.status()")
 
+close = RUSTRAY.add_command(
+    "close",
+    commands.close,
+    "Close a workspace, and free its resources.",
+    python="rustray.Workspace(NAME).close()",
+)
+close.add_argument("name", metavar="NAME", help="the name after -w")
+close.add_argument(
+    "--namespace", metavar="NAMESPACE", help="for the workspace of another notebook or program"
+)
+
 stop = RUSTRAY.add_command(
     "stop",
     connect.stop,

@@ -84,6 +84,8 @@ class CellOptions(TypedDict, total=False):
     keeps_errors: bool
     seed: int
     profile: bool
+    workspace: str
+    ranks: int
     only: tuple[object, ...]  # not an option of the line: the input of a map that runs again for a debugger
     cache: bool
 

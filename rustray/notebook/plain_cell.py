@@ -35,8 +35,9 @@ from rustray.notebook.cell_client import cell_client, result_of
 from rustray.notebook.cell_server import CellEnd
 from rustray.notebook.map_cell import Cell, CellOptions
 from rustray.notebook.named_cells import named_cells
-from rustray.notebook.worker_cell import PlainCell
+from rustray.notebook.worker_cell import PlainCell, WorkspaceCell
 from rustray.text import clock, short_duration, time_left
+from rustray.workspaces.job import Ranks
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -55,7 +56,9 @@ _LIBRARIES = frozenset({"anndata", "numpy", "pandas", "polars", "pyarrow", "torc
 """The libraries whose values can be large. For other classes, reading the size may run the user's code."""
 
 
-def run_cell(shell: InteractiveShell, session: Session, cell: Cell, options: CellOptions) -> object:
+def run_cell(
+    shell: InteractiveShell, session: Session, cell: Cell, options: CellOptions, ranks: Ranks | None
+) -> object:
     """Run the cell, assign the variables of `-o`, and return its value. With `-b`, all of these are refs."""
     name = cell.name
     wanted = cell.wanted
@@ -66,14 +69,14 @@ def run_cell(shell: InteractiveShell, session: Session, cell: Cell, options: Cel
     card = CellCard(state, uuid.uuid4().hex)
     if block and sum(map(_size, cell.variables.values())) < LARGE_BYTES:
         card.quiet_since = time.monotonic()
-    owner = _Owner(session, card, name, timeout, block)
+    owner = _Owner(session, card, name, timeout, block, ranks)
     try:
         card.is_sending = True
         card.display()
         run = MapRun(
             session,
             owner.start,
-            cell.work(f"the cell {name}", PlainCell, block),
+            cell.work(f"the cell {name}", PlainCell if ranks is None else WorkspaceCell, block),
             Inputs([None]),
             state.layout,
             task_options,
@@ -137,12 +140,19 @@ class _Owner(map_owner.ServerOwner):
     """
 
     def __init__(
-        self, session: Session, card: CellCard, name: str, timeout: float | None, block: bool
+        self,
+        session: Session,
+        card: CellCard,
+        name: str,
+        timeout: float | None,
+        block: bool,
+        ranks: Ranks | None,
     ) -> None:
         super().__init__(cell_client(session), card.id, name, shows_output=False)
         self._card = card
         self._timeout = timeout
         self._block = block
+        self._ranks = ranks
         self._request: MapRequest | None = None
         self._results: list[object] = []
         self._query: ObjectRef[Report] | None = None
@@ -151,7 +161,7 @@ class _Owner(map_owner.ServerOwner):
         self._client.cards.add(card)
 
     def start(self, _session: Session, request: MapRequest) -> _Owner:
-        self._request = request
+        self._request = dataclasses.replace(request, ranks=self._ranks)
         self._card.is_sending = False
         return self
 

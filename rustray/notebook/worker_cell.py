@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import ast
 import builtins
+import dis
 import functools
 import inspect
 import linecache
+import sys
 import traceback
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from types import CodeType, ModuleType
 from typing import Any
 
@@ -17,8 +19,12 @@ from rustray.errors import OptionError
 from rustray.errors.frames import ENDED_GLOBALS
 from rustray.integrations.modules import imported
 from rustray.maps.records import encode
+from rustray.serialization.bindings import Bindings
+from rustray.serialization.changes import has_changed, hash_variables
+from rustray.serialization.snapshot import lasting
 from rustray.worker.channel import running
 from rustray.worker.process_state import after_task
+from rustray.workspaces import rank
 
 VALUE_NAME = "__cell_value__"
 ELEMENTS_NAME = "__cell_elements__"
@@ -29,6 +35,10 @@ CARRIED = (
     "The cell reads `{0}` before it assigns it, but elements run in parallel and cannot pass a variable on. Make each "
     "element's part the value of the cell, and combine the parts afterwards, for example with sum(). For a value of "
     "one element, assign `{0}` first or use another name. To load it once in each worker, write `if {0} is None:`."
+)
+CHANGED = (
+    "rustray: This cell has changed its copy of the notebook's `{0}`. The next cell gets a new copy, without the "
+    "change. To keep a variable in the workspace, assign it there first, as in `x = x`."
 )
 
 
@@ -91,6 +101,44 @@ class PlainCell:
         self.results = dict(enumerate(results, 1))
         ids = list(map(id, results))
         return tuple(map(ids.index, ids))
+
+
+class WorkspaceCell:
+    """The `maps.shared.Build` of a cell with `-w`. `PlainCell` describes the parameters and `results`."""
+
+    def __init__(
+        self, source: str, file: str, wanted: Sequence[str], waited_for: bool, variables: dict[str, Any]
+    ) -> None:
+        rank.borrow(variables)
+        _prepare(source, file, lasting)
+        self._code = compiled(source, file)
+        self._wanted = wanted
+        self._waited_for = waited_for
+        self.results: dict[int, object] = {}
+
+    def __call__(self, _element: object) -> None:
+        bindings = Bindings()
+        bindings.hide(lasting, lasting)  # `borrowed` has those that belong to the notebook
+        bindings.add_cell(self._code, rank.borrowed)
+        hashes = hash_variables(bindings)
+        # Ordinary variables are faster, and are enough if the cell assigns no name of the notebook.
+        stores = {one.argval for one in dis.get_instructions(self._code) if one.opname == "STORE_NAME"}
+        local = lasting if stores.isdisjoint(rank.borrowed) else rank.Assignments()
+        try:
+            rank.without_exit(_execute, self._code, lasting, local)
+            variables = _wanted(self._wanted, lasting)
+        except BaseException:
+            self.results = {at: lasting[name] for at, name in enumerate(self._wanted, 2) if name in lasting}
+            raise
+        finally:
+            value = lasting.pop(VALUE_NAME, None)
+            is_drawing = show_figures(value)
+        results = [None if self._waited_for and is_drawing else value, *map(variables.get, self._wanted)]
+        self.results = dict(enumerate(results, 1))
+        own = rank.own_names()
+        for variable, digest in hashes:
+            if variable.name not in own and has_changed(variable, digest):
+                print(CHANGED.format(variable.name), file=sys.stderr)
 
 
 def _is_data(name: str, value: object) -> bool:
@@ -180,8 +228,8 @@ def _prepare(source: str, file: str, space: dict[str, object]) -> None:
         CellShell(space)
 
 
-def _execute(code: CodeType, space: dict[str, object]) -> None:
-    pending = eval(code, space)
+def _execute(code: CodeType, space: dict[str, object], local: Mapping[str, object] | None = None) -> None:
+    pending = eval(code, space, local)
     if code.co_flags & inspect.CO_COROUTINE:
         import asyncio  # here: it takes 40 ms
 

@@ -168,6 +168,10 @@ class Bindings:
                         one for one in subclasses if id(one) not in self.code and modules.home_of(one)
                     ]
 
+    def hide(self, variables: dict[str, object], names: Iterable[str]) -> None:
+        """Let the search ignore these global variables."""
+        self._found |= {(id(variables), name): Variable(variables, name) for name in names}
+
     def add_cell(self, code: CodeType, variables: dict[str, object]) -> None:
         """Add the variables of a cell, and all that its code uses."""
         self._visit_code(code, variables, variables.keys(), None)

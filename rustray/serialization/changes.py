@@ -14,6 +14,7 @@ from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any
 
 from rustray.integrations import class_name
+from rustray.integrations.random_numbers import is_generator
 from rustray.integrations.registry import check_class
 from rustray.serialization import modules
 from rustray.serialization.bindings import ABSENT, ATOMS, Bindings, Variable, is_code, is_internal
@@ -236,6 +237,20 @@ class Watch:
         if self._generation is not None and self._generation != modules.generation:
             return "a reloaded module"
         return None
+
+
+def hash_variables(bindings: Bindings) -> list[tuple[Variable, bytes | None]]:
+    """Return each variable with its own hash. Unlike with a `Watch`, all changed variables can be found later."""
+    # A hash may find more code, and so the list of variables grows during this loop.
+    return [
+        (variable, _Hasher({}, False, bindings).digest(variable.value))
+        for variable in bindings.variables
+        if variable.value is not ABSENT and not is_generator(variable.value)
+    ]
+
+
+def has_changed(variable: Variable, digest: bytes | None) -> bool:
+    return _Hasher({}, False).digest(variable.reader()()) != digest
 
 
 def _visible(namespace: Mapping[str, object]) -> set[str]:

@@ -13,6 +13,7 @@ Tasks, new actors, maps and cells send their code in this way.
 
 from __future__ import annotations
 
+import builtins
 import contextlib
 import hashlib
 import importlib
@@ -72,6 +73,26 @@ class Taken(NamedTuple):
     packed: Packed
     generators: list[object]
     classes: frozenset[type]
+
+
+class Overlay(dict[str, object]):
+    """The variables of a cell in a workspace. The functions of the `notebook` get the workspace's global variables.
+
+    The `hidden` variables of the notebook are not sent.
+    """
+
+    def __init__(self, variables: dict[str, object], notebook: dict[str, object], hidden: set[str]) -> None:
+        super().__init__(variables)
+        self.notebook = notebook
+        self.hidden = hidden
+
+
+lasting: dict[str, Any] = {"__name__": "__main__", "__builtins__": builtins}
+"""The global variables of the workspace that this process hosts."""
+
+
+def _lasting() -> dict[str, Any]:
+    return lasting
 
 
 # -- in the program ------------------------------------------------------------------------------------------
@@ -155,6 +176,8 @@ class _Pickler(ByValuePickler):
         self._written = 0
         self.globals_ref: dict[int, Any] = {}
         self._cells = {}
+        self._overlay = overlay = value if type(value) is Overlay else Overlay({}, {}, set())
+        bindings.hide(overlay.notebook, overlay.hidden)
         if cell is None:
             bindings.add(value)
         else:
@@ -202,6 +225,8 @@ class _Pickler(ByValuePickler):
         shared = modules.shared_by(value) if type(value) is FunctionType else None
         if shared is not None:
             self.globals_ref[id(value.__globals__)] = OnArrival(_variables_of, shared.name)
+        elif type(value) is FunctionType and value.__globals__ is self._overlay.notebook:
+            self.globals_ref[id(value.__globals__)] = OnArrival(_lasting)
         elif type(value) is FunctionType and type(self.globals_ref.get(id(value.__globals__))) is OnArrival:
             del self.globals_ref[id(value.__globals__)]
         return super().reducer_override(value)
@@ -213,6 +238,8 @@ class _Pickler(ByValuePickler):
     def _add_globals(self, function: FunctionType, sent: dict[str, object]) -> None:
         if modules.shared_by(function) is None:
             super()._add_globals(function, sent)
+            for name in self._overlay.hidden if function.__globals__ is self._overlay.notebook else ():
+                sent.pop(name, None)
             sent |= _without_modules(sent)
         else:
             sent.clear()
@@ -446,6 +473,13 @@ def leave() -> None:
     with _lock:
         while _active and not _is_actor:
             _active[-1].leave()
+
+
+def keep_changes() -> None:
+    """In a workspace, the next copy replaces the variables that it has. All other changes of earlier copies stay."""
+    global _is_actor
+    _is_actor = False
+    _active.clear()
 
 
 def is_actor() -> bool:

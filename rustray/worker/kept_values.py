@@ -29,6 +29,7 @@ from typing import Any
 from rustray.errors.short_values import short
 from rustray.errors.task_error import is_own_file
 from rustray.serialization.hooks import with_bases
+from rustray.serialization.snapshot import lasting
 from rustray.store.copy_on_write import has_views
 from rustray.system.limits import memory
 
@@ -190,10 +191,10 @@ class Keeper:
 
 
 def is_of_module(space: Any) -> bool:
-    """Return whether this is the dict of an imported module. Functions of a program have their own global variables."""
+    """Return whether this is the dict of a module or a workspace. Functions of a program have their own globals."""
     name = space.get("__name__") if type(space) is dict else None
     module = sys.modules.get(name) if type(name) is str else None
-    return type(module) is ModuleType and vars(module) is space
+    return space is lasting or type(module) is ModuleType and vars(module) is space
 
 
 def _must_be_closed(kind: type) -> bool:

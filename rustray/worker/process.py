@@ -30,7 +30,7 @@ from rustray.console import wait_warnings
 from rustray.console.output import Output
 from rustray.errors import RuntimeEnvSetupError
 from rustray.integrations.settings.task_settings import task_settings
-from rustray.model.ids import LeaseNumber, is_internal_code
+from rustray.model.ids import RANK_CLASS, LeaseNumber, is_internal_code
 from rustray.model.inspection import ThreadStack
 from rustray.runtime_env import Filter, set_warning_filters
 from rustray.serialization.hooks import opened_files
@@ -437,8 +437,9 @@ class Worker:
         if waiting is not None:
             channel.answer(TaskAnswer(number, cancellation(waiting.method or channel.name)), 0.0)
             channel.flush()
-        elif self._actor is not None:
+        elif self._actor is not None and self._actor.name != RANK_CLASS:
             # As in Ray, running code of an actor is not interrupted, because that could leave its state inconsistent.
+            # A workspace is like a kernel, whose stop button has the same risk.
             self._hooks.cancelled_calls.add((channel.client, number))
         else:
             self._interruption.cancel(channel, number)

@@ -47,6 +47,19 @@ def test_the_tutorial(tmp_path: Path) -> None:
         notebook.close()
 
 
+def test_the_page_on_workspaces(tmp_path: Path) -> None:
+    pytest.importorskip("torch")
+    registry = folder_until_exit("rr-")
+    notebook = Notebook(JPY_SESSION_NAME=str(tmp_path / "models.ipynb"), RUSTRAY_RUNTIME_DIR=registry)
+    try:
+        for code, output in cells_of((ROOT / "docs/workspaces.md").read_text(encoding="utf-8")):
+            shown = notebook.run(code)
+            assert not shown.error and "UsageError" not in shown.text["stderr"], (code, shown)
+            assert output in shown.text["stdout"], code
+    finally:
+        notebook.close()
+
+
 @pytest.mark.parametrize("page", HOW_TO, ids=lambda page: page.stem)
 def test_a_how_to_page(page: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("OMP_NUM_THREADS", "CUDA_VISIBLE_DEVICES"):

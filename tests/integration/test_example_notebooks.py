@@ -17,6 +17,7 @@ EXPECTED = {
     "image_pipeline": "sharpness",
     "interactive_vs_batch": "none ran twice",
     "kill_the_head": "lost values: 0",
+    "models": "largest difference from one process is below 1e-5: True",
     "named_values": "restored: {'first': 0.9, 'second': 0.4} 499999500000",
     "objects": "the node is dead, but the value is available",
     "sweep": "39 from the cache, 1 computed",
@@ -30,6 +31,8 @@ EXPECTED = {
 @pytest.mark.parametrize("path", NOTEBOOKS, ids=lambda path: path.stem)
 def test_notebook_runs_and_stops_all_processes(path) -> None:
     """`examples/demo.py` fails if a process is left. `./install.sh demo` uses it too."""
+    if path.stem == "models":
+        pytest.importorskip("torch")
     ran = subprocess.run(
         [sys.executable, "examples/demo.py", str(path)],
         cwd=ROOT,

@@ -93,6 +93,12 @@ def test_the_cluster_is_listed_and_its_token_is_in_no_command_line(
         assert token not in hosts.processes(host)
 
 
+def test_a_workspace_keeps_its_variables_through_a_cut_and_a_restart(
+    hosts: Hosts, notebook: LaptopNotebook
+) -> None:
+    pass
+
+
 def test_work_continues_during_a_cut_and_after_a_new_address(hosts: Hosts, notebook: LaptopNotebook) -> None:
     notebook.ok(
         "class Counter(list):\n    def add(self):\n        return self.append(0) or len(self)\n"

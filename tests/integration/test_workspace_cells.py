@@ -1,0 +1,212 @@
+"""`%%remote -w` in a real kernel."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support import eventually, is_running
+from tests.support.notebook import OPEN, Notebook, Shown
+
+pytestmark = pytest.mark.slow
+
+RANK = "import os\nrank = int(os.environ['RANK'])\n"
+
+
+@pytest.fixture(autouse=True)
+def closed(notebook: Notebook) -> Iterator[None]:
+    yield
+    notebook.run("%rustray close w")
+
+
+def cell(notebook: Notebook, source: str, options: str = "") -> Shown:
+    shown = notebook.run(f"%%remote -w w {options}\n{source}")
+    assert not shown.error
+    return shown
+
+
+def test_own_variables_hide_those_of_the_notebook_and_are_not_sent(notebook: Notebook) -> None:
+    notebook.run(
+        "import threading\nmodel = threading.Lock()\nrate = 2\ndef predict(x):\n    return model * x"
+    )
+    assert "Started the workspace 'w'" in cell(notebook, "model = 10").text["stdout"]
+    shown = cell(notebook, "model * rate, predict(3)")
+    assert (shown.value, shown.text) == ("(20, 30)", {"stdout": "", "stderr": ""})
+    assert notebook.run("model.locked()").value == "False"
+    cell(notebook, "only_there = 1")
+    assert "%%remote -w w -o only_there" in notebook.run("only_there").text["stderr"]
+    assert cell(notebook, "pass", "-o only_there").value is None
+    assert notebook.run("only_there").value == "1"
+
+
+def test_kept_functions_and_instances_read_the_notebook_afresh(notebook: Notebook) -> None:
+    notebook.run("scale, shift = 2, 0\nclass Model:\n    def predict(self, x):\n        return x + shift")
+    cell(notebook, "def scaled(x):\n    return scale * x")
+    cell(notebook, "kept = Model()\nhidden = [lambda: scale]")
+    notebook.run("scale, shift = 3, 100")
+    assert cell(notebook, "scaled(1), kept.predict(1), hidden[0]()").value == "(3, 101, 3)"
+    assert cell(notebook, "isinstance(kept, Model)", "-o kept").value == "True"
+    assert notebook.run("type(kept) is Model").value == "True"
+    notebook.run("del scale, kept")
+    assert "'scale' is not defined" in notebook.run("%%remote -w w\nscaled(1)").error
+
+
+def test_an_assignment_takes_a_name_and_del_gives_it_back(notebook: Notebook) -> None:
+    notebook.run("count, same, grown, maybe = 1, [], [], 1")
+    for _again in range(2):
+        shown = cell(
+            notebook, "count += 1\nsame = same\nsame.append(1)\ngrown += [1]\nif not count:\n    maybe = 5"
+        )
+        assert not shown.text["stderr"]
+    notebook.run("count, same, grown, maybe = 7, None, None, 7")
+    assert cell(notebook, "count, same, grown, maybe").value == "(3, [1, 1], [1, 1], 7)"
+    cell(notebook, "del count, maybe")
+    assert cell(notebook, "count, maybe").value == "(7, 7)"
+
+
+def test_a_change_of_a_notebook_variable_has_a_note(notebook: Notebook) -> None:
+    notebook.run(
+        "import numpy as np, pandas as pd\nhistory, array, rng = [], np.zeros(1 << 20), np.random.default_rng(0)\n"
+        "table = pd.DataFrame({'a': [1, 2], 'b': ['x', 'y']})\ndef record():\n    history.append(1)"
+    )
+    notes = cell(notebook, "record()\narray[0] = 1").text["stderr"]
+    assert "notebook's `history`" in notes and "notebook's `array`" in notes
+    shown = cell(
+        notebook, "table.groupby('b').a.sum(), table.query('a > @array[0]')\nhistory, float(array.sum())"
+    )
+    assert (shown.value, shown.text["stderr"]) == ("([], 0.0)", "")
+    draws = [cell(notebook, "rng.random()") for _again in range(2)]
+    assert draws[0].value != draws[1].value and not draws[0].text["stderr"]
+
+
+def test_variables_and_reloads_of_own_modules_arrive(notebook: Notebook, tmp_path: Path) -> None:
+    file = tmp_path / "workspace_helper.py"
+    file.write_text("RATE = 1\ndef rate():\n    return RATE\n")
+    notebook.run(
+        f"import importlib, sys\nsys.path.append({str(tmp_path)!r})\nimport workspace_helper as helper"
+    )
+    assert cell(notebook, "helper.rate()").value == "1"
+    notebook.run("helper.RATE = 2")
+    assert cell(notebook, "helper.rate()").value == "2"
+    assert "`workspace_helper.RATE`" in cell(notebook, "helper.RATE = 3").text["stderr"]
+    file.write_text("RATE = 4\ndef rate():\n    return -RATE\n")
+    notebook.run("importlib.reload(helper)")
+    assert cell(notebook, "helper.rate()").value == "-4"
+
+
+def test_ranks_give_lists_and_equal_output_appears_once(notebook: Notebook) -> None:
+    source = RANK + "print('same')\nprint('same')\nprint('rank', rank)\nlarge = bytes([rank]) * (1 << 20)"
+    shown = cell(notebook, source, "--ranks 2 -o rank large")
+    assert sorted(shown.text["stdout"].splitlines()[1:]) == ["rank 0", "rank 1", "same", "same"]
+    assert shown.value is None
+    assert (
+        notebook.run("rank, [(len(one), one[0]) for one in large]").value
+        == "([0, 1], [(1048576, 0), (1048576, 1)])"
+    )
+    assert cell(notebook, "rank * 2").value == "[0, 2]"
+    shown = cell(notebook, "import matplotlib.pyplot as plt\nplt.plot([1, 2]);")
+    assert ["image/png" in display for display in shown.displays] == [True]
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ("-w w --map 'x in [1]'", "--map cannot be combined with -w"),
+        ("-w w --cache", "--cache cannot be combined with -w"),
+        ("--ranks 2", "--ranks needs a workspace"),
+        ("-w w --ranks 2", "has ranks=None, not 2"),
+        ("-w a/b", "not a valid name"),
+        ("-w other --ranks 5", "needs 5 × 1 CPU"),
+    ],
+)
+def test_wrong_options(notebook: Notebook, options: str, message: str) -> None:
+    cell(notebook, "1")
+    shown = notebook.run(f"%%remote {options}\n1")
+    assert message in shown.error + shown.text["stderr"]
+
+
+def test_a_failed_cell_keeps_its_variables_and_can_be_debugged(notebook: Notebook) -> None:
+    source = "import threading\nlock = threading.Lock()\npartial = 5\n1 / 0"
+    shown = notebook.run(f"%%remote -w w -o partial\n{source}")
+    assert "line 5\n    1 / 0\nZeroDivisionError" in shown.error and "rustray/" not in shown.error
+    debugged = notebook.run(
+        "from unittest import mock\n"
+        "with mock.patch('builtins.input', side_effect=['p partial + 1', 'quit']):\n    %debug"
+    )
+    assert "6\n" in debugged.text["stdout"]
+    assert notebook.run("partial").value == "5"
+    assert cell(notebook, "lock.locked(), partial").value == "(False, 5)"
+
+
+def test_the_stop_button_and_the_time_limit_keep_the_variables(notebook: Notebook, tmp_path: Path) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    running = notebook.start("%%remote -w w --ranks 2\nstep = 1\ngate.wait()")
+    gate.wait_for_waiters(2)
+    notebook.interrupt()
+    assert "2 tasks stopped (2 interrupted)" in notebook.finish(running).error
+    assert "was stopped after 0.5 s" in notebook.run("%%remote -w w --timeout 0.5\ngate.wait()").error
+    assert cell(notebook, "step").value == "[1, 1]"
+
+
+def test_background_cells_run_in_order_and_can_be_explained(notebook: Notebook, tmp_path: Path) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    cell(notebook, "step = 1\ngate.wait()", "--ranks 2 -b --name first")
+    gate.wait_for_waiters(2)
+    assert "gate.wait()" in (notebook.run("%rustray explain first").value or "")
+    assert "2 interrupted" in notebook.run("%rustray cancel first").text["stdout"]
+    cell(notebook, "gate.wait()\nstep += 1", "-b -o step")
+    second = notebook.start("%%remote -w w\nstep")
+    notebook.read_text("Waiting for the workspace 'w'")
+    gate.open()
+    assert notebook.finish(second).value == "[2, 2]"
+    assert notebook.run("rustray.get(step)").value == "[2, 2]"
+
+
+def test_lost_variables_are_named_and_the_notebook_does_not_replace_them(notebook: Notebook) -> None:
+    notebook.run("weights = 'untrained'")
+    pid = int(cell(notebook, "import os\nweights = 'trained'\nos.getpid()").value or 0)
+    os.kill(pid, signal.SIGKILL)
+    eventually(lambda: not is_running(pid))
+    shown = notebook.run("%%remote -w w\nweights")
+    assert "These variables are gone: os, weights." in shown.text["stderr"]
+    assert "'weights' is not defined" in shown.error
+    assert cell(notebook, "weights = 'again'\nweights").value == "'again'"
+
+
+def test_a_rank_that_waits_in_all_reduce_is_killed_after_an_error(notebook: Notebook) -> None:
+    pytest.importorskip("torch")
+    cell(notebook, RANK + "import torch, torch.distributed as dist\ndist.init_process_group()", "--ranks 2")
+    shown = notebook.run("%%remote -w w\nassert rank == 0, 'bad batch'\ndist.all_reduce(torch.ones(1))")
+    assert "AssertionError: bad batch" in shown.error
+    assert "Rank 0 is at Cell In[" in shown.text["stderr"] and "]:3." in shown.text["stderr"]
+    assert "Rank 0 of the workspace 'w' has not reacted" in shown.text["stderr"]
+    assert cell(notebook, "'rank' in globals()").value == "[False, True]"
+
+
+def test_a_workspace_survives_a_restart_of_the_kernel_but_not_its_cluster(tmp_path: Path) -> None:
+    notebook = Notebook()
+    try:
+        notebook.run(OPEN)
+        gate = notebook.make_gate(tmp_path / "gate")
+        cell(notebook, "model = 1", "--ranks 2")
+        notebook.restart(crash=True)
+        notebook.run(OPEN)
+        notebook.make_gate(tmp_path / "gate")
+        notebook.start("%%remote -w w -o model\ngate.wait()\nmodel += 1")
+        gate.wait_for_waiters(2)
+        notebook.restart()
+        notebook.run(OPEN)
+        assert "w: 2 × 1 CPU" in (notebook.run("%rustray status").value or "")
+        notebook.run("%rustray attach")
+        gate.open()
+        notebook.wait_until(lambda: notebook.run("model").value == "[2, 2]")
+        assert cell(notebook, "model").value == "[2, 2]"
+        notebook.run("%rustray shutdown")
+        notebook.run(OPEN)
+        assert "has ended since its last use" in cell(notebook, "1").text["stderr"]
+    finally:
+        notebook.close()
