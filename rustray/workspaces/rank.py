@@ -24,14 +24,6 @@ from rustray.serialization.snapshot import keep_changes, lasting
 from rustray.util import get_node_ip_address
 
 
-class Names(NamedTuple):
-    """`own` hides variables of the notebook. `read` has the global names that the existing functions use."""
-
-    own: set[str]
-    read: set[str]
-    has_joined: bool
-
-
 class Place(NamedTuple):
     """Where a rank runs. `port` was free a moment ago."""
 
@@ -40,6 +32,14 @@ class Place(NamedTuple):
     address: str
     port: int
     gpus: list[int | str]
+
+
+class Names(NamedTuple):
+    """`own` hides variables of the notebook. `read` has the global names that the existing functions use."""
+
+    own: set[str]
+    read: set[str]
+    place: Place
 
 
 borrowed: dict[str, object] = {}
@@ -90,21 +90,14 @@ class WorkspaceRank:
         self._recorded = recorded_names(key)
         # The variables of an earlier process. They still hide the notebook's, which would silently take their place.
         self._lost = self._recorded.copy()
-        self._has_joined = False
-
-    def place(self) -> Place:
-        with socket.socket() as probe:
-            probe.bind(("", 0))
-            node = get_runtime_context().get_node_id()
-            port = probe.getsockname()[1]
-        return Place(node, socket.gethostname(), get_node_ip_address(), port, get_gpu_ids())
+        node = get_runtime_context().get_node_id()
+        self._place = Place(node, socket.gethostname(), get_node_ip_address(), 0, get_gpu_ids())
 
     def join(self, variables: dict[str, str], is_on_one_machine: bool) -> None:
         os.environ.update(variables)
         if is_on_one_machine:
             os.environ.setdefault("GLOO_SOCKET_IFNAME", socket.if_indextoname(1))  # the loopback interface
             listen_on_loopback()
-        self._has_joined = True
 
     def prepare(self) -> Names:
         """Drop the notebook's variables of the last cell, and return what the kernel needs for the next one."""
@@ -114,7 +107,10 @@ class WorkspaceRank:
         for referrer in gc.get_referrers(lasting):
             if type(referrer) is FunctionType:
                 read.update(*global_names(referrer))
-        return Names(self._recorded | own_names(), read, self._has_joined)
+        with socket.socket() as probe:
+            probe.bind(("", 0))
+            place = self._place._replace(port=probe.getsockname()[1])
+        return Names(self._recorded | own_names(), read, place)
 
     def _give_back(self) -> None:
         for name in borrowed.keys() - own_names():

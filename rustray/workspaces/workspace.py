@@ -253,9 +253,9 @@ def _prepare_ranks(name: str, options: Options, group: PlacementGroup, is_new: b
         reason = placement_group_table(group)["reason"] or "it is starting, or an earlier run has not ended"
         _note(f"Waiting for the workspace {name!r}: {reason}. rustray.status() shows what is in use.")
     names: list[Names] = core.get(refs)
-    if ranks.gives_lists and not all(one.has_joined for one in names):
-        # All ranks get a new port, because the old one may still be in use.
-        places = core.get([actor.place.remote() for actor in actors])
+    if ranks.gives_lists:
+        # Each run gets a new port. On the old one, `init_process_group` would read the addresses of the old group.
+        places = [one.place for one in names]
         is_local = len({place.host for place in places}) == 1
         core.get([actor.join.remote(rank_variables(places, at), is_local) for at, actor in enumerate(actors)])
     _used[name] = options

@@ -83,6 +83,11 @@ def test_a_task_cannot_ask_for_input(notebook: Notebook) -> None:
     assert "UnsupportedError" in shown.kind
 
 
+def test_workspaces_are_not_supported(notebook: Notebook) -> None:
+    assert "UnsupportedError" in notebook.run("%%remote -w train\n1").kind
+    assert not notebook.run("%rustray status").error
+
+
 def test_the_list_of_functions(notebook: Notebook) -> None:
     assert "late" in (notebook.run("%rustray tasks").value or "")
 

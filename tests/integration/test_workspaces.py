@@ -162,7 +162,7 @@ def test_two_ranks_train_like_one_process(cluster: Cluster, nodes: int) -> None:
         if torch.distributed.is_initialized():
             torch.distributed.destroy_process_group()
         torch.distributed.init_process_group("gloo")
-        return os.environ["GROUP_WORLD_SIZE"]
+        return os.environ["MASTER_PORT"]
 
     def die(_space: object) -> None:
         if rank() == 1:
@@ -176,13 +176,17 @@ def test_two_ranks_train_like_one_process(cluster: Cluster, nodes: int) -> None:
         return value.item()
 
     with rustray.Workspace("train", ranks=2, num_cpus=nodes) as workspace:
-        assert workspace.run(connect) == [str(nodes)] * 2
+        assert workspace.run(lambda _space: os.environ["GROUP_WORLD_SIZE"]) == [str(nodes)] * 2
+        first = workspace.run(connect)
         sockets = [one for each in workspace.run(pid) for one in psutil.Process(each).net_connections()]
         assert {one.laddr.ip for one in sockets if one.status == "LISTEN"} == {"127.0.0.1"}
         workspace.run(lambda space: space.update(ddp=torch.nn.parallel.DistributedDataParallel(model)))
         for _run in range(3):
             workspace.run(lambda space: train(space["ddp"], slice(rank(), None, 2)))
         weights = workspace.run(lambda space: space["ddp"].module.state_dict())
+        # The model keeps the first group and its store alive.
+        assert workspace.run(connect) != first
+        assert workspace.run(total) == [3.0, 3.0]
         with pytest.raises(ActorDiedError, match="Rank 1 of the workspace 'train' has lost its process"):
             workspace.run(die)
         workspace.run(connect)

@@ -96,7 +96,28 @@ def test_the_cluster_is_listed_and_its_token_is_in_no_command_line(
 def test_a_workspace_keeps_its_variables_through_a_cut_and_a_restart(
     hosts: Hosts, notebook: LaptopNotebook
 ) -> None:
-    pass
+    gate = Gate(hosts.shared / "ranks")
+    notebook.ok(
+        "%%remote -w far --ranks 2\nimport os, threading\nlock = threading.Lock()\nx = int(os.environ['RANK'])"
+    )
+    hosts.write(notebook.folder / "new.txt", "1")
+    cell = notebook.start(
+        "%%remote -w far\nx += int(open('new.txt').read())\nhelper.wait('/mnt/ranks')\n"
+        "open(f'rank{x}.txt', 'w').close()"
+    )
+    gate.wait_for_waiters(2)
+    hosts("link", "laptop", "down")
+    try:
+        gate.open()
+        notebook.read_text("rustray: waiting for ssh: ")
+    finally:
+        hosts("link", "laptop", "up")
+    assert not notebook.finish(cell).error
+    eventually(lambda: len(list(notebook.folder.glob("rank?.txt"))) == 2)
+    notebook.restart()
+    notebook.ok("%load_ext rustray\nimport helper\n%rustray init ssh://srv1")
+    assert notebook.ok("%%remote -w far\nhelper.scaled(x)") == "[('srv1', 10), ('srv1', 20)]"
+    notebook.ok("%rustray close far")
 
 
 def test_work_continues_during_a_cut_and_after_a_new_address(hosts: Hosts, notebook: LaptopNotebook) -> None:
