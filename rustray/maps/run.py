@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import math
 import os
 import signal
 import sys
@@ -14,6 +15,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from types import CodeType
 from typing import Protocol
+from weakref import WeakSet
 
 from rustray.api.debug import unraised
 from rustray.api.functions import changed_surroundings, class_environment
@@ -62,12 +64,13 @@ SAME_NUMBERS = (
     "Several inputs, or the methods of their class, use the same random generator. So elements may draw the same "
     "numbers. Use the generator in the mapped function, or give each input its own one, such as rng.spawn(n)."
 )
+_running: WeakSet[MapRun] = WeakSet()
 
 
 class Owner(Protocol):
     """Owns the tasks of a map: a `MapJob`, or its proxy in a kernel."""
 
-    def add(self, chunk: Chunk | None) -> None: ...
+    def add(self, chunk: Chunk) -> None: ...
     def report(self, received: int, timeout: float) -> Report: ...
     def stop(self) -> Stopped: ...
     def drop_results(self) -> None: ...
@@ -106,8 +109,13 @@ class Follower:
     """Collects the results of a map that its owner runs, and shows the progress. A new kernel uses this class alone."""
 
     def __init__(self, state: MapState, owner: Owner, card: MapCard | MapBar) -> None:
-        self.state, self._owner, self._card = state, owner, card
+        self.state = state
+        self._owner = owner
+        self._card = card
         state.cancel = owner.stop
+
+    def _show(self) -> None:
+        self._card.update()
 
     def follow_in_thread(self) -> None:
         def follow() -> None:
@@ -127,7 +135,7 @@ class Follower:
             self.receive(0.0 if self._feed() else REPORT_S)
 
     def _feed(self) -> bool:
-        """Send more inputs if they are needed. Return whether there were any."""
+        """Send more inputs if they are needed. Return whether there may be more at once."""
         return False
 
     def receive(self, timeout: float) -> None:
@@ -137,11 +145,11 @@ class Follower:
         self._take(report)
         self.state.report = dataclasses.replace(report, pieces=())
         if report.status is Status.RUNNING:
-            self._card.update()
+            self._show()
 
     def _take(self, report: Report) -> None:
         for piece in report.pieces:
-            self.state.add_piece(piece)
+            self.state.add_piece(piece, decode(piece.outcome))
 
     def _stop(self) -> str:
         """Stop the map, and get the finished elements. Return a description."""
@@ -163,13 +171,14 @@ class Follower:
             unraised[:] = [lambda: error]
         with state.changed:  # the last line appears before a waiting thread continues
             state.end()
-            self._card.update()
+            self._show()
 
 
 class MapRun(Follower):
     """Starts a map. `start_owner` creates the owner of its tasks. `keep` stores its large variables.
 
-    A cell without `--map` brings its own `card`, with the state.
+    A cell without `--map` brings its own `card`, with the state. Any other card appears after `quiet_s` seconds, or
+    when the map has something to say.
 
     Raises SerializationError if the shared variables cannot be pickled.
     """
@@ -188,16 +197,18 @@ class MapRun(Follower):
         block: bool,
         keep: Keep | None,
         card: MapCard | None = None,
+        quiet_s: float = 0.0,
     ) -> None:
+        self._quiet_s: float | None = quiet_s
         self._session = session
         self._block = block
         self._is_terminated = False
         self._inputs: Inputs | None = inputs
         state = self.state = card.state if card else MapState(layout, time.time())
+        state.keeps_stored = not block
         state.add_inputs(inputs.shown)
-        self._large: dict[
-            int, object
-        ] = {}  # the unfinished inputs for which the results have only a description
+        # The unfinished inputs for which the results have only a description.
+        self._large: dict[int, object] = {}
         self._input_bytes = 0.0
         environment = class_environment(session, options.runtime_env, start_owner is not own_job)
         what = "variables of the cell" if work.cell else f"function {layout.name}"
@@ -218,7 +229,7 @@ class MapRun(Follower):
             )
             inputs.describe = self._reuse.describe
         runner = BatchRunner(
-            id=id,
+            id=id if _running else "",
             name=layout.name,
             shared=shared,
             build=work.build,
@@ -247,13 +258,14 @@ class MapRun(Follower):
         )
         if card is None and kernel_shell() is not None and not session.is_worker:
             card = MapCard(state, id)
+        _running.add(self)
         super().__init__(state, start_owner(session, request), card or MapBar(state, session, block))
 
     def run(self) -> None:
         """Run the map, or only start it. Errors of the program, such as an interrupt, get the attribute `results`."""
         state = self.state
         try:
-            self._card.display()
+            self._show()
             if not self._block:
                 # The program may change its inputs later.
                 while state.layout.expected is not None and self._feed():
@@ -278,6 +290,17 @@ class MapRun(Follower):
                     error.results = MapResults(state)._as_list()  # type: ignore[attr-defined]
             raise
         self._end()
+
+    def _show(self) -> None:
+        state = self.state
+        if self._quiet_s is None:
+            self._card.update()
+            return
+        has_reused = state.done > state.counts[Origin.COMPUTED] and self._quiet_s < math.inf
+        is_unsuccessful = state.errors or state.has_ended and not state.is_success
+        if state.elapsed_s >= self._quiet_s or has_reused or is_unsuccessful or state.sentences():
+            self._quiet_s = None
+            self._card.display()
 
     @contextlib.contextmanager
     def _saving_at_sigterm(self) -> Iterator[None]:
@@ -311,12 +334,6 @@ class MapRun(Follower):
         inputs, state = self._inputs, self.state
         if inputs is None:
             return False
-        if inputs.is_exhausted:
-            if not inputs.count:
-                state.notes[NO_INPUTS] = None
-            self._owner.add(None)
-            self._inputs = None
-            return False
         count = CACHED_CHUNK if self._reuse and self._reuse.cache else MAX_CHUNK
         if inputs.expected is None or inputs.total is None and self._block:
             report, unfinished = state.report, inputs.count - state.done - len(state.errors)
@@ -328,7 +345,7 @@ class MapRun(Follower):
                 return False
         first = inputs.count
         with noted_code as definitions:
-            read = inputs.read(self._session, count, state.layout.name)
+            read = inputs.read(self._session, count, state.layout.name, self._keep)
         if inputs.repeats.found:
             state.notes[SAME_NUMBERS] = None
         if inputs.total is None:
@@ -349,8 +366,14 @@ class MapRun(Follower):
         else:
             chunk = self._reuse.chunk(indices, read)
         chunk.added = added
+        chunk.source = read.source
+        chunk.is_last = inputs.is_exhausted
+        if chunk.is_last:
+            self._inputs = None
+            if not inputs.count:
+                state.notes[NO_INPUTS] = None
         self._owner.add(chunk)
-        return True
+        return not chunk.is_last
 
     def _addition(self, definitions: set[object], read: Read) -> Seeded | None:
         """Return the snapshot for the code of own modules in the inputs so far."""
@@ -370,7 +393,7 @@ class MapRun(Follower):
         if self._reuse is not None:
             self._reuse.add([pair for pair in pieces if pair[0].origin is Origin.COMPUTED])
         for piece, outcome in pieces:
-            state.add_piece(piece._replace(outcome=outcome))
+            state.add_piece(piece, outcome)
             self._splitter.drawn.update(*outcome.drawn.values())
             for index in piece.indices if self._large else ():
                 item = self._large.pop(index, None)
@@ -389,6 +412,7 @@ class MapRun(Follower):
             if self._block and state.report.status is not Status.LEFT:
                 self._owner.drop_results()
         finally:
+            _running.discard(self)
             # A traceback keeps this object.
             self._inputs = self._added = self._reuse = None
             self._large = {}

@@ -33,7 +33,7 @@ from rustray.console.output import TaskLog, output_of
 from rustray.console.wait_warnings import WaitWarnings
 from rustray.errors import RustRayError, TaskCancelledError
 from rustray.maps.job import MapJob
-from rustray.maps.records import Chunk, Item, Layout, MapRequest, Report, Status, decode, refs_in
+from rustray.maps.records import Chunk, Item, Layout, MapRequest, Report, Rows, Status, decode, refs_in
 from rustray.model import ids
 from rustray.notebook import saved_cells
 from rustray.notebook.cell_records import CellState, EndedMap, Record
@@ -139,8 +139,7 @@ class CellServer:
 
     def _start_cell(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> Record:
         record, job = self._start(request)
-        contextvars.Context().run(job.add, chunk)
-        job.add(None)
+        contextvars.Context().run(job.add, chunk)  # a `RanksJob` submits its calls here
         if timeout is not None:
             record.timer = self._loop.call_later(timeout, job.time_out)
         return record
@@ -156,8 +155,10 @@ class CellServer:
 
     # -- maps: see `maps.job.MapJob` -------------------------------------------------------------------
 
-    async def start_map(self, request: MapRequest) -> None:
-        self._start(request)
+    async def start_map(self, request: MapRequest, chunk: Chunk) -> None:
+        if request.id not in self._refused:
+            self._start(request)
+            await self.add_inputs(request.id, chunk)
 
     def _job(self, cell: str) -> MapJob | RanksJob | EndedMap:
         record = self._cells.get(cell)
@@ -165,13 +166,11 @@ class CellServer:
             raise RustRayError("The results of this map are no longer available. Run it again.")
         return record.job
 
-    async def add_inputs(self, cell: str, chunk: Chunk | None) -> None:
-        if chunk is not None:
-            known = [one for piece in chunk.known for one in decode(piece.outcome).values]
-            self._session.sharing.hold_now(
-                refs_in([*known, *([] if chunk.is_plain else chunk.items), *chunk.labels])
-            )
-            self._session.sharing.hold_now(chunk.added.packed.refs if chunk.added else ())
+    async def add_inputs(self, cell: str, chunk: Chunk) -> None:
+        known = [one for piece in chunk.known for one in decode(piece.outcome).values]
+        items = [*known, *([] if chunk.is_plain else chunk.items), chunk.source]
+        added = chunk.added.packed.refs if chunk.added else ()
+        self._session.sharing.hold_now([*refs_in(items), *refs_in(chunk.labels), *added])
         if isinstance(job := self._job(cell), MapJob):
             job.add(chunk)
 
@@ -186,7 +185,7 @@ class CellServer:
             )
         return report
 
-    async def take_over(self, cell: str) -> tuple[Layout, list[Sequence[object]]]:
+    async def take_over(self, cell: str) -> tuple[Layout, list[Sequence[object] | Rows]]:
         """Return the layout and the labels of a map whose kernel has ended."""
         job = self._job(cell)
         self._cells[cell].is_seen = self._cells[cell].ended.is_set()

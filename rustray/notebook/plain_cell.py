@@ -69,7 +69,7 @@ def run_cell(
     card = CellCard(state, uuid.uuid4().hex)
     if block and sum(map(_size, cell.variables.values())) < LARGE_BYTES:
         card.quiet_since = time.monotonic()
-    owner = _Owner(session, card, name, timeout, block, ranks)
+    owner = _Owner(session, card, timeout, block, ranks)
     try:
         card.is_sending = True
         card.display()
@@ -140,20 +140,13 @@ class _Owner(map_owner.ServerOwner):
     """
 
     def __init__(
-        self,
-        session: Session,
-        card: CellCard,
-        name: str,
-        timeout: float | None,
-        block: bool,
-        ranks: Ranks | None,
+        self, session: Session, card: CellCard, timeout: float | None, block: bool, ranks: Ranks | None
     ) -> None:
-        super().__init__(cell_client(session), card.id, name, shows_output=False)
+        super().__init__(cell_client(session), card.id)
         self._card = card
         self._timeout = timeout
         self._block = block
         self._ranks = ranks
-        self._request: MapRequest | None = None
         self._results: list[object] = []
         self._query: ObjectRef[Report] | None = None
         self._progress = Report()
@@ -165,9 +158,7 @@ class _Owner(map_owner.ServerOwner):
         self._card.is_sending = False
         return self
 
-    def add(self, chunk: Chunk | None) -> None:
-        if chunk is None:
-            return
+    def add(self, chunk: Chunk) -> None:
         client = self._client
         request = self._request
         assert request is not None

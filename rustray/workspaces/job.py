@@ -24,11 +24,13 @@ from rustray.errors.error_packing import pack_system_error, read_summary
 from rustray.maps.records import (
     STALL,
     Chunk,
+    Elements,
     Item,
     MapRequest,
     Outcome,
     Piece,
     Report,
+    Rows,
     RunningElement,
     Status,
     decode,
@@ -106,18 +108,16 @@ class RanksJob:
         self._stop_as: Status | None = None
         self._changed = threading.Condition()
         self.layout = request.layout
-        self.labels: list[Sequence[object]] = [[None]]
+        self.labels: list[Sequence[object] | Rows] = [[None]]
         self.refs: list[ObjectRef] = []
         self.state = Report()
 
-    def add(self, chunk: Chunk | None) -> None:
-        if chunk is None:
-            return
+    def add(self, _chunk: Chunk) -> None:
         session = self._session
         request = self._request
         del self._request  # it has the variables
         count = 1 + len(self.layout.outputs)
-        arguments = request.code, chunk.indices, chunk.items, chunk.is_plain, chunk.added
+        elements = Elements(request.id, [0], [None], is_plain=True, added=None, seconds=0.0, is_trial=False)
         with (
             session.reactor.shield
         ):  # after Ctrl-C, all ranks must have the call, and the thread must stop them
@@ -125,7 +125,7 @@ class RanksJob:
                 refs = session.tasks.submit(
                     actor._channel,
                     f"run@@{self.layout.name}",
-                    arguments,
+                    (request.code, elements, None),
                     {},
                     returns=count,
                     retries=0,
