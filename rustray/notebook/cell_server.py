@@ -96,7 +96,9 @@ class CellServer:
         record = self._start_cell(request, chunk, timeout)
         with record.followed():
             await record.ended.wait()
-        return CellEnd(record.job.report(0, 0.0), [item_or_ref(ref) for ref in record.job.refs])
+        # Dask cannot stop a running task, and the kernel must not wait for its results.
+        results = [item_or_ref(ref) for ref in record.job.refs if ref._entry.ready]
+        return CellEnd(record.job.report(0, 0.0), results)
 
     async def submit(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> list[ObjectRef]:
         """Start a background cell, and return the refs of its value and of the variables of `-o`."""
