@@ -97,7 +97,7 @@ class CellServer:
         with record.followed():
             await record.ended.wait()
         # Dask cannot stop a running task, and the kernel must not wait for its results.
-        results = [item_or_ref(ref) for ref in record.job.refs if ref._entry.ready]
+        results: list[object] = [item_or_ref(ref) for ref in record.job.refs if ref._entry.ready]
         return CellEnd(record.job.report(0, 0.0), results)
 
     async def submit(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> list[ObjectRef]:
