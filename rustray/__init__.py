@@ -90,6 +90,7 @@ __all__ = [
     "TaskID",
     "UniqueID",
     "WorkerID",
+    "Workspace",
     "alias",
     "available_resources",
     "cancel",
@@ -142,6 +143,7 @@ _MODULE_OF = {
     "grid": "maps.inputs",
     "MapResults": "maps.results",
     "per_worker": "worker.loaded_values",
+    "Workspace": "workspaces.workspace",
 }
 """These names are also loaded on use. `map` is not in `__all__`, so that `import *` does not hide Python's `map`."""
 
@@ -160,6 +162,7 @@ if TYPE_CHECKING:  # with `__getattr__`, type checkers would accept every misspe
     from rustray.maps.inputs import grid
     from rustray.maps.results import MapResults
     from rustray.worker.loaded_values import per_worker
+    from rustray.workspaces.workspace import Workspace
 
     dashboard: DashboardModule
 else:
