@@ -122,6 +122,11 @@ class PartHasher(ValueHasher):
             name, value, is_code_part = self._waiting.popleft()
             self._set(name, self.digest(name, value), is_code_part)
 
+    def classes(self) -> frozenset[object]:
+        """Return the classes that the parts use, and the identities of their markers."""
+        classes = (code for code in self._bindings.code.values() if isinstance(code, type))
+        return frozenset((*classes, *self.identities))
+
     def _add_global(self, variables: dict[str, Any], name: str) -> str:
         value = variables.get(name, _Body(lambda: None))
         if name == "__file__":
@@ -185,11 +190,9 @@ class PartHasher(ValueHasher):
         code, variables = function.__code__, function.__globals__
         special = reduce_dispatcher(function) if code is DISPATCHER else reduce_annotate(function)
         if special is not None:
-            return (
-                self._add_attribute(function, function.__name__, special)
-                if code is DISPATCHER
-                else self._add(special)
-            )
+            if code is DISPATCHER:
+                return self._add_attribute(function, function.__name__, special)
+            return self._add(special)
         self._write(function.__module__, function.__name__, function.__doc__)
         self._add_bytecode(code, variables)
         defaults = zip(

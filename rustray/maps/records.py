@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from rustray.maps.random_numbers import Seeded
     from rustray.maps.saved import Recorder
     from rustray.model.options import TaskOptions
+    from rustray.workspaces.job import Ranks
 
 MAX_TEXT = 1000
 """Longer texts are pickled, so that their size counts."""
@@ -188,6 +189,7 @@ class Layout(NamedTuple):
     keeps_errors: the option errors="keep".
     expected: see `Inputs.expected`.
     is_plain_cell: whether it is a cell without `--map`. Then the outputs are further results of its only task.
+    batch_size: the option, or None.
     """
 
     name: str
@@ -198,6 +200,7 @@ class Layout(NamedTuple):
     keeps_errors: bool = False
     expected: int | None = None
     is_plain_cell: bool = False
+    batch_size: int | None = None
 
 
 @dataclass(frozen=True)
@@ -207,7 +210,7 @@ class MapRequest:
     Attributes
     ----------
     code: the pickled `batch.BatchRunner`.
-    content: the key of its run times. environment, surroundings: see `api.functions.scheduling_class`.
+    content: the key of its run times. environment, surroundings, recipes: see `api.functions.scheduling_class`.
     cache, host: where a cell server saves results while its kernel is away, and the machine of this cache.
     """
 
@@ -221,6 +224,8 @@ class MapRequest:
     cache: Recorder | None
     host: str
     observer: int = 0
+    recipes: Sequence[bytes] = ()
+    ranks: Ranks | None = None  # only for a run in a workspace
 
 
 @dataclass
@@ -236,6 +241,8 @@ class Outcome:
     drawn: the numbers of the generators from which an element has drawn, by its index.
     reads: the files of the elements, or None if they were not observed.
     is_plain: whether it is known that no value needs `decode`. size: the bytes of the values that are items.
+    has_failed_to_load: whether the error of `has_raised` comes from the factory of `rustray.per_worker`.
+    failed_group: if this error belongs to a group that must be divided, its number of inputs. Otherwise 0.
     """
 
     values: list[object] = field(default_factory=list)
@@ -247,6 +254,8 @@ class Outcome:
     reads: Reads | None = None
     is_plain: bool = False
     size: int = 0
+    has_failed_to_load: bool = False
+    failed_group: int = 0
 
 
 class Elements(NamedTuple):
@@ -256,6 +265,7 @@ class Elements(NamedTuple):
     ----------
     map: the id of the map. seconds: after this time, no further element starts.
     is_trial: whether the batch ends with its first error, because no element of the map has a value yet.
+    batch_size: see `Layout`.
     """
 
     map: str
@@ -265,6 +275,7 @@ class Elements(NamedTuple):
     added: Seeded | None
     seconds: float
     is_trial: bool
+    batch_size: int | None
 
 
 class Stall(NamedTuple):
@@ -333,6 +344,7 @@ class Status(Enum):
     """All elements have ended, with a value or an error."""
     STOPPED = "stopped"
     GAVE_UP = "stopped early"
+    NOT_LOADED = "stopped because per_worker could not load its value,"
     TIMED_OUT = "timed out"
     LEFT = "left running"
     """The kernel restarts."""

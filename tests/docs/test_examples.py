@@ -20,6 +20,7 @@ pytestmark = pytest.mark.slow
 
 RESTART = "Now restart the kernel"
 HOW_TO = sorted(page for page in (ROOT / "docs/how-to").glob("*.md") if page.stem != "ssh")  # see tests/ssh
+HOW_TO.append(ROOT / "docs/models.md")
 
 
 def cells_of(page: str) -> list[tuple[str, str]]:
@@ -43,6 +44,19 @@ def test_the_tutorial(tmp_path: Path) -> None:
         run(before)
         notebook.restart()
         run(after)
+    finally:
+        notebook.close()
+
+
+def test_the_page_on_workspaces(tmp_path: Path) -> None:
+    pytest.importorskip("torch")
+    registry = folder_until_exit("rr-")
+    notebook = Notebook(JPY_SESSION_NAME=str(tmp_path / "models.ipynb"), RUSTRAY_RUNTIME_DIR=registry)
+    try:
+        for code, output in cells_of((ROOT / "docs/workspaces.md").read_text(encoding="utf-8")):
+            shown = notebook.run(code)
+            assert not shown.error and "UsageError" not in shown.text["stderr"], (code, shown)
+            assert output in shown.text["stdout"], code
     finally:
         notebook.close()
 

@@ -70,6 +70,24 @@ def test_one_line_leads_to_a_map_with_a_module_and_a_data_file(first: tuple[Lapt
     eventually(lambda: len(list(notebook.folder.glob("out?.txt"))) == 3)
 
 
+def test_a_model_stays_until_its_file_changes(hosts: Hosts, notebook: LaptopNotebook) -> None:
+    hosts.write(notebook.folder / "weights.txt", "2")
+    notebook.ok(
+        "import os, socket, uuid\n"
+        "def load():\n"
+        "    return int(open('weights' + os.extsep + 'txt').read()), socket.gethostname(), uuid.uuid4().hex\n"
+        "model = rustray.per_worker(load)\n"
+        "def run(**options):\n"
+        "    return rustray.map(lambda xs: [model()] * len(xs), range(4), batch_size=4, **options)[3]"
+    )
+    first = notebook.ok("run()")
+    assert first.startswith("(2, 'srv1', ")
+    assert notebook.ok("%%remote\nmodel()") == first == notebook.ok("run(cache=True)")
+    assert "4 from the cache" in notebook.run("run(cache=True)").card
+    hosts.write(notebook.folder / "weights.txt", "3")
+    assert notebook.ok("run(cache=True)").startswith("(3, 'srv1', ")
+
+
 def test_later_packages_and_upgrades_follow(hosts: Hosts, notebook: LaptopNotebook) -> None:
     cell = "%%remote\nimport tiny\ntiny.VERSION"
     assert notebook.ok(cell) == "'1.0'"
@@ -91,6 +109,33 @@ def test_the_cluster_is_listed_and_its_token_is_in_no_command_line(
     assert len(token) == 64
     for host in ("laptop", "srv1"):
         assert token not in hosts.processes(host)
+
+
+def test_a_workspace_keeps_its_variables_through_a_cut_and_a_restart(
+    hosts: Hosts, notebook: LaptopNotebook
+) -> None:
+    gate = Gate(hosts.shared / "ranks")
+    notebook.ok(
+        "%%remote -w far --ranks 2\nimport os, threading\nlock = threading.Lock()\nx = int(os.environ['RANK'])"
+    )
+    hosts.write(notebook.folder / "new.txt", "1")
+    cell = notebook.start(
+        "%%remote -w far\nx += int(open('new.txt').read())\nhelper.wait('/mnt/ranks')\n"
+        "open(f'rank{x}.txt', 'w').close()"
+    )
+    gate.wait_for_waiters(2)
+    hosts("link", "laptop", "down")
+    try:
+        gate.open()
+        notebook.read_text("rustray: waiting for ssh: ")
+    finally:
+        hosts("link", "laptop", "up")
+    assert not notebook.finish(cell).error
+    eventually(lambda: len(list(notebook.folder.glob("rank?.txt"))) == 2)
+    notebook.restart()
+    notebook.ok("%load_ext rustray\nimport helper\n%rustray init ssh://srv1")
+    assert notebook.ok("%%remote -w far\nhelper.scaled(x)") == "[('srv1', 10), ('srv1', 20)]"
+    notebook.ok("%rustray close far")
 
 
 def test_work_continues_during_a_cut_and_after_a_new_address(hosts: Hosts, notebook: LaptopNotebook) -> None:
