@@ -349,7 +349,7 @@ def store_plot(sources: Sources) -> LayoutDOM:
 def tasks_plot(sources: Sources) -> LayoutDOM:
     """Draw a bar per task in the colour of its function. Failed tasks have an outline, and a cross at their end."""
     plot = bare_plot(
-        "Worker processes. Click a task for its details, or drag to zoom.",
+        "Workers. Click a task for details, or drag to zoom.",
         tags=[{"span": STREAM_S}],
         name="gantt",
         height=70,

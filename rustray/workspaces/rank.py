@@ -22,6 +22,7 @@ from rustray.serialization import Packed
 from rustray.serialization.global_names import global_names
 from rustray.serialization.snapshot import keep_changes, lasting
 from rustray.util import get_node_ip_address
+from rustray.worker.channel import running
 
 
 class Place(NamedTuple):
@@ -125,6 +126,9 @@ class WorkspaceRank:
         try:
             return serialization.deserialize(code.pickle)(*arguments)
         finally:
+            # No map counts this cell, so it counts as a call of this actor.
+            if task := running.get():
+                task.elements = 0
             if _before:  # the cell has not started
                 borrow({})
             own = own_names()
