@@ -134,14 +134,13 @@ add_packages() {
         </dev/null >/dev/null 2>&1 || say "Cannot install $*, so their tests cannot run"
 }
 
-# add_old_versions FOLDER ARGUMENTS: installs old versions of packages beside the current ones, for the tests that use them.
+# add_old_versions NAME: installs the packages of tests/NAME-versions.txt beside the current ones, for the tests that use them.
 add_old_versions() {
-    local folder="$venv/$1" checksum
-    shift
-    checksum=$({ echo "$@"; cat tests/lowest-versions.txt; } | cksum)
+    local folder="$venv/$1" versions="tests/$1-versions.txt" checksum
+    checksum=$(cksum <"$versions")
     if [ "$(cat "$folder/installed" 2>/dev/null)" = "$checksum" ]; then return; fi
     rm -rf "$folder"
-    pip_install --no-deps --target "$folder" "$@"
+    pip_install --no-deps --target "$folder" -r "$versions"
     mkdir -p "$folder"
     printf '%s' "$checksum" >"$folder/installed"
 }
@@ -226,10 +225,10 @@ case "$*" in
         create_venv
         "$venv/bin/python" -c 'import sys; sys.exit(sys.version_info >= (3, 15))' \
             || die "some libraries of these tests have no wheels for Python 3.15. Run: PYTHON=python3.14 ./install.sh test all"
-        install jupyter,examples,test,docs,libraries,engines
+        install jupyter,examples,test,docs,libraries,engines,release
         add_pytorch
-        add_old_versions ipykernel-6.29 "ipykernel==6.29.*"
-        add_old_versions lowest -r tests/lowest-versions.txt
+        add_old_versions colab
+        add_old_versions lowest
         add_ssh_wheels
         add_chromium
         add_servers

@@ -14,7 +14,8 @@ from dataclasses import replace
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, cast
 
-from IPython.core.magic import Magics, cell_magic, magics_class, output_can_be_silenced
+from IPython.core import magic
+from IPython.core.magic import Magics, cell_magic, magics_class
 
 from rustray.api import core
 from rustray.api.debug import cell_repeats
@@ -370,7 +371,8 @@ def captured(reads: Iterable[str], shell: InteractiveShell) -> dict[str, object]
 class CellMagics(Magics):
     shell: InteractiveShell
 
-    @output_can_be_silenced
+    # A ";" at the end hides the value. IPython 7 lacks this decorator, so there it hides only the value of the code.
+    @getattr(magic, "output_can_be_silenced", lambda method: method)
     @cell_magic
     @documented(REMOTE)
     def remote(self, line: str, cell: str) -> object:

@@ -52,10 +52,11 @@ class Lab:
 
 
 @contextmanager
-def running_lab(folder: Path) -> Iterator[Lab]:
+def running_lab(folder: Path, installed: Path | None = None) -> Iterator[Lab]:
     """Run JupyterLab with all its files in `folder`. At the end, stop it and all clusters.
 
     JUPYTER_RUNTIME_DIR and RUSTRAY_RUNTIME_DIR must be set to a separate runtime folder.
+    `installed` is the Python of an environment with RustRay. JupyterLab must then find the extensions there.
     """
     runtime, notebooks, log = (
         Path(os.environ["JUPYTER_RUNTIME_DIR"]),
@@ -69,15 +70,18 @@ def running_lab(folder: Path) -> Iterator[Lab]:
         "--ServerApp.ip=127.0.0.1",
         "--ServerApp.port=0",
         f"--ServerApp.root_dir={notebooks}",
-        "--ServerApp.jpserver_extensions={'rustray_jupyter': True}",
         "--LabApp.expose_app_in_browser=True",  # as `jupyterapp`, so that tests can run commands
     ]
+    environment = _environment(folder)
+    if installed is None:
+        arguments.append("--ServerApp.jpserver_extensions={'rustray_jupyter': True}")
+        environment |= _use_source_tree(Path(environment["JUPYTER_DATA_DIR"]))
     if os.geteuid() == 0:
         arguments.append("--allow-root")
     with log.open("wb") as output:
         process = subprocess.Popen(
-            [sys.executable, "-m", "jupyterlab", *arguments],
-            env=_environment(folder),
+            [installed or sys.executable, "-m", "jupyterlab", *arguments],
+            env=environment,
             cwd=notebooks,
             stdin=subprocess.DEVNULL,
             stdout=output,
@@ -104,19 +108,25 @@ def _environment(folder: Path) -> dict[str, str]:
         "JUPYTERLAB_SETTINGS_DIR": folder / "settings",
         "JUPYTERLAB_WORKSPACES_DIR": folder / "workspaces",
         "IPYTHONDIR": folder / "ipython",
-        "JUPYTER_PREFER_ENV_PATH": "0",  # the environment may have an older copy of the labextension
     }
-    labextension = own["JUPYTER_DATA_DIR"] / "labextensions" / EXTENSION
-    labextension.parent.mkdir(parents=True)
-    labextension.symlink_to(ROOT / "jupyter_ext" / "rustray_jupyter" / "labextension")
     # Without this, a dialog about news would cover the page, and each page would start Node.js to check the extensions.
     page_config = own["JUPYTER_CONFIG_DIR"] / "labconfig" / "page_config.json"
     page_config.parent.mkdir(parents=True)
     page_config.write_text(
         '{"buildCheck": false, "disabledExtensions": {"@jupyterlab/apputils-extension:announcements": true}}'
     )
-    path = os.pathsep.join([str(ROOT), str(ROOT / "jupyter_ext")])
-    return {**os.environ, **{name: str(value) for name, value in own.items()}, "PYTHONPATH": path}
+    return {**os.environ, **{name: str(value) for name, value in own.items()}}
+
+
+def _use_source_tree(data: Path) -> dict[str, str]:
+    """Link the labextension into Jupyter's folder `data`. Return the variables that select the source tree."""
+    labextension = data / "labextensions" / EXTENSION
+    labextension.parent.mkdir(parents=True)
+    labextension.symlink_to(ROOT / "jupyter_ext" / "rustray_jupyter" / "labextension")
+    return {
+        "JUPYTER_PREFER_ENV_PATH": "0",  # the environment may have an older copy of the labextension
+        "PYTHONPATH": os.pathsep.join([str(ROOT), str(ROOT / "jupyter_ext")]),
+    }
 
 
 def _facts(process: subprocess.Popen[bytes], runtime: Path, log: Path) -> dict[str, str]:

@@ -1,0 +1,24 @@
+"""The version and the description that a package index shows. tests/browser/test_wheel.py tests the wheel."""
+
+from __future__ import annotations
+
+import re
+import tomllib
+
+import rustray
+from tests.support import ROOT
+from tests.support.readme import first_example
+
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+
+
+def test_the_version_is_the_same_everywhere() -> None:
+    releases = re.findall(r"^## \[(\d.*)\]", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
+    assert PROJECT["version"] == rustray.__version__ == releases[0]
+
+
+def test_the_description_has_the_first_example_and_no_relative_links() -> None:
+    description = PROJECT["readme"]["text"]
+    for cell in first_example():
+        assert cell in description
+    assert not re.findall(r"\]\((?!https://).*", description)
