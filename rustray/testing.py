@@ -109,8 +109,10 @@ class Cluster:
         for host, settings in zip(
             hosts, processes.new_heads([host.address for host in hosts], shared), strict=True
         ):
-            settings.storage, settings.within = os.path.join(storage, str(settings.port)), host.within
-            self.token, address = settings.token, f"{settings.host}:{settings.port}"
+            settings.storage = os.path.join(storage, str(settings.port))
+            settings.within = host.within
+            self.token = settings.token
+            address = f"{settings.host}:{settings.port}"
             self._head_settings[address] = settings
             self._start_head(address)
 

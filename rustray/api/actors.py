@@ -254,7 +254,8 @@ def create_actor(
     env, env_key = class_environment(session, options.runtime_env, is_internal=ids.is_internal_code(cls.name))
     if session.project.before_submit is not None and not ids.is_internal_code(cls.name):
         session.project.before_submit()
-    handle, place = describe_handle(cls, options), changed_surroundings(session)
+    handle = describe_handle(cls, options)
+    place = changed_surroundings(session)
     spec: ActorSpec = {
         "name": cls.name,
         "registered": options.name or "",

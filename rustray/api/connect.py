@@ -239,7 +239,8 @@ def init(
 
             remote = SshCluster(ssh_address)
             _server = remote.start_gateway()
-            path, update_packages = _server.socket, None if remote.target.python else remote.update_packages
+            path = _server.socket
+            update_packages = None if remote.target.python else remote.update_packages
         else:
             path = discovery.find_node(address) or ""
             if not path:
@@ -312,7 +313,8 @@ def init_again(
             server = processes.start(
                 processes.ServerSettings(offered, None, notebook=notebook, linger_s=linger_s)
             )
-        _server, _must_keep_server = server, must_keep_server
+        _server = server
+        _must_keep_server = must_keep_server
         try:
             _connect(server.socket, notebook, None, "", True, job_options())
         except BaseException as error:
@@ -353,7 +355,8 @@ def _connect(
     session.start(CONNECT_TIMEOUT_S)
     session.info["runtime_env"] = hello["environment"]["runtime_env"]
     session.info["socket"] = path
-    session.surroundings, session.has_own_server = surroundings, _server is not None
+    session.surroundings = surroundings
+    session.has_own_server = _server is not None
     session.code.modules.update_packages = update_packages
     session.on_tick.append(ImportReporter(session.send, surroundings).tick)
     files = None

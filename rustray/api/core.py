@@ -388,7 +388,9 @@ def cancel(ref: Any, *, force: bool = False, recursive: bool = True) -> None:
         for one in ref:
             cancel(one, force=force, recursive=recursive)
         return None
-    session, force, recursive = current(), bool(force), bool(recursive)
+    session = current()
+    force = bool(force)
+    recursive = bool(recursive)
     if isinstance(ref, str):
         task = _task_with_id(session, ref)
     elif isinstance(ref, ObjectRefGenerator):

@@ -55,7 +55,8 @@ def debug(error: BaseException | ObjectRef | MapResults[object]) -> None:
     except ValueError as error:
         rustray.debug(error)
     """
-    failed, session = _task_error(error), current()
+    failed = _task_error(error)
+    session = current()
     if failed is None:
         raise OptionError(
             f"debug() needs the exception of a failed task, or its ref, but got {type_text(error)}."
@@ -110,7 +111,8 @@ def _read(prompt: str) -> str:
 
 def _interact(session: Session, kept: Kept, can_repeat: bool) -> bool:
     """Run the debugger until it ends. Return whether the user wants to run the call again."""
-    write, worker = cells.writer(), ClientNumber(kept.worker)
+    write = cells.writer()
+    worker = ClientNumber(kept.worker)
     command: str | None = None
     has_ended = False
 

@@ -169,7 +169,8 @@ class Explainer:
                 # These counts do not show whether a worker has started the task, or runs other tasks first.
                 state = "in workers" if row["state"] == "running" else row["state"]
                 counts[f"{row['function']}() {state}"] += row["count"]
-        shown, ids = Counter[str](), []
+        shown = Counter[str]()
+        ids = []
         for id, function, _seconds in running:
             shown[function] += 1
             ids += [id] * (shown[function] <= SHOWN)
@@ -198,18 +199,18 @@ class Explainer:
         """Explain a task and the tasks that block it. The tasks in `path` cannot continue before this one has ended."""
         explanation = Explanation(facts)
         self._seen.add(explanation.task)
-        blockers, needs_all = list(explanation.waits_for), True
+        blockers = list(explanation.waits_for)
+        needs_all = True
         worker = facts.get("actor_worker") or facts.get("pid") and facts.get("worker")
         if worker and not blockers and (inspection := self._query(InspectWorker(worker))) is not None:
             if facts["state"] in ("running", "actor"):
                 explanation.add_inspection(inspection)
             if (view := inspection.view_of(explanation.task)) is not None and facts["state"] == "running":
-                blockers, needs_all = view.awaits, view.needs_all
+                blockers = view.awaits
+                needs_all = view.needs_all
             elif facts["state"] != "running":
-                blockers, needs_all = (
-                    [view.task for view in inspection.tasks] or list(inspection.running_s),
-                    False,
-                )
+                blockers = [view.task for view in inspection.tasks] or list(inspection.running_s)
+                needs_all = False
         is_blocked = facts["state"] != "actor" and (needs_all or len(blockers) == 1)
         path = path | {explanation.task: explanation} if is_blocked else {}
         for id in dict.fromkeys(id[:TASK_ID_DIGITS] for id in blockers[:SHOWN]):

@@ -97,21 +97,27 @@ class Explanation:
     @classmethod
     def of_several(cls, state: str, text: str, related: list[Explanation]) -> Explanation:
         explanation = cls({"state": "unknown"})
-        explanation.state, explanation.text, explanation.related = state, text, related
+        explanation.state = state
+        explanation.text = text
+        explanation.related = related
         return explanation
 
     def add_inspection(self, inspection: Inspection) -> None:
         """Add what the worker of this running task or actor is doing."""
         view = inspection.view_of(self.task) if self.task else None
-        self.memory, self.computes = inspection.memory, inspection.computes and not (view and view.awaits)
+        self.memory = inspection.memory
+        self.computes = inspection.computes and not (view and view.awaits)
         self.threads = [thread for thread in inspection.threads if not view or thread.lines is not view.stack]
         self._activity = f"{'computes' if self.computes else 'waits'} ({inspection.cpu:.0f} % CPU)"
         if self.state == "suspended":
-            self.computes, self._activity = None, "suspended"
+            self.computes = None
+            self._activity = "suspended"
         if inspection.is_held:
             self._activity += " in compiled code that holds the lock of the interpreter"
         if view is not None:
-            self.input, self.stack, self.waits_for = view.input or self.input, view.stack, tuple(view.awaits)
+            self.input = view.input or self.input
+            self.stack = view.stack
+            self.waits_for = tuple(view.awaits)
             self.since_s = self.facts["since_s"] = max(self.since_s, inspection.running_s.get(self.task, 0.0))
             place = place_of([line[:3] for line in view.stack])
             self.text = text_of(self.facts).rstrip(".") + (place and f", at {place}") + "."

@@ -29,7 +29,9 @@ def store_all(
 
     Return the fields of their versions, and refs. Keep the refs until the versions are committed.
     """
-    versions, refs, nodes = [], [], list[NodeNumber]()
+    versions = []
+    refs = []
+    nodes = list[NodeNumber]()
     try:
         for (name, value), (durable, replicas) in zip(values.items(), copies, strict=True):
             fields, ref = _store(session, name, value, durable, replicas)

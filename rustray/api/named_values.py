@@ -60,10 +60,12 @@ def put(
     session = auto_init()
     replicas = None if replicas is None else option_checks.count(least=1)("replicas", replicas)
     namespace = _checked_namespace(namespace)
-    name, keep = _name(name), 0 if keep is None else option_checks.count(least=1)("keep", keep)
+    name = _name(name)
+    keep = 0 if keep is None else option_checks.count(least=1)("keep", keep)
     if durable is None or replicas is None:  # like the newest version
         (like,) = session.requests.query(queries.FindSafety(namespace, [name]))
-        durable, replicas = like.durable if durable is None else durable, replicas or like.replicas
+        durable = like.durable if durable is None else durable
+        replicas = replicas or like.replicas
     expect = None if expect is None else option_checks.count(least=0)("expect", expect)
     reads = [] if expect is None else [queries.Read(name=name, selector=None, number=expect)]
     (fields,), (ref,) = named_changes.store_all(session, {name: value}, [(durable, replicas)])
@@ -76,7 +78,9 @@ def get(
     name: str, version: int | str | None = None, timeout: float | None = None, namespace: str | None = None
 ) -> object:
     """Return a version of a named value. For the parameters see `rustray.get`."""
-    session, namespace, name = current(), _checked_namespace(namespace), _name(name)
+    session = current()
+    namespace = _checked_namespace(namespace)
+    name = _name(name)
     found = _find_loaded(session, namespace, name, version)
     try:
         return _value(session, found, timeout)
@@ -139,7 +143,8 @@ def alias(name: str, alias: str, version: int, *, namespace: str | None = None) 
     """
     number = option_checks.count(least=1)("version", version)
     rows = [queries.Alias(name=_name(name), alias=option_checks.text("alias", alias), number=number)]
-    session, namespace = current(), _checked_namespace(namespace)
+    session = current()
+    namespace = _checked_namespace(namespace)
     session.requests.query(queries.CommitVersions(namespace, session.client, aliases=rows))
 
 
@@ -151,7 +156,8 @@ def delete(name: str, *, version: int | None = None, namespace: str | None = Non
     ObjectNotFoundError: there is no such name or version.
     """
     number = 0 if version is None else option_checks.count(least=1)("version", version)
-    session, namespace = current(), _checked_namespace(namespace)
+    session = current()
+    namespace = _checked_namespace(namespace)
     rows = [queries.NamedVersion(name=_name(name), number=number)]
     session.requests.query(queries.CommitVersions(namespace, session.client, deletes=rows))
 
@@ -287,7 +293,8 @@ class Transaction(Snapshot, MutableMapping[str, Any]):
         number, self._number = self._number, 0
         self._ahead.clear()
         query = queries.CommitVersions(self._namespace, self._session.client, number)
-        query.reads, query.prefixes = list(self._reads.values()), sorted(self._prefixes)
+        query.reads = list(self._reads.values())
+        query.prefixes = sorted(self._prefixes)
         query.puts = [
             {"name": name, "keep": 0, "version": new} for name, new in zip(values, versions, strict=True)
         ]
@@ -452,7 +459,9 @@ def watch(name: str, *, after: int | None = None, namespace: str | None = None) 
     async for ref in rustray.watch("model"):
         evaluate(await ref)
     """
-    session, space, name = current(), _checked_namespace(namespace), _name(name)
+    session = current()
+    space = _checked_namespace(namespace)
+    name = _name(name)
     if after is None:
         last, rows = session.requests.query(queries.AwaitVersions(space, name, 0))
         after = rows[-1]["version"] - 1 if rows else last
@@ -509,10 +518,8 @@ def _load(session: Session, namespace: str, found: queries.VersionRow) -> querie
     """Let a node load a durable version that is only on disk. Return `found`, which then has its object."""
     if found["durable"] and not found["copies"]:
         question = session.client, namespace, found["name"], found["version"]
-        found["object"], found["copies"] = (
-            session.requests.query_until_answered(queries.LoadVersion(*question)),
-            1,
-        )
+        found["object"] = session.requests.query_until_answered(queries.LoadVersion(*question))
+        found["copies"] = 1
     return found
 
 

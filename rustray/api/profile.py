@@ -30,8 +30,11 @@ def profile(*, show: bool = True) -> Iterator[Profile]:
         rustray.map(fit, files)
     seconds, place, source = profile.lines()[0]
     """
-    session, result, number = auto_init(), Profile(), int.from_bytes(os.urandom(6)) | 1 << 48
-    profiles, kind = output_of(session).profiles, f"{PROFILE}{number}"
+    session = auto_init()
+    result = Profile()
+    number = int.from_bytes(os.urandom(6)) | 1 << 48
+    profiles = output_of(session).profiles
+    kind = f"{PROFILE}{number}"
     profiles[kind] = result._add
     try:
         with session.tasks.observed_by(number):

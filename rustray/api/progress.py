@@ -26,7 +26,8 @@ from rustray.wire.messages.queries import ExpectedRunTimes
 COUNT_EVERY_S = 0.25
 SHARE = 10
 """Counting takes at most 1/SHARE of the time."""
-SLOW_S, SLOW_FACTOR = 3.0, 5.0
+SLOW_S = 3.0
+SLOW_FACTOR = 5.0
 """A running task is named if it has run for this many seconds, and this many times as long as usual."""
 
 Refs = TypeVar("Refs")
@@ -88,7 +89,8 @@ class _ProgressDisplay:
         self._desc = desc
         self._started = time.monotonic()
         self._before: int | None = None
-        self._ended, self._ended_at = 0, self._started
+        self._ended = 0
+        self._ended_at = self._started
         self._run_times = RunTimeQuery(session)
         self._screen = Screen(session)
         session.objects.want(ref._entry for ref in refs if not ref._entry.ready)
@@ -114,7 +116,8 @@ class _ProgressDisplay:
         if self._before is None:
             self._before = count.ended
         if count.ended != self._ended:
-            self._ended, self._ended_at = count.ended, now
+            self._ended = count.ended
+            self._ended_at = now
         shown = bar(self._desc, count, now - self._started, self._before, now - self._ended_at)
         self._screen.show(shown._replace(details=(*shown.details, *self._straggler(now))))
         self._pause = max(COUNT_EVERY_S, SHARE * (time.monotonic() - now))
@@ -233,7 +236,8 @@ class RunTimeQuery:
         """Return the run times that have arrived. If the last request is old, request the run times of `keys`."""
         has_new = not self._keys.issuperset(keys)
         if keys and (has_new or now - self._asked >= ASK_EVERY_S):
-            self._asked, self._keys = now, frozenset(keys)
+            self._asked = now
+            self._keys = frozenset(keys)
             self._session.requests.query_soon(ExpectedRunTimes(list(keys)), self._known.update)
         return self._known
 

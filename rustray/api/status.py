@@ -144,12 +144,11 @@ def status() -> ClusterStatus:
 
 
 def query_status(query: queries.Querier) -> ClusterStatus:
-    nodes, workers, store = (
-        query(queries.ListNodes()),
-        query(queries.ListWorkers()),
-        query(queries.StoreStats()),
-    )
-    samples, functions = query(queries.ClusterSamples()), query(queries.ListEstimates())
+    nodes = query(queries.ListNodes())
+    workers = query(queries.ListWorkers())
+    store = query(queries.StoreStats())
+    samples = query(queries.ClusterSamples())
+    functions = query(queries.ListEstimates())
     return replace(
         cluster_status(nodes, workers, store, samples, functions),
         stops=str(query(queries.GetIdleState())),
@@ -199,7 +198,8 @@ def cluster_status(
 
 
 def _node(row: NodeRow) -> NodeStatus:
-    total, free = row["resources"], row["available"]
+    total = row["resources"]
+    free = row["available"]
     amounts = {name: (amount - free.get(name, 0.0), amount) for name, amount in sorted(total.items())}
     return NodeStatus(row["name"], row.get("hostname", ""), row.get("alive", True), amounts)
 

@@ -51,7 +51,8 @@ def read_code(code: CodeType) -> CodeFacts:
         if step.opname == "KW_NAMES":  # Python 3.11 does not look the constant up
             value = code.co_consts[step.arg]
         elif step.opname == "IMPORT_NAME":
-            level, members = steps[index - 2].argval, steps[index - 1].argval or ()
+            level = steps[index - 2].argval
+            members = steps[index - 1].argval or ()
             module = "." * level + value
             facts.imports.extend([module, *(f"{module}{'.' if value else ''}{name}" for name in members)])
         elif step.opcode in dis.hasjrel:

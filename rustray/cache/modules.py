@@ -67,7 +67,8 @@ def _is_outside_python(place: str) -> bool:
 @functools.lru_cache(1024)
 def _versions(top: str, folder: str, changed: int) -> dict[str, bytes] | None:
     """An installation changes the time `changed` of the folder."""
-    waiting, versions = list(_providers(folder, changed).get(top, ())), {}
+    waiting = list(_providers(folder, changed).get(top, ()))
+    versions = {}
     for package in waiting:
         if (name := package.name) not in versions:
             # The list of files has their hashes, which differ between two commits with the same version.

@@ -187,7 +187,8 @@ class PartHasher(ValueHasher):
                 self._write(read_code(value.__code__).digests[0])
 
     def _add_function(self, function: FunctionType) -> None:
-        code, variables = function.__code__, function.__globals__
+        code = function.__code__
+        variables = function.__globals__
         special = reduce_dispatcher(function) if code is DISPATCHER else reduce_annotate(function)
         if special is not None:
             if code is DISPATCHER:

@@ -89,7 +89,8 @@ class Arguments:
         actors, which are `is_internal`, do not run the code in their arguments.
         """
         deps: list[tuple[Place, Entry]] = []
-        values, size = list(args), -1
+        values = list(args)
+        size = -1
         for position, value in enumerate(args):
             if type(value) is ObjectRef:
                 deps.append((position, self._entry_of(value)))
@@ -219,7 +220,8 @@ class Arguments:
             return False
         if (limit := task.limit) is not None and task not in limit.admitted:
             if len(limit.admitted) >= limit.count:
-                limit.waiting[task], self.waiting[task.number] = None, task
+                limit.waiting[task] = None
+                self.waiting[task.number] = task
                 return False
             limit.admitted.add(task)
         task.move(QUEUED)

@@ -127,7 +127,8 @@ class Blocks:
             return
         sealed, self._sealed = self._sealed, []
         size = sealed[-1].location.size
-        most, ahead = min(BLOCKS_AHEAD, MAX_AHEAD // size), len(self._ahead)
+        most = min(BLOCKS_AHEAD, MAX_AHEAD // size)
+        ahead = len(self._ahead)
         if self._steady and 2 * ahead <= most and ahead < most:
             # This process stores one value after another. Request the next blocks in the same message.
             self._send(*sealed, self._request(size, most - ahead))
@@ -138,7 +139,8 @@ class Blocks:
         with self._lock:
             ahead = self._next()
             now = clock.now()
-            self._steady, self._last = now - self._last < STEADY_S, now
+            self._steady = now - self._last < STEADY_S
+            self._last = now
         while ahead is not None:
             asked, reply, index = ahead
             try:

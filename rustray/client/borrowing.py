@@ -65,7 +65,8 @@ class _Lending:
         self._renamed = renamed
 
     def __enter__(self) -> None:
-        self._local.lent, self._local.renamed = self._lent, self._renamed
+        self._local.lent = self._lent
+        self._local.renamed = self._renamed
 
     def __exit__(self, *_error: object) -> None:
         self._local.lent = self._local.renamed = None

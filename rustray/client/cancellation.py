@@ -63,7 +63,8 @@ class Stop:
 
         The waiting tasks are dropped first. Otherwise each interrupted task would let another one start.
         """
-        lock, tasks = self._session.objects.lock, self._session.tasks
+        lock = self._session.objects.lock
+        tasks = self._session.tasks
         with self._session.reactor.shield:  # Ctrl-C must not leave a task that is neither queued nor failed
             new = [task for task in self._tasks if task.number not in self._interrupted]
             waiting = tasks.take_from_queues(new)

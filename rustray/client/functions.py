@@ -49,7 +49,8 @@ class LimitedCalls:
 
     def __call__(self, *args: object, **kwargs: object) -> Any:
         self._left -= 1
-        value, error = None, None
+        value = None
+        error = None
         try:
             value = self.function(*args, **kwargs)
         except Exception as raised:
@@ -82,7 +83,8 @@ def signature_of(function: Callable[..., object]) -> tuple[inspect.Signature | N
         signature = lazy_signature(function, follow_wrapped=False)
     except (ValueError, TypeError):
         return None, 0, math.inf
-    least, most = 0.0, 0.0
+    least = 0.0
+    most = 0.0
     for parameter in signature.parameters.values():
         if parameter.kind is parameter.VAR_POSITIONAL:
             most = math.inf
@@ -137,7 +139,8 @@ class Method(NamedTuple):
             if not parameters or parameters[0].kind > inspect.Parameter.POSITIONAL_OR_KEYWORD:
                 return cls(num_returns_of(None, function)).changed(options)
             del parameters[0]  # self or cls
-            least, most = max(0, least - 1), most - 1
+            least = max(0, least - 1)
+            most = most - 1
         kinds = {each.name: int(each.kind) for each in parameters}
         optional = tuple(each.name for each in parameters if each.default is not each.empty)
         method = cls(num_returns_of(None, function), None, "", False, least, most, kinds, optional)
@@ -192,6 +195,8 @@ def _signature(kinds: tuple[tuple[str, int], ...], optional: tuple[str, ...]) ->
     )
 
 
-TERMINATE, READY, CALL = "__ray_terminate__", "__ray_ready__", "__ray_call__"
+TERMINATE = "__ray_terminate__"
+READY = "__ray_ready__"
+CALL = "__ray_call__"
 OF_EVERY_ACTOR = {TERMINATE: Method(), READY: Method(), CALL: Method()}
 """Methods of every actor: end the actor, report that it is ready, and call a function with the actor's instance."""

@@ -107,13 +107,17 @@ class ImportReporter:
             changes = self._surroundings.changes()._replace(settings=call_settings.read(_PRECISIONS))
         except KeyError:  # another thread has just removed a variable
             return
-        now, state, names = clock.now(), (len(sys.modules), changes), len(vars(sys.modules["__main__"]))
+        now = clock.now()
+        state = (len(sys.modules), changes)
+        names = len(vars(sys.modules["__main__"]))
         # A new name may refer to a package that was loaded before. It postpones nothing: each cell adds names.
         if state != self._state or (names != self._names and self._due == inf):
             self._due = now + QUIET_S
-        self._state, self._names = state, names
+        self._state = state
+        self._names = names
         if now >= self._due:
-            self._due, report = inf, ProgramImports(*used_modules(), changes, import_key(changes))
+            self._due = inf
+            report = ProgramImports(*used_modules(), changes, import_key(changes))
             if report.modules and report != self._last:
                 self._last = report
                 self._send(report)

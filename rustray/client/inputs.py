@@ -69,7 +69,8 @@ def input_of_call(call: Call) -> str:
     both = (call.args.values, {}) if isinstance(call.args, Plain) else outline(call.args)
     if type(both) is not tuple:
         return "<large arguments>"
-    args, kwargs = list(both[0]), both[1]
+    args = list(both[0])
+    kwargs = both[1]
     for dep in call.deps:
         (args if isinstance(dep.place, int) else kwargs)[dep.place] = outline(dep.value)  # type: ignore[index]
     return input_text(args, kwargs)

@@ -32,7 +32,8 @@ from rustray.wire.messages.tasks import NeededResult, Selected, Stored
 
 STORE_SHARE = 0.1
 """The limit as a share of the object store of this process's node, but at least MIN_BYTES and at most MAX_BYTES."""
-MIN_BYTES, MAX_BYTES = 16 << 20, 1 << 30
+MIN_BYTES = 16 << 20
+MAX_BYTES = 1 << 30
 RECORD_BYTES = 1024
 """The approximate memory of a recipe without its arguments, and of the record of one argument."""
 CHECK_S_EACH = 1e-4
@@ -142,7 +143,9 @@ class Lineage:
 
     def _describe(self, task: Task) -> Recipe:
         nested = task.pins[: len(task.pins) - len(task.deps)]
-        inputs, deps, pins = [], [], set()
+        inputs = []
+        deps = []
+        pins = set()
         arguments: list[tuple[Place, Entry]] = [*task.deps, *((entry.id, entry) for entry in set(nested))]
         for place, entry in arguments:
             if (result := self._input(entry)) is not None:
@@ -152,7 +155,8 @@ class Lineage:
                 if type(place) is not bytes:
                     deps.append((place, entry))
         copy = _copy(task, task.number)
-        copy.deps, copy.pins = tuple(deps), tuple(pins)
+        copy.deps = tuple(deps)
+        copy.pins = tuple(pins)
         is_stored = isinstance(task.args, Stored)
         size = RECORD_BYTES + (RECORD_BYTES * len(arguments) if is_stored else task.weight)
         recipe = Recipe(
@@ -220,7 +224,8 @@ class Lineage:
         for code, users in codes:
             if isinstance(code, Code) and code.key != newest[code.name]:
                 kept.append((len(code.pickle) + sum(_bytes(ref._entry) for ref in code.refs), users))
-        limit, total = self.limit, sum(size for size, _users in kept)
+        limit = self.limit
+        total = sum(size for size, _users in kept)
         if self._size + total > limit:
             for size, users in sorted(kept, key=lambda item: -item[0]):
                 self._remove(list(users))
@@ -300,7 +305,8 @@ class Lineage:
 
     def _bind_arguments(self, recipe: Recipe, task: Task) -> None:
         assert recipe.task is not None
-        deps, pins = list(recipe.task.deps), list(recipe.task.pins)
+        deps = list(recipe.task.deps)
+        pins = list(recipe.task.pins)
         for place, result in recipe.inputs:
             entry = _existing(result) or (result.recipe.remade[result.position] if result.recipe else None)
             assert entry is not None
@@ -309,7 +315,8 @@ class Lineage:
                 deps.append((place, entry))
                 if type(place) is bytes:  # the worker creates a ref with the new id
                     self._sharing.share_entries((entry,))
-        task.deps, task.pins = tuple(deps), tuple(pins)
+        task.deps = tuple(deps)
+        task.pins = tuple(pins)
         self._objects.pin(task.pins)
 
 

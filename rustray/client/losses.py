@@ -165,12 +165,10 @@ def timeout_error(name: str, position: Position, consequence: str = "") -> TaskT
     error = TaskTimeoutError(
         f"{name}() {summary}\n{stack}{consequence}If the task needs more time, raise its option timeout."
     )
-    error.timeout, error.frames, error.summary, error.element = (
-        position.timeout,
-        frames,
-        summary,
-        position.element,
-    )
+    error.timeout = position.timeout
+    error.frames = frames
+    error.summary = summary
+    error.element = position.element
     return error
 
 

@@ -67,11 +67,15 @@ class NodeBackend:
 
     def attach(self, session: Session) -> None:
         self._session = session
-        objects, tasks, requests = session.objects, session.tasks, session.requests
+        objects = session.objects
+        tasks = session.tasks
+        requests = session.requests
         self.leases = LeaseManager(session.link, objects.lock, tasks, session.reactor, session.output.take)
         self.metrics = MetricsReporter(self.send, objects.lock, tasks, self.leases, self._channels)
         self._handle = session.hooks.handlers
-        on, leases, actors = self._handle.on, self.leases, session.actors
+        on = self._handle.on
+        leases = self.leases
+        actors = session.actors
         on(client_node.Welcome, self._on_welcome)
         on(
             client_node.OtherBuild,

@@ -165,7 +165,8 @@ class Reply(Waiters):
         self.is_local = False  # whether this process has computed the value, so that it needs no decoding
 
     def settle(self, response: client_node.Response | None, fd: int = -1) -> None:
-        self.response, self.fd = response, fd
+        self.response = response
+        self.fd = fd
         self.ready = True
         self.wake()
 
@@ -383,7 +384,8 @@ class HeadContact:
         """The node has had no head for `for_s` seconds, or the reason has changed."""
         if self.lost_since is None:
             self.lost_since = clock.now() - for_s
-        self._reason, self._heads = reason, tuple(heads)
+        self._reason = reason
+        self._heads = tuple(heads)
 
     def on_found(self) -> None:
         self.lost_since = None
@@ -421,7 +423,8 @@ class HeadContact:
 
     def check(self, asked: float, call: str, changes: bool) -> None:
         """Report that a request that was sent at `asked` still waits. Raises the errors of `wait_for_answer`."""
-        now, lost_since = clock.now(), self.lost_since
+        now = clock.now()
+        lost_since = self.lost_since
         if now - max(asked, self._checked) > STOPPED_S:
             self._woke = now
         self._checked = now

@@ -82,7 +82,8 @@ class ObjectTable:
     def add_value(self, payload: object, contains: tuple[Entry, ...] = ()) -> ObjectRef:
         """Create an object with a small value in the form of `records.inline`. The node does not know it yet."""
         entry = Entry(self._link.new_object_id(), True, None, 1)
-        entry.state, entry.payload = VALUE, payload
+        entry.state = VALUE
+        entry.payload = payload
         if contains:
             self.set_contents(entry, contains)
         return ObjectRef(self, entry)
@@ -96,7 +97,9 @@ class ObjectTable:
     def add_block(self, oid: bytes, location: object, contains: tuple[Entry, ...]) -> Entry:
         """Create an object for a block that this process has sealed. The caller has the lock."""
         entry = Entry(oid, owned=True)
-        entry.state, entry.payload, entry.reading = BLOCK, location, True
+        entry.state = BLOCK
+        entry.payload = location
+        entry.reading = True
         self.fresh.append(entry)
         self.set_contents(entry, contains)
         self.add_hold(entry)
@@ -183,7 +186,8 @@ class ObjectTable:
             messages += [Unread(oid) for oid in self._unread]
             if self._release:
                 messages.append(Release(self._release))
-            self._unread, self._release = [], []
+            self._unread = []
+            self._release = []
             if messages:
                 self._link.send(*messages)
 
@@ -253,7 +257,8 @@ class ObjectTable:
         """An object is lost, and its owner creates it again. `task` creates it if this process is the owner."""
         entry.state = PENDING
         if task is not None:
-            entry.payload, entry.task = None, task
+            entry.payload = None
+            entry.task = task
             entry.reading = entry.asked = False
 
     def settle_value(self, entry: Entry, payload: object) -> None:
@@ -298,7 +303,8 @@ class ObjectTable:
                 self.entries[entry.id] = entry
             entry.task = None
             if entry.known and state != BLOCK:
-                entry.state, entry.payload = state, payload
+                entry.state = state
+                entry.payload = payload
                 self._link.send(published(entry))
             entry.settle(state, payload)
             if state == ERROR and self.on_failure:
@@ -315,7 +321,8 @@ class ObjectTable:
 
     def on_object(self, oid: bytes, state: int, payload: object) -> None:
         with self.lock:
-            entry, was_lost = self.entries.get(oid), oid in self.lost
+            entry = self.entries.get(oid)
+            was_lost = oid in self.lost
             if entry is None or entry.state != PENDING:
                 self.lost.discard(oid)
             if entry is None or not entry.asked or entry.reading or entry.state not in (PENDING, BLOCK):
@@ -354,7 +361,8 @@ class ObjectTable:
                 if entry.asked:
                     continue
                 if entry.state == BLOCK and not entry.reading or entry.state == PENDING and not entry.owned:
-                    entry.asked, entry.no_room = True, None
+                    entry.asked = True
+                    entry.no_room = None
                     asked.append(Want(entry.id))
         if asked:
             self.flush_releases()  # the end of an old reading must arrive before a new one begins
@@ -375,7 +383,8 @@ class ObjectTable:
 
     def settle_views(self) -> list[Entry]:
         """Subtract the views that were garbage-collected. Return their entries. The caller has the lock."""
-        dropped, ended = self.view_dropped, []
+        dropped = self.view_dropped
+        ended = []
         while dropped:
             entry = dropped.popleft()
             entry.views -= 1

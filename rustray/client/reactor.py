@@ -27,7 +27,8 @@ from rustray.client import clock
 from rustray.client.threads import Shield
 from rustray.wire.frames import Connection, ConnectionClosed
 
-_READ, _WRITE = selectors.EVENT_READ, selectors.EVENT_WRITE
+_READ = selectors.EVENT_READ
+_WRITE = selectors.EVENT_WRITE
 _CHECK_TURN_S = 0.003
 _IDLE_AFTER_CHECKS = 10
 TICK_S = 0.1
@@ -308,7 +309,8 @@ class Reactor:
 
     def rest(self, seconds: float, on_end: Callable[[], None]) -> None:
         """Tick only every `seconds`, until the next event. `on_end` is called before its handler. Call it in a tick."""
-        self._poll_s, self._on_rest_end = seconds, on_end
+        self._poll_s = seconds
+        self._on_rest_end = on_end
 
     def end_rest(self) -> None:
         on_end, self._poll_s, self._on_rest_end = self._on_rest_end, TICK_S, None

@@ -27,7 +27,8 @@ from rustray.serialization.pickler import OnArrival
 
 MIN_PART = 16 << 10
 """Bytes of the smallest part that is compared."""
-HEAD, TAIL = 256, 66 << 10
+HEAD = 256
+TAIL = 66 << 10
 """The first and the last bytes of a pickle may contain other arguments. The last frame of a pickle has up to 64 KiB."""
 PIECE = 64 << 10
 """Bytes that are compared at once. They fit into the cache of the processor."""
@@ -65,7 +66,8 @@ class RepeatedParts:
 
     def put(self, packed: Packed, contained: tuple[Entry, ...]) -> Entry:
         """Do the same as `Writer.put_packed`, and remember the parts for later calls."""
-        entry, size = self._writer.put_packed(packed, contained), packed_size(packed)
+        entry = self._writer.put_packed(packed, contained)
+        size = packed_size(packed)
         if (
             self._is_on and not contained
         ):  # a later call must not keep the objects and actors of this one alive

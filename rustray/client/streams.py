@@ -120,7 +120,8 @@ class Stream(Waiters):
 
         Its value is a `DynamicObjectRefGenerator` if the stream is gathered, and None otherwise.
         """
-        objects, task = self.objects, self.task
+        objects = self.objects
+        task = self.task
         with objects.lock:
             entry = self._whole
             if entry is None or entry.count == 0 and entry.state != PENDING:
@@ -137,7 +138,8 @@ class Stream(Waiters):
         entry = self._whole
         if entry is None or entry.state != PENDING:
             return
-        objects, value = self.objects, None
+        objects = self.objects
+        value = None
         if self._failure is not None:
             objects.settle(entry, ERROR, self._failure)
             return

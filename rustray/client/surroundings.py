@@ -43,7 +43,8 @@ class Surroundings:
         return self._last[1]
 
     def _compare(self) -> Changes:
-        now, folder = dict(os.environ), working_directory()
+        now = dict(os.environ)
+        folder = working_directory()
         names = sorted((now.keys() | self.variables.keys()) - {TOKEN_VARIABLE})
         variables = tuple(
             (name, now.get(name)) for name in names if now.get(name) != self.variables.get(name)

@@ -136,7 +136,8 @@ class Reader:
     def value_of(self, entry: Entry) -> Any:
         """Return the value of an object, or raise the exception of its task. Waits if necessary."""
         while True:
-            state, payload = entry.state, entry.payload
+            state = entry.state
+            payload = entry.payload
             if state == VALUE:
                 if type(payload) is tuple:
                     return self.read(*payload)
@@ -220,7 +221,8 @@ class Reader:
         rest = watched.refs.copy()
         with self._table.lock:
             if check and len(rest) >= MANY_WAITED and self._last_list is None:
-                self._last_list, self._last_wait = watched, clock.now()
+                self._last_list = watched
+                self._last_wait = clock.now()
             else:
                 watched.clear()
         return ready, rest
@@ -289,7 +291,8 @@ class ReadAhead:
             self._reader.wait(refs, len(refs), FETCH_S)
 
     def clear(self) -> None:
-        self._groups, self._refs = {}, {}
+        self._groups = {}
+        self._refs = {}
 
 
 class _UntilFailure(Waiters):
@@ -382,8 +385,10 @@ class Writer:
         self, packed: serialization.Packed, contained: tuple[Entry, ...], origin: str = ""
     ) -> Entry:
         """Store a large packed value in shared memory. The new entry has no local references yet."""
-        oid, location = self._link.new_object_id(), self._blocks.write(packed)
-        origin, contains = origin or _call_site(), [inner.id for inner in contained]
+        oid = self._link.new_object_id()
+        location = self._blocks.write(packed)
+        origin = origin or _call_site()
+        contains = [inner.id for inner in contained]
         with self._shield, self._table.lock:
             self._blocks.seal(oid, location, contains, self._link.client, origin)
             return self._table.add_block(oid, location, contained)
@@ -396,7 +401,8 @@ def _call_site() -> str:
         frame.f_globals.get("__name__", "").startswith(("rustray.", "IPython.")) and frame.f_back is not None
     ):
         frame = frame.f_back
-    file, line = frame.f_code.co_filename, frame.f_lineno
+    file = frame.f_code.co_filename
+    line = frame.f_lineno
     shell = ipython_shell()
     cell = getattr(getattr(shell, "compile", None), "_filename_map", {}).get(file)
     return f"{os.path.basename(file)}:{line}" if cell is None else f"cell {cell}, line {line}"

@@ -55,18 +55,21 @@ class WaitList(Waiters):
 
     def take(self) -> list[Waitable] | None:
         """Remove the first `wanted` settled refs, and return them. Return None if fewer are settled than counted."""
-        refs, entries = self.refs, self._entries
+        refs = self.refs
+        entries = self._entries
         with self._table.lock:
             count = min(self.wanted, self._settled)
             found = list(islice((at for at, entry in enumerate(entries) if entry.state != PENDING), count))
             if len(found) < count:
                 return None
-            ready, end = [refs[at] for at in found], found[-1] + 1 if found else 0
+            ready = [refs[at] for at in found]
+            end = found[-1] + 1 if found else 0
             kept = [True] * end
             for at in found:
                 kept[at] = False
                 self.members.discard(entries[at])
-            refs[:end], entries[:end] = compress(refs, kept), compress(entries, kept)
+            refs[:end] = compress(refs, kept)
+            entries[:end] = compress(entries, kept)
             self._settled -= count
         return ready
 
@@ -74,4 +77,7 @@ class WaitList(Waiters):
         with self._table.lock:
             for entry in self._entries:
                 entry.remove_waiter(self._on_settled)
-            self.refs, self._entries, self.members, self._settled = [], [], set(), 0
+            self.refs = []
+            self._entries = []
+            self.members = set()
+            self._settled = 0

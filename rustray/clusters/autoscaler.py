@@ -15,7 +15,8 @@ WAIT_S = 2.0
 """Tasks must wait for this time in seconds before nodes are started for them."""
 IDLE_S = 300.0
 """A node without tasks and actors is released after this time in seconds."""
-MIN_PAUSE_S, MAX_PAUSE_S = 10.0, 300.0
+MIN_PAUSE_S = 10.0
+MAX_PAUSE_S = 300.0
 """Pauses in seconds after a node that failed to start. Each failure doubles the pause."""
 _EPSILON = 1e-6
 
@@ -93,7 +94,8 @@ class Autoscaler:
     def _track(self, nodes: Sequence[LaunchedNode]) -> int:
         """Record new and ended nodes. Return how many nodes have ended before they joined the cluster."""
         new = sum(node.id not in self._joined for node in nodes)
-        ended_at_once, self._started = max(0, self._started - new), 0
+        ended_at_once = max(0, self._started - new)
+        self._started = 0
         gone = self._joined.keys() - {node.id for node in nodes}
         failed = ended_at_once + sum(not self._joined[one] for one in gone - self._draining)
         for one in gone:

@@ -397,7 +397,8 @@ class _ScaledPlace:
             # The next nodes may have another size, and `scale` has stopped the nodes that had not joined.
             self.autoscaler = Autoscaler(0, 0)
             self._size = {}
-        self.autoscaler.minimum, self.autoscaler.maximum = settings.minimum, settings.maximum
+        self.autoscaler.minimum = settings.minimum
+        self.autoscaler.maximum = settings.maximum
 
     def step(self, joined: Callable[[], Mapping[str, NodeRow]], waiting: Sequence[SlotDemand]) -> None:
         now = time.monotonic()

@@ -340,7 +340,8 @@ class Slurm(Launcher):
     def explain_failure(self) -> list[str]:
         line = _last_line(max(glob.glob(self.output), key=os.path.getmtime, default=""))
         texts = [f"The last job printed: {line.rstrip('.')}"] if line else []
-        host, heads = self._target.own_host(), self._membership.heads
+        host = self._target.own_host()
+        heads = self._membership.heads
         if any(head in line for head in heads) and host not in (split_address(head)[0] for head in heads):
             texts.append(
                 f"This machine has the address {host} in the network of the jobs. Start the head with --host {host}"
@@ -443,7 +444,8 @@ def _archive(folder: str) -> bytes:
                     with open(os.path.join(path, name), "rb") as file:
                         content = file.read()
                     entry = tarfile.TarInfo(os.path.relpath(os.path.join(path, name), folder))
-                    entry.size, entry.mode = len(content), 0o600
+                    entry.size = len(content)
+                    entry.mode = 0o600
                     archive.addfile(entry, io.BytesIO(content))
     return out.getvalue()
 

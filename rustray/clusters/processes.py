@@ -239,7 +239,8 @@ class StartedProcess:
                 self.process.stdin.close()
 
     def _register(self) -> None:
-        place, pid = this_place(), self.process.pid
+        place = this_place()
+        pid = self.process.pid
         shared = {one.name for one in fields(self.settings)} & set(registry.Process._fields)
         registry.register(
             registry.Process(
@@ -397,7 +398,8 @@ def start(settings: Settings) -> StartedProcess:
 
 def new_heads(hosts: Sequence[str], shared: HeadSettings) -> list[HeadSettings]:
     """Return the settings of a new cluster's heads on this machine: one for each host, with a port and the token."""
-    token, ports = secrets.token_hex(32), free_ports(len(hosts))
+    token = secrets.token_hex(32)
+    ports = free_ports(len(hosts))
     places = list(zip(hosts, ports, strict=True))
     heads = [f"{host}:{port}" for host, port in places]
     return [replace(shared, host=host, port=port, heads=heads, token=token) for host, port in places]

@@ -139,7 +139,8 @@ def _registered() -> list[Process]:
     Machines and containers can share the folder, but not their pids. So only processes of this machine and
     container are returned.
     """
-    here, registered = this_place(), []
+    here = this_place()
+    registered = []
     for entry in os.scandir(runtime_folder()):
         try:
             process = read(entry.path)
@@ -416,7 +417,8 @@ def head_storage(address: str) -> str:
 
 def store_token(storage: str, token: str) -> None:
     """Store the cluster's token next to the head's state. Raises OSError if it cannot be written."""
-    path, content = os.path.join(storage, TOKEN_FILE), f"{token}\n"
+    path = os.path.join(storage, TOKEN_FILE)
+    content = f"{token}\n"
     with contextlib.suppress(FileNotFoundError), open(path) as file:
         if file.read() == content:
             return  # a head can restart while its disk is full

@@ -146,10 +146,12 @@ class Journal:
         if not self._unwritten:
             return
         try:
-            data, offset = memoryview(self._unwritten), self._written
+            data = memoryview(self._unwritten)
+            offset = self._written
             while data:
                 count = os.pwrite(self._file, data, offset)
-                data, offset = data[count:], offset + count
+                data = data[count:]
+                offset = offset + count
             sync_file(self._file, data_only=True)
         except OSError as error:
             if error.errno in _NO_SPACE:
@@ -200,7 +202,9 @@ class Journal:
     def _use(self, file: int, segment: SegmentHeader, written: int) -> None:
         if self._file >= 0:
             os.close(self._file)
-        self._file, self._segment, self._written = file, segment, written
+        self._file = file
+        self._segment = segment
+        self._written = written
 
     def _path(self, sequence: int) -> Path:
         return self.folder / f"journal-{sequence:012d}"

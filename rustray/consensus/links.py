@@ -14,7 +14,10 @@ from typing import Protocol
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
-READ, WRITE, ERROR = 1, 2, 4  # PySyncObj's POLL_EVENT_TYPE
+# PySyncObj's POLL_EVENT_TYPE.
+READ = 1
+WRITE = 2
+ERROR = 4
 
 REFUSED = "refused"  # the first word of the reason if a connection was closed because of the peer's data
 HANDSHAKE_TIMEOUT_S = 2.0

@@ -20,7 +20,9 @@ from typing import TypedDict
 
 from rustray.wire.builds import VERSIONS, version_mismatch
 
-BLANK, LEARNER, MEMBER = "blank", "learner", "member"
+BLANK = "blank"
+LEARNER = "learner"
+MEMBER = "member"
 
 
 class Hello(TypedDict):

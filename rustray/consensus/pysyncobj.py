@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, Any
 
 from rustray.consensus.journal import index_of, term_of
 
-_inet_pton, _inet_ntop = socket.inet_pton, socket.inet_ntop
+_inet_pton = socket.inet_pton
+_inet_ntop = socket.inet_ntop
 _unpickler: Any = pickle._Unpickler
 _dispatch = dict(_unpickler.dispatch)
 
@@ -25,7 +26,8 @@ from pysyncobj import SyncObj, SyncObjConf  # noqa: E402
 from pysyncobj.node import TCPNode  # noqa: E402
 from pysyncobj.transport import Transport  # noqa: E402
 
-socket.inet_pton, socket.inet_ntop = _inet_pton, _inet_ntop
+socket.inet_pton = _inet_pton
+socket.inet_ntop = _inet_ntop
 _unpickler.dispatch.update(_dispatch)
 
 if TYPE_CHECKING:
@@ -50,14 +52,16 @@ class Raft(SyncObj):  # type: ignore[misc]
         make_transport: Callable[[Any, Any, Any], Transport],
         on_entry: Callable[[bytes], None],
     ) -> None:
-        membership, journal = folder.membership, folder.journal
+        membership = folder.membership
+        journal = folder.journal
         super().__init__(membership.address, membership.others, conf, transportClass=make_transport)
         if not len(journal):
             journal.add(_NO_OP, 1, 0)
         self._on_entry = on_entry
         self._SyncObj__raftLog = journal
         self._SyncObj__serializer = snapshots
-        term, last_term = journal.getCurrentTerm(), term_of(journal[-1])
+        term = journal.getCurrentTerm()
+        last_term = term_of(journal[-1])
         self._SyncObj__raftCurrentTerm = max(term, last_term)
         self._SyncObj__votedForNodeId = journal.getVotedForNodeId() if term >= last_term else None
         self._SyncObj__raftCommitIndex = index_of(folder.snapshot.last) if folder.snapshot else 1

@@ -160,12 +160,15 @@ class RaftThread:
 
     def heads(self) -> list[HeadRow]:
         """Return a row for each head. Only the leader knows the progress of the others."""
-        raft, last = self._raft, self._journal.last_index
-        term, committed = raft.raftCurrentTerm, raft.raftCommitIndex
+        raft = self._raft
+        last = self._journal.last_index
+        term = raft.raftCurrentTerm
+        committed = raft.raftCommitIndex
         is_leader = self._leading is not None
 
         def row(address: str, state: str, applied: int, lag: int, rtt: float | None) -> HeadRow:
-            applied, lag = min(applied, committed), max(0, lag)
+            applied = min(applied, committed)
+            lag = max(0, lag)
             return HeadRow(address=address, state=state, term=term, committed=applied, lag=lag, rtt_s=rtt)
 
         own = "leader" if is_leader else "follower"
@@ -230,7 +233,8 @@ class RaftThread:
         if not self._membership.can_vote:
             self._raft.postpone_election(self._timing.election[1])
         self._update_leadership()
-        last, open_reads = self._journal.last_index, len(self._reads)
+        last = self._journal.last_index
+        open_reads = len(self._reads)
         while self._inbox:
             self._take(self._inbox.popleft())
         self._append_commands()
@@ -306,7 +310,8 @@ class RaftThread:
             self._emit(self._replica.on_readable, self._reads.popleft().operation)
 
     def _check_disks(self, now: float) -> None:
-        own, others = self._transport.disk, self._transport.disks()
+        own = self._transport.disk
+        others = self._transport.disks()
         full = common_room(own, others, self._majority) < STORE
         self.full_disks = [disk.folder for disk in (own, *others) if disk.full] if full else []
         if should_step_down(own, others, self._majority) and now - self._stepped_down > STEP_DOWN_S:
@@ -322,7 +327,8 @@ class RaftThread:
             self._reads.clear()  # the replica answers them in `on_deposed`
             self._uncommitted.clear()
             self._uncommitted_bytes = 0
-            self._leading, self._announced = leading, False
+            self._leading = leading
+            self._announced = False
             self._barrier = self._journal.last_index
         if leading is not None and not self._announced and raft.raftLastApplied >= self._barrier:
             self._announced = True

@@ -352,7 +352,8 @@ FRAGMENT_BYTES = 24 << 10  # PySyncObj's limit for one entry is much larger
 COMMAND_BYTES = 16 << 20
 
 _REGULAR = b"\0"  # PySyncObj's type of an entry; its no-op is b"\1"
-_WHOLE, _FRAGMENT = b"w", b"f"
+_WHOLE = b"w"
+_FRAGMENT = b"f"
 _NUMBER = struct.Struct("<16sII")  # id, number of the fragment, number of fragments
 
 

@@ -42,7 +42,11 @@ BACKLOG_BYTES = 4 << 20  # The maximum number of unsent bytes for one head. More
 RETRY_S = 5.0  # seconds to wait after a failed attempt to write a snapshot
 
 _DIGEST = 32
-_NOT_SERIALIZING, _SERIALIZING, _SUCCESS, _FAILED = 0, 1, 2, 3  # PySyncObj's SERIALIZER_STATE
+# PySyncObj's SERIALIZER_STATE.
+_NOT_SERIALIZING = 0
+_SERIALIZING = 1
+_SUCCESS = 2
+_FAILED = 3
 
 _log = logging.getLogger(__name__)
 
@@ -129,7 +133,9 @@ class Snapshots:
         if self._status != _NOT_SERIALIZING or time.monotonic() < self._retry_at:
             return
         _nothing, last, before, _cluster = data
-        self._entries, self._id, self._state = (before, last), id, None
+        self._entries = (before, last)
+        self._id = id
+        self._state = None
         self._status = _SERIALIZING
         self._request(index_of(last))
 
@@ -146,7 +152,8 @@ class Snapshots:
         if self._status == _SERIALIZING and self._state is not None:
             assert self._entries is not None
             snapshot = LogSnapshot(*self._entries, self._state)
-            self._state, self._status = None, _NOT_SERIALIZING
+            self._state = None
+            self._status = _NOT_SERIALIZING
             new = self._folder / "snapshot.new"
             try:
                 write_durably(new, pack_snapshot(snapshot))
@@ -204,7 +211,9 @@ class Snapshots:
             return False
         if self._journal.has(snapshot.last):
             return False
-        self._status, self._state = _NOT_SERIALIZING, None  # the head's own next snapshot would be older
+        # The head's own next snapshot would be older.
+        self._status = _NOT_SERIALIZING
+        self._state = None
         self._replace_with(new)
         self._installed(snapshot.state)
         return True
@@ -268,7 +277,8 @@ class HeadFolder:
         os.close(self._lock)
 
     def _read_snapshot(self) -> LogSnapshot | None:
-        journal, path = self.journal, self.path / SNAPSHOT
+        journal = self.journal
+        path = self.path / SNAPSHOT
         if path.exists():
             snapshot = read_snapshot(path)
             if journal.is_new:
@@ -293,7 +303,8 @@ class HeadFolder:
                 "cluster cannot change. Use the same addresses, or start a new cluster with an empty folder for each "
                 "head."
             )
-        state, met = journal.meta.get("membership") or BLANK, journal.meta.get("met") or ()
+        state = journal.meta.get("membership") or BLANK
+        met = journal.meta.get("met") or ()
         membership = Membership(address, others, state, met)
         if stored is None:
             journal.store(heads=heads, address=address, membership=membership.state)

@@ -272,7 +272,8 @@ class RaftTransport(Transport):  # type: ignore[misc]
     def _on_ack(self, peer: _Peer, ack: Message) -> None:
         if ack["term"] != self._raft.raftCurrentTerm:
             return  # it answers the leader of another term
-        peer.round, peer.disk = ack["round"], Disk(*ack["disk"])
+        peer.round = ack["round"]
+        peer.disk = Disk(*ack["disk"])
         if peer.asked_at is not None:
             peer.round_trip = time.monotonic() - peer.asked_at
             peer.asked_at = None
@@ -383,7 +384,8 @@ def sanitize_append(message: Mapping[str, Any], log: Journal, committed: int) ->
 
     Return the message, and the last entry up to which both logs are equal, or None if this is unknown.
     """
-    previous, previous_term = message["prevLogIdx"], message["prevLogTerm"]
+    previous = message["prevLogIdx"]
+    previous_term = message["prevLogTerm"]
     entries: list[Entry] = list(message["entries"])
     if previous is None or previous > log.last_index:
         return dict(message, commit_index=0), None  # PySyncObj requests earlier entries

@@ -109,7 +109,8 @@ def draw_bar(fraction: float) -> str:
 
 TYPE = "application/vnd.rustray.bar+json"
 """The MIME type that marks the display of a bar. Its data is {"over": whether the bar is closed}."""
-SHOW, UPDATE = "display_data", "update_display_data"
+SHOW = "display_data"
+UPDATE = "update_display_data"
 SHORT_NAME = 12
 """Characters of a bar's name that stay visible in a narrow terminal."""
 _BAR = re.compile(r"(.*?)((?:: )? *\d+ %)( │.*?│)(.*)")
@@ -133,7 +134,8 @@ def read_bar(kind: str, text: str) -> BarMessage | None:
     if kind not in (SHOW, UPDATE) or TYPE not in text:
         return None
     message = json.loads(text)
-    data, id = message.get("data", {}), message.get("transient", {}).get("display_id", "")
+    data = message.get("data", {})
+    id = message.get("transient", {}).get("display_id", "")
     if TYPE not in data or not id:
         return None
     return BarMessage(id, str(data.get("text/plain", "")), bool(data[TYPE].get("over")), message)

@@ -17,7 +17,8 @@ from rustray.text import colours, counted, duration
 from rustray.text.table import html_table
 
 SHOWN_LINES = 10
-MIN_SHARE, MIN_TEXT_SHARE = 0.002, 0.02
+MIN_SHARE = 0.002
+MIN_TEXT_SHARE = 0.02
 """Calls with a smaller share of the time are left out of the flame graph, and of its text."""
 ROW_PIXELS = 20
 
@@ -101,12 +102,14 @@ class Profile:
         return f"Profile: {duration(self.seconds)} in {counted(len(self._workers), 'worker')}"
 
     def _hot_rows(self) -> list[tuple[str, str, str, str]]:
-        total, lines = self.seconds, self.lines()[:SHOWN_LINES]
+        total = self.seconds
+        lines = self.lines()[:SHOWN_LINES]
         shown = [line for line in lines if line.seconds >= 0.005 * total]
         return [(f"{time / total:.0%}", duration(time), place, source) for time, place, source in shown]
 
     def __repr__(self) -> str:
-        total, rows = self.seconds, self._hot_rows()
+        total = self.seconds
+        rows = self._hot_rows()
         calls = [
             f"{box.seconds / total:>5.0%} {duration(box.seconds):>10}  {'  ' * box.depth}{_label(box)}"
             for box in self.boxes(MIN_TEXT_SHARE)
@@ -116,7 +119,9 @@ class Profile:
         return "\n".join([self._title(), *calls, *(["Hottest lines of your code"] if lines else []), *lines])
 
     def _repr_html_(self) -> str:
-        total, boxes, rows = self.seconds, self.boxes(), self._hot_rows()
+        total = self.seconds
+        boxes = self.boxes()
+        rows = self._hot_rows()
         if not boxes:
             return self._title()
         drawn = "".join(

@@ -190,7 +190,9 @@ def _message(text: str, shell: InteractiveShell) -> Iterable[str]:
         return text.splitlines()
     name, colon, message = text.partition(": ")
     if "\n" in name:
-        name, colon, message = text, "", ""
+        name = text
+        colon = ""
+        message = ""
     kind = type(name, (Exception,), {"__module__": "builtins"})
     shown = format_frames(shell, kind, kind(message) if colon else kind(), [], 0)
     return [shown[-1].rstrip("\n")]

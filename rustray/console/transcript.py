@@ -21,7 +21,8 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 STREAMS = ("stdout", "stderr")
-UPDATE, CLEAR = "update_display_data", "clear_output"
+UPDATE = "update_display_data"
+CLEAR = "clear_output"
 UNENDED = "\r\n"
 REPORT_S = 1.0
 """Seconds after which repeated lines are reported. Hidden lines are reported when no line was hidden for this time."""
@@ -135,7 +136,8 @@ class Transcript:
         elif kind == UPDATE:
             shown.append((kind, text))  # it changes an earlier display, so an unfinished line can continue
         elif kind == CLEAR:
-            self._limit, self._open = _cell_limit(), None
+            self._limit = _cell_limit()
+            self._open = None
             self._hidden.clear()
             shown.append((kind, text))
         elif self._limit.allows(now, len(text), cost=DISPLAY_COST):
@@ -204,7 +206,8 @@ class Transcript:
         unended = piece.endswith(UNENDED)
         whole = piece.endswith("\n") and not (unended and source is None)
         text = piece.removesuffix("\n").removesuffix("\r")
-        replaces, text = text.startswith("\r"), text.removeprefix("\r")
+        replaces = text.startswith("\r")
+        text = text.removeprefix("\r")
         continues = self._open == (stream, source)
         bar = self._bars.pop((stream, source), "")
         # A step of a progress bar does not make the page longer, so it has no limit.

@@ -97,7 +97,8 @@ class _Index(NamedTuple):
 
     def after(self, revision: int, rows: Iterable[tuple[DurableRecord, int]]) -> _Index:
         """Return the index with these records and their checksums."""
-        total, records = self.total, dict(self.records)
+        total = self.total
+        records = dict(self.records)
         for record, checksum in rows:
             name = record["namespace"], record["name"]
             total += checksum - (records[name].checksum if name in records else 0)
@@ -131,7 +132,8 @@ class DurableStore:
     def changes(self) -> list[DurableRecord]:
         """Return the records that others have written since the last call. The first call returns all records."""
         if not os.path.lexists(self.folder):
-            self._index, self._unreported = _Index(b"", 0, 0, {}), {}
+            self._index = _Index(b"", 0, 0, {})
+            self._unreported = {}
             return []
         with self._errors(), self._transaction("DEFERRED") as database:
             self._refresh(database)
@@ -243,7 +245,9 @@ class DurableStore:
                 return False
             if not self._index.revision:
                 self._sync_parents()
-            revision, rows, removed = self._index.revision + 1, [], set[bytes]()
+            revision = self._index.revision + 1
+            rows = []
+            removed = set[bytes]()
             for record in write["records"]:
                 removed |= self._keys(database, record["namespace"], record["name"]) - _own_keys(record)
                 data = marshal.dumps(dict[str, Any](record), 4)
@@ -277,7 +281,9 @@ class DurableStore:
         return True
 
     def _is_stale(self, write: Write) -> bool:
-        namespace, known, records = write["namespace"], write["known"], self._index.records
+        namespace = write["namespace"]
+        known = write["known"]
+        records = self._index.records
         names = [name for name in known if (namespace, name) in records]
         for prefix in write["prefixes"]:
             names += [name for space, name in records if space == namespace and name.startswith(prefix)]

@@ -137,7 +137,8 @@ def package_files(package: str) -> Iterator[tuple[str, bytes]]:
         for file in sorted(files):
             if file.endswith(".py"):
                 path = os.path.join(folder, file)
-                source, compiled = _read(path), _read(util.cache_from_source(path))
+                source = _read(path)
+                compiled = _read(util.cache_from_source(path))
                 place = os.path.relpath(path, os.path.dirname(package))
                 yield place, source
                 time = int(os.stat(path).st_mtime) & 0xFFFFFFFF

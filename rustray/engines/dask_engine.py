@@ -248,7 +248,8 @@ class DaskEngine:
 
     def create(self, actor: bytes, spec: ActorSpec, payload: Request) -> tuple[Native, Native]:
         packed = pickle.dumps((actor, spec, payload))
-        key, options = f"{spec['name']}-{uuid.uuid4().hex}", self._options(spec)
+        key = f"{spec['name']}-{uuid.uuid4().hex}"
+        options = self._options(spec)
         future = self._client.submit(_CREATE_ACTOR, packed, key=key, actor=True, pure=False, **options)
         if spec["registered"]:
             name = _registered(spec["registered"], spec["namespace"])
@@ -360,7 +361,8 @@ class DaskEngine:
     def release(self, thread: int, refs: Sequence[Native]) -> None:
         """Do the same as `distributed.secede`, which works only in the thread of the task itself."""
         worker = self._worker
-        pool, key = worker.executor, worker.active_threads.get(thread)
+        pool = worker.executor
+        key = worker.active_threads.get(thread)
         if not isinstance(pool, threadpoolexecutor.ThreadPoolExecutor):
             return  # `distributed.secede` does not work either
         with threadpoolexecutor.threads_lock:
@@ -388,7 +390,8 @@ class DaskEngine:
         rows: list[EngineNode] = []
         for address, worker in self._client.scheduler_info(n_workers=-1)["workers"].items():
             measured = worker["metrics"]
-            threads, memory = float(worker["nthreads"]), float(worker["memory_limit"])
+            threads = float(worker["nthreads"])
+            memory = float(worker["memory_limit"])
             busy = min(threads, float(measured.get("executing", 0)))
             usage = {
                 "cpu": measured.get("cpu", 0.0) / max(1.0, threads),
@@ -520,4 +523,5 @@ def _by_value(function: str) -> Callable[..., object]:
     return copied
 
 
-_RUN, _CREATE_ACTOR = _by_value("execute"), _by_value("create_actor")
+_RUN = _by_value("execute")
+_CREATE_ACTOR = _by_value("create_actor")

@@ -24,7 +24,8 @@ from rustray.worker.interruption import Interruption
 
 def start(session: Session, cls: type, *args: object) -> ActorHandle:
     """Create an instance of a class with async methods in its own event loop. Return the handle of this actor."""
-    backend, options = session.backend, ActorOptions()
+    backend = session.backend
+    options = ActorOptions()
     assert isinstance(backend, EngineBackend)
     handle = describe_handle(ActorClass(cls, options).facts(), options)
     entry = session.actors.new_entry(session.link.new_object_id(), ())

@@ -122,7 +122,8 @@ class EngineStore:
 
     def on_want(self, oid: bytes) -> None:
         """This process needs a value. Deliver it, or request it from the engine."""
-        entry, source = self._objects.entries.get(oid), self.sources.get(oid)
+        entry = self._objects.entries.get(oid)
+        source = self.sources.get(oid)
         if entry is not None and entry.state == BLOCK:
             self._objects.on_object(oid, BLOCK, entry.payload)
         elif isinstance(source, Promised):

@@ -359,7 +359,8 @@ def _nodes() -> list[EngineNode]:
     free = _free_resources()
     rows: list[EngineNode] = []
     for node in ray.nodes():
-        total, available = node["Resources"], free.get(node["NodeID"], {})
+        total = node["Resources"]
+        available = free.get(node["NodeID"], {})
         used = {name: amount - available.get(name, 0.0) for name, amount in total.items()}
         cpus = total.get("CPU", 0.0)
         usage = {

@@ -91,7 +91,8 @@ class EngineWorker:
         `worker.channel.SlotLending` recognises these waits in the same way.
         """
         before, since, used_before = self._last_tick
-        now, used = time.monotonic(), time.process_time()
+        now = time.monotonic()
+        used = time.process_time()
         self._last_tick = set(self._channels), now, used
         waiting = [channel for lease, channel in list(self._channels.items()) if lease in before]
         idle = used - used_before < IDLE_SHARE * (now - since)
@@ -117,7 +118,8 @@ class EngineWorker:
 
     def run_task(self, code: bytes, request: Request, ready: Sequence[object]) -> Status:
         """Run a task. `ready` has the status of each awaited argument, and then large values that have arrived."""
-        channel, store = self.open(request), self._backend.store
+        channel = self.open(request)
+        store = self._backend.store
         channel.thread = threading.get_ident()
         for oid, status in zip(request.awaited, ready, strict=False):
             promise = request.sources[oid]
@@ -268,7 +270,8 @@ class HostedActor:
 
     def submit(self, request: Request) -> EngineChannel:
         """Start a call. Pass its channel to `finish` when the status is ready."""
-        worker, host = self._worker, self._host
+        worker = self._worker
+        host = self._host
         channel = worker.open(request)
         if self.failure is not None:
             text = (

@@ -116,7 +116,9 @@ def pack_error(
         isinstance(error, RustRayError) and isinstance(cause, TaskError) and str(cause) in str(error)
     )
     if not arguments and frames and frames[0].f_code.co_flags & (CO_GENERATOR | CO_ASYNC_GENERATOR):
-        code, values = frames[0].f_code, frames[0].f_locals  # only the frame of a generator has its arguments
+        # Only the frame of a generator has its arguments.
+        code = frames[0].f_code
+        values = frames[0].f_locals
         names = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
         arguments = ", ".join(
             named((name, values[name]) for name in names if name in values and name != "self")
@@ -142,7 +144,8 @@ def pack_error(
 def pack_task_error(error: TaskError, callers: tuple[Caller, ...] | None = None) -> bytes:
     """Pack a plain TaskError. `callers` replaces its own callers."""
     cause = b"" if error.cause is None else _pack_cause(error.cause)
-    text, trace = error.traceback_str, error._trace
+    text = error.traceback_str
+    trace = error._trace
     if len(cause) > MAX_CAUSE_BYTES:
         text, trace = _with_note(
             text,
@@ -272,7 +275,8 @@ def _pack(
 
 def _task_error(task: _FailedTask, packed_cause: bytes) -> TaskError:
     sections = tuple(Section(_lines(frames), message, after) for frames, message, after in task["sections"])
-    text, trace = task["text"], Trace(sections, task["arguments"], task["kept"] and Kept(*task["kept"]))
+    text = task["text"]
+    trace = Trace(sections, task["arguments"], task["kept"] and Kept(*task["kept"]))
     try:
         cause = pickle.loads(packed_cause) if packed_cause else None
     except Exception as error:

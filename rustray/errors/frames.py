@@ -16,7 +16,9 @@ from rustray.errors.short_values import named
 from rustray.errors.sources import as_imported
 from rustray.errors.task_error import Section, SourceLine, is_own_file, is_rustray_file
 
-FIRST_FRAMES, LAST_FRAMES = 20, 30  # of a longer stack, only these frames are shown
+# Of a longer stack, only these frames are shown.
+FIRST_FRAMES = 20
+LAST_FRAMES = 30
 MAX_CHARACTERS = 100_000  # a message may contain a whole data set
 MAX_VARIABLES = 20
 ENDED_GLOBALS = "_rustray_globals"
@@ -72,13 +74,15 @@ def read_traceback(
         one.stack[:] = _frames_to_show(one.stack, not (hide_rustray and one is summary))
         summaries += [other for other in (one.__cause__, one.__context__, *(one.exceptions or ())) if other]
     with as_imported(frame.filename for one in summaries for frame in one.stack) as changed:
-        text, sections = _shorten("".join(summary.format())), _sections(summary, "", frames)
+        text = _shorten("".join(summary.format()))
+        sections = _sections(summary, "", frames)
     for file in changed:
         note = (
             f"{file} has changed since it was imported, so the old code ran. To use the new code, reload the module "
             "with importlib.reload(), or use %autoreload."
         )
-        text, sections = f"{text}{note}\n", (*sections, Section((), "", note))
+        text = f"{text}{note}\n"
+        sections = (*sections, Section((), "", note))
     return text, sections
 
 

@@ -12,7 +12,8 @@ from enum import Enum
 from itertools import islice
 from typing import Any
 
-MAX_TEXT, MAX_ITEMS = 80, 6
+MAX_TEXT = 80
+MAX_ITEMS = 6
 _BRACKETS: dict[type, str] = {list: "[]", tuple: "()", set: "{}", frozenset: "{}", dict: "{}"}
 _SIMPLE = frozenset({"datetime", "decimal", "fractions", "pathlib", "uuid"})
 _SHAPED = frozenset("anndata astropy cupy jaxlib numpy pandas polars pyarrow scipy torch xarray".split())

@@ -296,7 +296,8 @@ class DriverSession:
 
     def parts(self, ref: ObjectRef) -> Parts:
         """Return the pickle and the buffers of a ready value. Buffers of a large value are views of shared memory."""
-        reader, entry = self._session.reader, ref._entry
+        reader = self._session.reader
+        entry = ref._entry
         while entry.state == BLOCK:
             parts = reader.block_parts(entry)
             if parts is not None:

@@ -48,7 +48,10 @@ class ActorRegistry(Part):
     # -- creation --------------------------------------------------------------------------------------
 
     def on_create_actor(self, message: client_node.CreateActor, node: str) -> None:
-        client, actor, job, spec = message.client, message.actor, message.job, message.spec
+        client = message.client
+        actor = message.actor
+        job = message.job
+        spec = message.spec
         answer = Responder(self._nodes, client, message.request)
         actor_event(actor, job, spec)  # raises before anything is committed
         command = commands.register_actor(
@@ -210,7 +213,8 @@ class ActorRegistry(Part):
         self.fail(actor, cause, restart=kind != "job", incarnation=incarnation)
 
     def on_kill_actor(self, message: client_node.KillActor, _node: str) -> None:
-        actor, no_restart = message.actor, message.no_restart
+        actor = message.actor
+        no_restart = message.no_restart
         record = self._state.actors.get(actor)
         if record is None:
             return
@@ -234,7 +238,8 @@ class ActorRegistry(Part):
         record = self._state.actors.get(actor)
         if record is None or record.state == records.DEAD or record.detached:
             return
-        was_alive, node = record.state == records.ALIVE, record.node
+        was_alive = record.state == records.ALIVE
+        node = record.node
 
         def ended(result: Result) -> None:
             if "error" in result:
@@ -386,7 +391,8 @@ class ActorCallers(Part):
     # -- connecting ------------------------------------------------------------------------------------
 
     def on_connect_actor(self, message: client_node.ConnectActor, node: str) -> None:
-        client, actor = message.client, message.actor
+        client = message.client
+        actor = message.actor
         self._nodes.by_name[node].clients.add(client)
         record = self._state.actors.get(actor)
         if record is None:
@@ -431,7 +437,8 @@ class ActorCallers(Part):
 
     def on_restarting(self, record: records.ActorRecord) -> None:
         """The process of the actor has ended. Its callers wait for the next one."""
-        clients, self._connected[record.id] = self._connected.get(record.id, set()), set()
+        clients = self._connected.get(record.id, set())
+        self._connected[record.id] = set()
         self._waiting.setdefault(record.id, set()).update(clients)
         for client in clients:
             self._send_restarting(client, record)

@@ -124,7 +124,9 @@ def add_node(
             raise CommandRefused(
                 "node_removed", f"node {node!r} (number {number}) was removed from the cluster{cause}"
             )
-        record.address, record.total, record.labels = address, dict(total), dict(labels)
+        record.address = address
+        record.total = dict(total)
+        record.labels = dict(labels)
         return {"number": number}
     if record is not None and record.removed is None:
         raise CommandRefused("node_exists", f"the cluster already has a node {node!r}")
@@ -141,7 +143,8 @@ def remove_node(state: ClusterState, node: str, time: float, cause: str = "") ->
     -> {"restarting": [actor, ...], "dead": [actor, ...], "rescheduling": [group, ...]}.
     """
     record = _member_node(state, node)
-    record.removed, record.cause = time, cause
+    record.removed = time
+    record.cause = cause
     reason = f"its node {node} was lost: {cause}"
     result: Result = {"restarting": [], "dead": []}
     for actor in [
@@ -151,7 +154,8 @@ def remove_node(state: ClusterState, node: str, time: float, cause: str = "") ->
         result["restarting" if actor.state == records.RESTARTING else "dead"].append(actor.id)
     result["rescheduling"] = [group.id for group in state.groups.values() if node in group.nodes]
     for group in map(state.groups.__getitem__, result["rescheduling"]):
-        group.state, group.cause = records.RESCHEDULING, reason
+        group.state = records.RESCHEDULING
+        group.cause = reason
         group.nodes = ["" if name == node else name for name in group.nodes]
     _mark_finished(state.nodes, state.removed_nodes, node, REMOVED_NODES_KEPT)
     state.on_node_removed(record.number)
@@ -207,7 +211,8 @@ def end_job(state: ClusterState, job: JobNumber, time: float, cause: str = "") -
         raise CommandRefused("unknown_job", f"there is no job {job}")
     if record.end is not None:
         raise CommandRefused("job_ended", f"job {job} has already ended")
-    record.end, record.cause = time, cause
+    record.end = time
+    record.cause = cause
     reason = f"its job {job} has ended"
     killed = [
         actor
@@ -304,7 +309,8 @@ def actor_arguments(state: ClusterState, actor: bytes, arguments: bytes) -> Resu
     if record.state == records.DEAD:
         raise CommandRefused("illegal_transition", f"actor {actor.hex()} is dead: {record.cause}")
     if not record.complete:
-        record.complete, record.arguments = True, arguments
+        record.complete = True
+        record.arguments = arguments
     return {}
 
 
@@ -316,7 +322,9 @@ def actor_alive(
     record = _find_actor(state, actor, records.ALIVE, incarnation)
     _member_node(state, node)
     record.state = records.ALIVE
-    record.node, record.worker, record.pid = node, worker, pid
+    record.node = node
+    record.worker = worker
+    record.pid = pid
     return {}
 
 
@@ -361,16 +369,22 @@ def _restart_or_end(state: ClusterState, actor: ActorRecord, cause: str, restart
     if not may_restart:
         _end_actor(state, actor, cause)
         return
-    actor.state, actor.cause = records.RESTARTING, cause
+    actor.state = records.RESTARTING
+    actor.cause = cause
     actor.restarts += 1
     actor.incarnation += 1
-    actor.node, actor.worker, actor.pid = "", NO_CLIENT, 0
+    actor.node = ""
+    actor.worker = NO_CLIENT
+    actor.pid = 0
 
 
 def _end_actor(state: ClusterState, actor: ActorRecord, cause: str) -> None:
     """The actor is dead. Its placement groups end, and so does its job if this was the last detached actor."""
-    actor.state, actor.cause = records.DEAD, cause
-    actor.node, actor.worker, actor.pid = "", NO_CLIENT, 0
+    actor.state = records.DEAD
+    actor.cause = cause
+    actor.node = ""
+    actor.worker = NO_CLIENT
+    actor.pid = 0
     actor.spec = actor.arguments = b""
     if actor.name:
         del state.names[actor.namespace, actor.name]
@@ -448,7 +462,9 @@ def group_placed(state: ClusterState, group: bytes, nodes: Sequence[str]) -> Res
         )
     for node in nodes:
         _member_node(state, node)
-    record.state, record.cause, record.nodes = records.CREATED, "", list(nodes)
+    record.state = records.CREATED
+    record.cause = ""
+    record.nodes = list(nodes)
     return {}
 
 
@@ -470,7 +486,8 @@ def _find_group(state: ClusterState, group: bytes) -> GroupRecord:
 
 
 def _remove_group(state: ClusterState, group: GroupRecord, cause: str) -> None:
-    group.state, group.cause = records.REMOVED, cause
+    group.state = records.REMOVED
+    group.cause = cause
     group.nodes = [""] * len(group.bundles)
     if group.name:
         del state.group_names[group.namespace, group.name]

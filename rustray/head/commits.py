@@ -425,9 +425,14 @@ class Part:
     """A part of the head."""
 
     def __init__(self, shared: Shared) -> None:
-        self._state, self._commits, self._nodes = shared.state, shared.commits, shared.nodes
-        self._now, self._wall, self._wake_at = shared.now, shared.wall, shared.wake_at
-        self._status, self._step = shared.status, shared.step
+        self._state = shared.state
+        self._commits = shared.commits
+        self._nodes = shared.nodes
+        self._now = shared.now
+        self._wall = shared.wall
+        self._wake_at = shared.wake_at
+        self._status = shared.status
+        self._step = shared.step
 
     def _away_gateways(self) -> set[NodeNumber]:
         return {self._state.nodes[name].number for name in self._nodes.away.keys() & self._state.nodes.keys()}

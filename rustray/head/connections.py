@@ -85,7 +85,8 @@ class NodeConnections:
         tick_s = BEAT_S if len(heads) > 1 else IDLE_BEAT_S
         self._ticks = Ticks(loop, self._tick, self._is_idle, lambda: self.head.tick(), tick_s)
         self._probe = probe
-        self._probes, self._refusals = Probes(loop, probe), Probes(loop, refuses_connections)
+        self._probes = Probes(loop, probe)
+        self._refusals = Probes(loop, refuses_connections)
         self._checks: dict[Channel, asyncio.Task[None]] = {}
         """The gateways that wait for the check of their address."""
         self.head = Head(
@@ -130,7 +131,8 @@ class NodeConnections:
             self._refuse(channel, node_head.JoinRefused("unable", text))
 
     def _join(self, channel: Channel, hello: node_head.Join) -> None:
-        name, is_direct = hello.spec["name"], hello.spec["gateway"] and not hello.spec.get("is_forwarded")
+        name = hello.spec["name"]
+        is_direct = hello.spec["gateway"] and not hello.spec.get("is_forwarded")
         connection = _NodeConnection(name, hello.spec["address"], channel, self._loop.time(), is_direct)
 
         def joined(number: NodeNumber) -> None:

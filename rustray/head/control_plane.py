@@ -75,7 +75,8 @@ class Head:
             log, nodes, f"epoch{epoch}" if may_grow else "", self.handlers, self.refuse, self._on_result
         )
         self.scheduler = Scheduler(first_lease=epoch << 32, recovering=True)
-        status, step = self.scheduler.status, self.step
+        status = self.scheduler.status
+        step = self.step
         self.status = status
         shared = Shared(log.state, now, wall, commits, nodes, status, step, wake_at)
         classes = TaskClasses()

@@ -110,7 +110,9 @@ class DurableStores(Part):
 
     def _load(self, query: LoadVersion, answer: Responder) -> None:
         """The client repeats this query until it has an answer. So the loss of the chosen node needs no handling."""
-        namespace, name, number = query.namespace, query.name, query.version
+        namespace = query.namespace
+        name = query.name
+        number = query.version
         versions = self._state.versions.names.get((namespace, name), Name()).versions
         version = next((each for each in versions if each.number == number), None)
         if version is None:

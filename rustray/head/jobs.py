@@ -60,7 +60,8 @@ class Jobs(Part):
         self._step(events.JobAdded(job, **options))
 
     def on_start_job(self, message: StartJob, node: str) -> None:
-        client, info = message.client, message.spec
+        client = message.client
+        info = message.spec
         if "environment" not in info:
             raise FieldError("Expected the environment of the driver - at `spec`")
         options = from_plain(
@@ -194,9 +195,11 @@ MAX_FUNCTIONS = 2_000
 FUNCTIONS_SHOWN = 10
 MIN_WEIGHT = 0.1
 """The minimum weight of a new task in the mean. So the mean follows changes."""
-PERIOD_S, PERIOD_TASKS = 10.0, 4
+PERIOD_S = 10.0
+PERIOD_TASKS = 4
 """The expected memory is the peak of the last two periods. A period lasts at least this time, and this many runs."""
-MAX_SECONDS, MAX_BYTES = 1e9, 1 << 60
+MAX_SECONDS = 1e9
+MAX_BYTES = 1 << 60
 
 
 @dataclass(slots=True)
@@ -223,7 +226,8 @@ class Estimate:
 
     def add_memory(self, size: int, growing: bool, now: float) -> None:
         if self.run_s is not None and now - self.period_since > max(PERIOD_S, PERIOD_TASKS * self.run_s):
-            self.peaks, self.period_since = (self.peaks[1], 0), now
+            self.peaks = (self.peaks[1], 0)
+            self.period_since = now
         self.peaks = self.peaks[0], max(self.peaks[1], size, 1)
         self.has_stopped_growing |= not growing
 

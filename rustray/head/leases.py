@@ -57,7 +57,8 @@ class Leases(Part):
             return  # the node and its leases are being removed
         if self._starts.start(action, link):
             return
-        job, spec = self._classes[action.key].job, self._classes[action.key].spec
+        job = self._classes[action.key].job
+        spec = self._classes[action.key].spec
         if not self._jobs.introduce(link, job):
             return  # the job and its leases are being removed
         if action.key not in link.classes:
@@ -73,7 +74,8 @@ class Leases(Part):
 
     def _add_class(self, link: ConnectedNode, key: bytes, job: JobNumber, spec: ClassSpec) -> None:
         if key not in self._classes:
-            estimate, limit = self._run_times.estimate(spec), spec.get("limit")
+            estimate = self._run_times.estimate(spec)
+            limit = spec.get("limit")
             event = events.ClassAdded(
                 key,
                 job,
@@ -109,7 +111,8 @@ class Leases(Part):
     # -- messages from nodes -----------------------------------------------------------------------------
 
     def on_demand(self, message: NeedLeases, node: str) -> None:
-        client, near = message.client, message.near
+        client = message.client
+        near = message.near
         self._nodes.by_name[node].clients.add(client)
         places: dict[str, int] | None = None
         if near:
@@ -131,7 +134,8 @@ class Leases(Part):
 
     def restore_leases(self, node: str, leases: Iterable[events.LeaseAdopted]) -> None:
         """Replace the leases of a node that joins again."""
-        step, status = self._step, self._status
+        step = self._step
+        status = self._status
         reported = {lease.lease: lease for lease in leases}
         for number in status.leases_on(node):
             if number not in reported:
@@ -147,7 +151,8 @@ class Leases(Part):
 
     def restore_demands(self, report: NodeReport, clients: Iterable[ClientNumber]) -> None:
         """Replace the demands of the clients on a node."""
-        step, status = self._step, self._status
+        step = self._step
+        status = self._status
         counts = {(demand.key, demand.client): demand.count for demand in report.demands}
         for client in clients:
             for key in status.demanded_by(client):

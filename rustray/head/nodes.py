@@ -105,7 +105,10 @@ class NodeMembership(Part):
         refused: called with the error of the log, if the node was removed or the log cannot store the node now.
         report: the state of a node that joins again.
         """
-        name, resources, labels, address = info["name"], info["resources"], info["labels"], info["address"]
+        name = info["name"]
+        resources = info["resources"]
+        labels = info["labels"]
+        address = info["address"]
         record = self._state.nodes.get(name)
         if resources:
             # As in Ray, tasks can choose a node by its label or by these resources.
@@ -222,7 +225,8 @@ class NodeMembership(Part):
 
         No node is removed then. Its messages are not read yet, or it was stopped too and must connect again.
         """
-        stopped_s, self._ran_at = now - self._ran_at, now
+        stopped_s = now - self._ran_at
+        self._ran_at = now
         if stopped_s > NODE_TIMEOUT_S / 2:
             self._waking_until = max(self._waking_until, now + min(stopped_s, HUNG_S))
         return now < self._waking_until

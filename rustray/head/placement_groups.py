@@ -64,7 +64,9 @@ class PlacementGroups(Part):
         handlers.on(ListGroups, self._list)
 
     def _create(self, query: CreateGroup, answer: Responder) -> None:
-        group, job, spec = query.group, query.job, query.spec
+        group = query.group
+        job = query.job
+        spec = query.spec
         for selector in spec["selectors"]:
             parse_selector(selector)
         command = commands.create_group(

@@ -72,7 +72,8 @@ class Queries(Part):
         self._actors = actors
         self._metrics = metrics
         self.handlers = Dispatcher[[Responder]]()
-        on, status = self.handlers.on, self._status
+        on = self.handlers.on
+        status = self._status
         for kind in _KV_COMMANDS:
             on(kind, self._on_kv)
         on(
@@ -126,7 +127,8 @@ class Queries(Part):
 
         `gateways`: include gateways. They have no resources, and end with their drivers.
         """
-        joined, rows = self._status.nodes(self._away_gateways()), []
+        joined = self._status.nodes(self._away_gateways())
+        rows = []
         for node in self._state.nodes.values():
             info = self._nodes.info.get(node.name)
             if node.removed is None and (gateways or not node.is_gateway):
@@ -147,7 +149,8 @@ class Queries(Part):
                     "silent_s": self._metrics.silence(node.name),
                 }
                 if node.is_gateway:
-                    row["gateway"], row["away"] = True, node.name in self._nodes.away
+                    row["gateway"] = True
+                    row["away"] = node.name in self._nodes.away
                 rows.append(cast(NodeRow, {**(info or {}), **row}))
                 cast("dict[str, object]", rows[-1]).pop(
                     "versions", None
@@ -353,7 +356,8 @@ class RemoteQueries(Part):
         """Ask the nodes that have joined since the last call. Answer if no node is missing, or if the time is over."""
         pending = self._gathering[token]
         for name, asked in list(pending.missing.items()):
-            record, link = self._state.nodes.get(name), self._nodes.by_name.get(name)
+            record = self._state.nodes.get(name)
+            link = self._nodes.by_name.get(name)
             if record is None or record.removed is not None or record.is_gateway:
                 pending.missing.pop(name, None)
             elif link is not None and link is not asked:
@@ -414,13 +418,16 @@ class RemoteQueries(Part):
         if (failure := self._errors.examples.get(ids.task_of(oid).hex())) is not None:
             answer(self.complete(failure))
             return
-        owner, token, deadline = ids.owner_of(oid), next(self._tokens), self._now() + OWNER_ANSWERS_S
+        owner = ids.owner_of(oid)
+        token = next(self._tokens)
+        deadline = self._now() + OWNER_ANSWERS_S
         self._explaining[token] = _Explaining(answer, deadline, name)
         self._wake_at(deadline)
         self._nodes.to_node_of(owner, DescribeTask(owner, token, ids.number_of(oid)))
 
     def on_described(self, message: TaskDescribed, _node: str) -> None:
-        pending, description = self._explaining.pop(message.token, None), message.description
+        pending = self._explaining.pop(message.token, None)
+        description = message.description
         if pending is None:
             return  # too late
         if description is not None:

@@ -144,7 +144,8 @@ class ClusterState:
 
     @classmethod
     def from_dict(cls, saved: Mapping[str, Any]) -> ClusterState:
-        saved, state = deepcopy(dict(saved)), cls()
+        saved = deepcopy(dict(saved))
+        state = cls()
         for name in _VALUES:
             setattr(state, name, saved[name])
         for name, (kind, key) in _RECORDS.items():

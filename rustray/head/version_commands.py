@@ -80,7 +80,9 @@ def commit_versions(state: ClusterState, change: Change) -> Result:
     unknown_version, snapshot_closed. If the commit has to wait, the result is {"ticket": number}. The real result then
     appears in `DurableState.results`, and has two more errors: not_written, and outcome_unknown.
     """
-    durable, index, names = state.durable, state.versions, _names(change)
+    durable = state.durable
+    index = state.versions
+    names = _names(change)
     write = durable.write
     overtakes = (
         write is not None
@@ -123,7 +125,8 @@ def _end_write(state: ClusterState, write: Write, outcome: str, store: str, reas
     elif outcome != STALE:
         code = "not_written" if outcome == FAILED else "outcome_unknown"
         _finish(state, ticket, CommandRefused(code, reason).result)
-    durable.write, durable.writer = None, NO_NODE
+    durable.write = None
+    durable.writer = NO_NODE
     deferred, durable.deferred = durable.deferred, []
     for report in deferred:
         _add_report(state, *report)
@@ -135,7 +138,8 @@ def report_store(
     state: ClusterState, node: NodeNumber, store: str, records: list[DurableRecord], problem: str
 ) -> Result:
     """A node has read new records in its durable store, or cannot read the store because of `problem`. -> {}."""
-    durable, write = state.durable, state.durable.write
+    durable = state.durable
+    write = state.durable.write
     if node not in state.member_numbers():
         return {}
     durable.stores[node] = store
@@ -153,7 +157,8 @@ def report_store(
 
 def forget_removed_nodes(state: ClusterState) -> None:
     """Forget the stores of the nodes that have left the cluster."""
-    durable, members = state.durable, state.member_numbers()
+    durable = state.durable
+    members = state.member_numbers()
     durable.stores = {node: store for node, store in durable.stores.items() if node in members}
     durable.problems = {node: problem for node, problem in durable.problems.items() if node in members}
     if durable.write is not None and durable.writer not in members:
@@ -175,7 +180,8 @@ def _is_durable(index: VersionIndex, change: Change) -> bool:
 
 def _advance(state: ClusterState) -> None:
     """Finish the first commits of the queue, until one of them needs a write."""
-    durable, index = state.durable, state.versions
+    durable = state.durable
+    index = state.versions
     while durable.queue and durable.write is None:
         ticket, change = next(iter(durable.queue.items()))
         try:
@@ -220,8 +226,12 @@ def _choose_writer(state: ClusterState, change: Change) -> NodeNumber:
 
 def _plan(state: ClusterState, change: Change, store: str) -> Write:
     """Return the write for a commit. Its records come from a copy of the names, to which the commit is applied."""
-    durable, index, members = state.durable, state.versions, state.member_numbers()
-    namespace, names, prefixes = change["namespace"], _names(change), list(change["prefixes"])
+    durable = state.durable
+    index = state.versions
+    members = state.member_numbers()
+    namespace = change["namespace"]
+    names = _names(change)
+    prefixes = list(change["prefixes"])
     after = index.copy_of(namespace, names)
     after.apply(change, members)
     read = [row["name"] for row in change["reads"]]
@@ -229,7 +239,9 @@ def _plan(state: ClusterState, change: Change, store: str) -> Write:
         read += [name for space, name in durable.times if space == namespace and name.startswith(prefix)]
     known = {name: durable.times.get((namespace, name), 0.0) for name in (*names, *read)}
     snapshots = [commit for number, (commit, _) in index.snapshots.items() if number != change["snapshot"]]
-    records, objects, load = [], {}, dict[bytes, str]()
+    records = []
+    objects = {}
+    load = dict[bytes, str]()
     for name in names:
         new = after.names.get((namespace, name), Name())
         entries = []
@@ -297,7 +309,8 @@ def _add_report(state: ClusterState, store: str, records: Sequence[DurableRecord
 def _add_records(state: ClusterState, store: str, records: Sequence[DurableRecord]) -> None:
     for record in records:
         name = record["namespace"], record["name"]
-        state.durable.times[name], state.durable.homes[name] = record["time"], store
+        state.durable.times[name] = record["time"]
+        state.durable.homes[name] = store
         state.versions.merge(record, store)
 
 

@@ -131,7 +131,8 @@ class VersionQueries(Part):
         self._read(answer, find)
 
     def _list_names(self, query: queries.ListNames, answer: Responder) -> None:
-        namespace, prefix = query.namespace, query.prefix
+        namespace = query.namespace
+        prefix = query.prefix
 
         def find() -> list[queries.VersionRow]:
             self._check_stores()
@@ -144,7 +145,8 @@ class VersionQueries(Part):
         self._read(answer, find)
 
     def _find_safety(self, query: queries.FindSafety, answer: Responder) -> None:
-        namespace, names = query.namespace, query.names
+        namespace = query.namespace
+        names = query.names
 
         def find() -> list[queries.Safety]:
             newest = [self._state.versions.find(namespace, name) for name in names]
@@ -163,7 +165,10 @@ class VersionQueries(Part):
         _answer(answer, {}, find)
 
     def _find_in_snapshot(self, query: queries.FindInSnapshot, answer: Responder) -> None:
-        namespace, name, version, commit = query.namespace, query.name, query.version, query.commit
+        namespace = query.namespace
+        name = query.name
+        version = query.version
+        commit = query.commit
 
         index = self._state.versions
         if version is None:
@@ -178,7 +183,8 @@ class VersionQueries(Part):
         answer(self._rows(names, SENT_VALUES_BYTES))
 
     def _list_versions(self, query: queries.ListVersions, answer: Responder) -> None:
-        namespace, name = query.namespace, query.name
+        namespace = query.namespace
+        name = query.name
 
         def find() -> list[queries.VersionRow]:
             self._check_stores()
@@ -193,7 +199,9 @@ class VersionQueries(Part):
         self._read(answer, find)
 
     def _await_versions(self, query: queries.AwaitVersions, answer: Responder) -> None:
-        namespace, name, first = query.namespace, query.name, query.first
+        namespace = query.namespace
+        name = query.name
+        first = query.first
 
         def look() -> bool:
             last = self._state.versions.last_number(namespace, name)
@@ -289,7 +297,9 @@ class NamedObjectPlacement(Part):
 
         Its owner node counts the copies. The nodes with a copy also keep it if the owner node is lost.
         """
-        oid, nodes, replicas = message.object, message.nodes, message.replicas
+        oid = message.object
+        nodes = message.nodes
+        replicas = message.replicas
         for node in nodes[:replicas]:
             if node != owner_node_of(oid) and oid not in self._backups.get(node, ()):
                 self._nodes.to_node_of(node_client(node), node_head.CopyObject(oid, False))
@@ -328,7 +338,8 @@ class NamedObjectPlacement(Part):
 
     def on_copied(self, message: node_head.Copied, node: str) -> None:
         oid = message.object
-        number, copying = self._nodes.by_name[node].number, self._copying.get(oid)
+        number = self._nodes.by_name[node].number
+        copying = self._copying.get(oid)
         if copying is not None and number in copying.missing:
             copying.missing.discard(number)
             if message.ok:
@@ -417,7 +428,8 @@ class NamedObjectPlacement(Part):
         Other nodes may have copies because of `replicas=`, or because it is the object of a named value. Otherwise, a
         named value may contain its ref. The nodes with a copy of that value also have the object.
         """
-        oid, objects = message.object, self._state.versions.objects()
+        oid = message.object
+        objects = self._state.versions.objects()
         versions = [objects[oid]] if oid in objects else objects.values()
         nodes = {
             number: None

@@ -230,12 +230,14 @@ class VersionIndex:
 
     def check(self, change: Change) -> None:
         """Raise CommandRefused if a change is not valid now, such as when a name that it has read has changed."""
-        namespace, snapshot = change["namespace"], change["snapshot"]
+        namespace = change["namespace"]
+        snapshot = change["snapshot"]
         if snapshot and snapshot not in self.snapshots:
             raise CommandRefused("snapshot_closed", "the snapshot of the transaction is closed")
         began = self.snapshots[snapshot][0] if snapshot else self.commit
         for read in change["reads"]:
-            name, number = read["name"], read["number"]
+            name = read["name"]
+            number = read["number"]
             version = self.find(namespace, name, read["selector"])
             current = version.number if version is not None else 0
             if current != number:
@@ -253,7 +255,8 @@ class VersionIndex:
                         "conflict", f"the name {name!r} was added or deleted", name=name, version=0
                     )
         for row in (*change["deletes"], *change["aliases"]):
-            name, number = row["name"], row["number"]
+            name = row["name"]
+            number = row["number"]
             if self.find(namespace, name, number or None) is None:
                 if self.find(namespace, name) is None:
                     text = f"No value is named {name!r}. rustray.names() lists all names."
@@ -332,7 +335,8 @@ class VersionIndex:
         """
         is_lost = version.value is None and members.isdisjoint(version.nodes)
         if fields["key"]:
-            version.key, version.store = fields["key"], ""
+            version.key = fields["key"]
+            version.store = ""
         if fields["key"] or fields["replicas"] > version.replicas or is_lost and not version.key:
             self.replace_object(version, fields["object"], fields["nodes"])
             version.value, version.replicas = fields["value"], max(version.replicas, fields["replicas"])
@@ -343,7 +347,8 @@ class VersionIndex:
         if version.object:
             self.replaced.append((self.commit, version.object, version.nodes))
             self._release_replaced()
-        version.object, version.nodes = new, nodes
+        version.object = new
+        version.nodes = nodes
 
     def _release_replaced(self) -> None:
         """Release the replaced objects that no snapshot contains."""
@@ -356,11 +361,14 @@ class VersionIndex:
 
         A version gets a higher number than in the record if this cluster has already used its number.
         """
-        namespace, name = stored["namespace"], stored["name"]
+        namespace = stored["namespace"]
+        name = stored["name"]
         record = self._record(namespace, name)
         existed = record.find(None) is not None
         before = [version for version in record.versions if version.key and not version.ended]
-        unmatched, aliases, numbers = list(before), dict[str, int](), set[int]()
+        unmatched = list(before)
+        aliases = dict[str, int]()
+        numbers = set[int]()
         in_memory = [version.time for version in record.versions if not version.key and not version.ended]
         for entry in stored["entries"]:
             # A value that was stored again has a new key. It is a new version if this cluster has one in between.
@@ -372,7 +380,8 @@ class VersionIndex:
                 and not any(each.time < time < entry["time"] for time in in_memory)
             ]
             if same:
-                version, unmatched = unmatched[same[0]], unmatched[same[0] + 1 :]
+                version = unmatched[same[0]]
+                unmatched = unmatched[same[0] + 1 :]
             else:
                 unmatched = []  # all following entries must be newer than this one
                 record.last = max(record.last + 1, entry["number"])
@@ -395,8 +404,11 @@ class VersionIndex:
                 ):
                     position -= 1  # a node has joined late, and brings a value that is older
                 record.versions.insert(position, version)
-            version.key, version.store = entry["key"], entry["store"] or store
-            version.time, version.replicas, version.info = entry["time"], entry["replicas"], entry["info"]
+            version.key = entry["key"]
+            version.store = entry["store"] or store
+            version.time = entry["time"]
+            version.replicas = entry["replicas"]
+            version.info = entry["info"]
             numbers.add(version.number)
             aliases |= dict.fromkeys(entry["aliases"], version.number)
         for version in before:
@@ -406,7 +418,8 @@ class VersionIndex:
         for alias, number in aliases.items():
             if record.aliases.get(alias, [(0, 0)])[-1][1] != number:
                 self.set_alias(namespace, name, alias, number)
-        record.last, record.keep = max(record.last, stored["last"]), stored["keep"] or record.keep
+        record.last = max(record.last, stored["last"])
+        record.keep = stored["keep"] or record.keep
         if existed != (record.find(None) is not None):
             record.listed = self.commit
         self._forget((namespace, name))
@@ -438,7 +451,8 @@ class VersionIndex:
         self._forget((namespace, name))
 
     def _forget(self, key: tuple[str, str]) -> None:
-        record, snapshots = self.names[key], {commit for commit, _client in self.snapshots.values()}
+        record = self.names[key]
+        snapshots = {commit for commit, _client in self.snapshots.values()}
         kept: list[Version] = []
         for version in record.versions:
             if not version.ended or any(map(version.exists, snapshots)):

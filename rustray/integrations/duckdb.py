@@ -8,7 +8,8 @@ import sys
 
 
 def set_up_worker() -> None:
-    duckdb, threads = sys.modules["duckdb"], os.environ.get("OMP_NUM_THREADS", "")
+    duckdb = sys.modules["duckdb"]
+    threads = os.environ.get("OMP_NUM_THREADS", "")
     if not threads.isdigit() or not int(threads):
         return
     connect = duckdb.connect

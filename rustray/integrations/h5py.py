@@ -25,7 +25,8 @@ def _reduce_item(item: h5py.HLObject) -> Reduced:
         raise _refusal(f"{file.filename} is open for writing, or follows a writer")
     if file.driver != "sec2" or item.name is None:
         raise _refusal("it has no path, or its file does not use the default driver")
-    path, status = os.path.abspath(file.filename), os.fstat(file.id.get_vfd_handle())
+    path = os.path.abspath(file.filename)
+    status = os.fstat(file.id.get_vfd_handle())
     if not os.path.exists(path) or not os.path.samestat(status, os.stat(path)):
         raise _refusal(f"{path} is no longer the file that is open")
     locks = file.id.get_access_plist().get_file_locking()[0]

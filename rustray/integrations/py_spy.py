@@ -27,7 +27,8 @@ class Recording:
     """Starts py-spy, if it is installed. `thread` is a native id. `before` has the samples until now."""
 
     def __init__(self, pid: int, thread: int, before: Mapping[Stack, float]) -> None:
-        self._thread, self._before = thread, dict(before)
+        self._thread = thread
+        self._before = dict(before)
         self._process: subprocess.Popen[bytes] | None = None
         if program := shutil.which("py-spy", path=os.path.dirname(sys.executable)) or shutil.which("py-spy"):
             with contextlib.suppress(OSError):  # the other samples stay

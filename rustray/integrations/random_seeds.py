@@ -44,7 +44,8 @@ class RandomSeeds:
         if bits is not self._numpy_bits:  # the first check, or the task has called `set_bit_generator`
             if type(bits) is not numpy_random.MT19937:
                 numpy_random.set_bit_generator(bits := numpy_random.MT19937())
-            self._numpy_bits, self._numpy_key = bits, _numpy_state(bits)
+            self._numpy_bits = bits
+            self._numpy_key = _numpy_state(bits)
         elif self._numpy_key[1] == self._numpy_word:
             return
         numpy_random.seed()

@@ -20,7 +20,8 @@ def find_reducer(kind: type) -> Reducer | None:
 
 
 def _reduce_descriptor(descriptor: Any) -> Reduced:
-    owner, name = descriptor.this_class, descriptor.name
+    owner = descriptor.this_class
+    name = descriptor.name
     if owner is not None and vars(owner).get(name) is descriptor and travels_by_name(owner):
         return _descriptor, (owner, name)
     reduced: Reduced = descriptor.__reduce_ex__(pickle.HIGHEST_PROTOCOL)

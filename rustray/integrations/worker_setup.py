@@ -25,7 +25,9 @@ def install(
     import_joblib_backend: Callable[[], object],
 ) -> None:
     """Call this in each worker and warm zygote. `host` describes the parameters."""
-    host.is_worker, host.publish, host.current_task = True, publish, current_task
+    host.is_worker = True
+    host.publish = publish
+    host.current_task = current_task
     host.send_output = send_output
     host.import_joblib_backend = import_joblib_backend
     # Other renderers of Plotly send 5 MB of JavaScript with the first figure.

@@ -145,7 +145,8 @@ class MapBar:
     """The bar of a map. Lines cannot be changed in a log file, so each failure and each note is printed once."""
 
     def __init__(self, state: MapState, session: Session, is_blocking: bool) -> None:
-        self._state, self._is_blocking = state, is_blocking
+        self._state = state
+        self._is_blocking = is_blocking
         self._screen = Screen(session)
         self._printed: set[str] = set()
         self._shown = time.monotonic()
@@ -162,7 +163,8 @@ class MapBar:
         state = self._state
         if not state.has_ended and time.monotonic() - self._shown < EVERY_S:
             return
-        self._shown, summary = time.monotonic(), state.summary()
+        self._shown = time.monotonic()
+        summary = state.summary()
         will_raise = state.has_ended and self._is_blocking and state.has_failed
         failures = [(text, f"{inputs}   {text}") for inputs, text in state.failures.rows(state.name_of)]
         for key, line in (

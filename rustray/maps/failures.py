@@ -15,7 +15,8 @@ from rustray.text.code import Kind, kind_of
 MAX_GROUPS = 5
 MAX_NAMED = 3
 """How many inputs of a group are named."""
-MAX_LABEL, MAX_MESSAGE = 60, 200
+MAX_LABEL = 60
+MAX_MESSAGE = 200
 
 _short = reprlib.Repr()
 _short.maxother = _short.maxstring = MAX_LABEL

@@ -83,7 +83,8 @@ def map(
     """
     task_options = TaskOptions()
     if isinstance(function, RemoteFunction):
-        task_options, function = function._options, function._function
+        task_options = function._options
+        function = function._function
     elif type(function) is functools.partial and isinstance(remote := function.func, RemoteFunction):
         task_options = remote._options
         function = functools.partial(remote._function, *function.args, **function.keywords)
@@ -126,11 +127,13 @@ def map(
     session.check_open()
     inputs, names, spreads = arguments_of(iterables, positional or ["input"])
     inputs.group = batch_size or 1
-    start_owner, keep = own_job, None
+    start_owner = own_job
+    keep = None
     if kernel_shell() is not None and not session.is_worker:
         from rustray.notebook.map_owner import keeper, start_in_server
 
-        start_owner, keep = start_in_server, keeper(session)
+        start_owner = start_in_server
+        keep = keeper(session)
     subject = Subject(
         name,
         function,

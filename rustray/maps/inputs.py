@@ -302,7 +302,8 @@ def arguments_of(iterables: Sequence[Any], parameters: Sequence[str]) -> Argumen
         *(pair[0] if pair else one for pair, one in zip(keyed, iterables, strict=True)), strict=False
     )
     if places := [at for at, pair in enumerate(keyed) if pair]:
-        rows, names = (_split_keys(row, places) for row in rows), next(pair[1] for pair in keyed if pair)
+        rows = (_split_keys(row, places) for row in rows)
+        names = next(pair[1] for pair in keyed if pair)
     if finite and all(map(_is_stored, finite)):
         rows = list(rows)
     has_length = all(_length(one) is not None for one in finite)

@@ -79,7 +79,8 @@ class MapResults(Sequence[T]):
 
     def as_completed(self) -> Iterator[tuple[Any, T]]:
         """Yield the pairs of input and value as the elements finish. At the end, raise an error as `wait` does."""
-        state, count = self._state, 0
+        state = self._state
+        count = 0
         while True:
             with state.changed:
                 while count == len(state.order) and not state.has_ended:
@@ -114,7 +115,8 @@ class MapResults(Sequence[T]):
 
     def _explain(self, explainer: Explainer) -> Explanation:
         """`rustray.explain` calls this."""
-        state, tasks = self._state, dict(self._state.report.tasks)
+        state = self._state
+        tasks = dict(self._state.report.tasks)
         related = explainer.of_ids(list(tasks))
         for task in related:
             if (element := tasks[task.task]) is not None:
@@ -308,7 +310,8 @@ class MapResults(Sequence[T]):
 
     def _input(self, index: int) -> dict[str, object]:
         state = self._state
-        names, given = state.layout.inputs, state.inputs[index]
+        names = state.layout.inputs
+        given = state.inputs[index]
         is_split = len(names) > 1 and isinstance(given, tuple | list) and len(given) == len(names)
         row: dict[str, object] = {}
         for name, part in zip(names, given, strict=True) if is_split else [(", ".join(names), given)]:
@@ -416,7 +419,9 @@ def _restored(
     state.add_inputs(inputs)
     state.index = index
     state.values = [values.get(at, MISSING) for at in range(len(inputs))]
-    state.errors, state.order, state.counts[Origin.COMPUTED] = errors, [[*values, *errors]], len(values)
+    state.errors = errors
+    state.order = [[*values, *errors]]
+    state.counts[Origin.COMPUTED] = len(values)
     state.report = Report(Status.DONE if len(values) + len(errors) == len(inputs) else Status.STOPPED)
     state.end()
     results = MapResults[Any](state, column)

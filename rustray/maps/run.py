@@ -333,12 +333,14 @@ class MapRun(Follower):
             signal.raise_signal(signal.SIGTERM)
 
     def _feed(self) -> bool:
-        inputs, state = self._inputs, self.state
+        inputs = self._inputs
+        state = self.state
         if inputs is None:
             return False
         count = CACHED_CHUNK if self._reuse and self._reuse.cache else MAX_CHUNK
         if inputs.expected is None or inputs.total is None and self._block:
-            report, unfinished = state.report, inputs.count - state.done - len(state.errors)
+            report = state.report
+            unfinished = inputs.count - state.done - len(state.errors)
             # Inputs with a length are sent early, so that the map survives a restart of the kernel.
             room = report.room if inputs.expected is None else max(report.room, inputs.expected + 1)
             most = max(
@@ -425,7 +427,8 @@ class MapRun(Follower):
 
     def _add_resume_hint(self, can_resume: bool) -> None:
         state = self.state
-        where, option = "The attribute `results` of this error has", "resume=True"
+        where = "The attribute `results` of this error has"
+        option = "resume=True"
         if names := state.layout.outputs[1:]:
             where = f"{', '.join(names)} {'have' if len(names) > 1 else 'has'}"
         elif state.layout.outputs:

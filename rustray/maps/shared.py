@@ -15,7 +15,8 @@ from rustray.serialization.snapshot import Copy
 
 Build = Callable[[Any], Callable[[Any], object]]
 """Creates the function that runs an element, from the value of the snapshot."""
-QUICK_S, SLOW_SHARE = 0.005, 20
+QUICK_S = 0.005
+SLOW_SHARE = 20
 """A quick search for changes follows each batch. A slower one takes at most one part in `SLOW_SHARE` of the time."""
 
 

@@ -104,7 +104,8 @@ class MapState:
             self.seconds[indices.start : indices.stop] = seconds
         else:
             for index, value, spent in zip(indices, values, seconds, strict=True):
-                self.values[index], self.seconds[index] = value, spent
+                self.values[index] = value
+                self.seconds[index] = spent
         self._last_piece = time.monotonic()
         self.errors |= errors
         self.failures.add(errors)
@@ -124,7 +125,9 @@ class MapState:
 
     def end(self) -> None:
         with self.changed:
-            self._ended, self.has_ended, self.cancel = self._ended or time.time(), True, lambda: None
+            self._ended = self._ended or time.time()
+            self.has_ended = True
+            self.cancel = lambda: None
             self.changed.notify_all()
 
     # -- descriptions ----------------------------------------------------------------------------------
@@ -162,7 +165,8 @@ class MapState:
 
     def summary(self) -> str:
         """Return a line such as "40 of 100 done, 2 failed, 4 running, 6/s, for 7.0 s, about 10 s left"."""
-        report, computed = self.report, self.counts[Origin.COMPUTED]
+        report = self.report
+        computed = self.counts[Origin.COMPUTED]
         seconds = self.elapsed_s
         parts = task_counts(self.total, self.done, len(self.errors), self.stopped, report.batches)
         reused = [
@@ -217,7 +221,8 @@ class MapState:
         return rows
 
     def name_of(self, index: int) -> str:
-        value, names = self.inputs[index], self.layout.inputs
+        value = self.inputs[index]
+        names = self.layout.inputs
         is_opaque = bool(getattr(value, "shape", None))  # many arrays have the same label
         return f"{names[0]} {index} ({label(value)})" if is_opaque else label(value)
 

@@ -71,6 +71,9 @@ class Write(TypedDict):
     load: dict[bytes, str]
 
 
-WRITTEN, STALE, FAILED, UNKNOWN = "written", "stale", "failed", "unknown"
+WRITTEN = "written"
+STALE = "stale"
+FAILED = "failed"
+UNKNOWN = "unknown"
 """The outcomes of a write. STALE means that another cluster has changed a name first. After STALE and FAILED, the store
 is unchanged."""

@@ -22,7 +22,9 @@ ClientNumber = NewType("ClientNumber", Annotated[int, Meta(ge=0, lt=1 << 48)])
 NodeNumber = NewType("NodeNumber", Annotated[int, Meta(ge=0, lt=1 << 20)])
 JobNumber = NewType("JobNumber", Count)
 LeaseNumber = NewType("LeaseNumber", Count)
-NO_CLIENT, NO_NODE, NO_JOB = ClientNumber(0), NodeNumber(0), JobNumber(0)
+NO_CLIENT = ClientNumber(0)
+NO_NODE = NodeNumber(0)
+NO_JOB = JobNumber(0)
 
 OBJECT_ID_BYTES = 16
 NODE_SHIFT = 28

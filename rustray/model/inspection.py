@@ -67,7 +67,8 @@ class Inspection(NamedTuple):
 
 def user_lines(lines: Iterable[StackLine]) -> list[StackLine]:
     """Leave out RustRay, and the standard library where RustRay has called it. The outermost line comes first."""
-    shown, is_internal = [], True
+    shown = []
+    is_internal = True
     for line in lines:
         if is_rustray_file(line.file):
             is_internal = True

@@ -68,7 +68,8 @@ class _Options:
         return cls().updated(given)
 
     def updated(self, given: Mapping[str, object]) -> Self:
-        options, checked = _options(type(self)), {}
+        options = _options(type(self))
+        checked = {}
         for name, value in given.items():
             if name in options:
                 check_value, default = options[name]
@@ -273,7 +274,8 @@ QOS: dict[str, dict[str, float]] = {
     "batch": {"weight": 0.5, "priority": -1},
 }
 """The options of each `qos`. Options that the user sets explicitly replace them."""
-MIN_WEIGHT, MAX_WEIGHT = 0.01, 100.0
+MIN_WEIGHT = 0.01
+MAX_WEIGHT = 100.0
 
 
 def job_options(

@@ -113,7 +113,10 @@ def _units(name: str, amount: float) -> int:
 # - NOT_IN: the node does not have the label, or has another value;
 # - EXISTS, ABSENT: the node has the label, or does not have it, whatever the value.
 
-IN, NOT_IN, EXISTS, ABSENT = "in", "not in", "exists", "absent"
+IN = "in"
+NOT_IN = "not in"
+EXISTS = "exists"
+ABSENT = "absent"
 
 NODE_ID = "ray.io/node-id"
 """The label that contains the name of the node. Every node has it."""

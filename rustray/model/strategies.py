@@ -14,7 +14,8 @@ from rustray.model.option_checks import plain, refused
 from rustray.model.resources import ABSENT, EXISTS, IN, NOT_IN, Match, check_key, parse_selector
 from rustray.model.structs import Int, Text
 
-DEFAULT, SPREAD = "DEFAULT", "SPREAD"
+DEFAULT = "DEFAULT"
+SPREAD = "SPREAD"
 
 
 class GroupHandle(Protocol):
@@ -68,7 +69,8 @@ class PlacementGroupSchedulingStrategy:
         """Raise OptionError if no bundle can ever hold these resources."""
         if self.placement_group is None:
             return
-        index, bundles = self.placement_group_bundle_index, self.placement_group.bundle_specs
+        index = self.placement_group_bundle_index
+        bundles = self.placement_group.bundle_specs
         for bundle in bundles if index < 0 else bundles[index : index + 1]:
             if all(bundle.get(name, 0) >= amount for name, amount in request.items()):
                 return
@@ -234,7 +236,8 @@ def constraint_of(
     strategy: Strategy, selector: Mapping[str, str], fallbacks: Sequence[Mapping[str, str]] = ()
 ) -> ConstraintSpec:
     constraint: ConstraintSpec = {}
-    hard, others = parse_selector(selector), [*map(parse_selector, fallbacks)]
+    hard = parse_selector(selector)
+    others = [*map(parse_selector, fallbacks)]
     if strategy == SPREAD:
         constraint["spread"] = True
     elif isinstance(strategy, NodeAffinitySchedulingStrategy):

@@ -67,7 +67,8 @@ class HostedActors:
                 self._head(client_node.ConnectActor(actor, lost, client.client))
 
     def on_connect_caller(self, message: node_head.ConnectCaller) -> None:
-        client, actor = message.client, message.actor
+        client = message.client
+        actor = message.actor
         worker = self.hosted.get(actor)
         if worker is None or worker.exited or worker.termination is not None:
             return  # the head will receive `ActorExited` and inform the client
@@ -81,7 +82,10 @@ class HostedActors:
     # -- hosted actors ---------------------------------------------------------------------------------
 
     def on_start(self, message: node_head.StartActor) -> None:
-        lease, actor, job, spec = message.lease, message.actor, message.job, message.spec
+        lease = message.lease
+        actor = message.actor
+        job = message.job
+        spec = message.spec
         if job not in self._jobs.by_number:
             text = "was not started because its job has ended"
             self._head(

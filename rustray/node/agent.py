@@ -85,7 +85,8 @@ class NodeAgent:
         self._waiting: deque[Message] = deque()
         """Messages from the head that wait until this process may open more files."""
         self._boundary = ErrorBoundary("node", log)
-        cpus, gpus = int(resources.get("CPU", 0)), int(resources.get("GPU", 0))
+        cpus = int(resources.get("CPU", 0))
+        gpus = int(resources.get("GPU", 0))
 
         clients = self.clients = Clients(neighbours)
         store = self.store = StoreService(
@@ -141,7 +142,9 @@ class NodeAgent:
 
     def _client_handlers(self, spawner: Spawner) -> Dispatcher[[ClientNumber]]:
         handlers = Dispatcher[[ClientNumber]]()
-        on, send, pool = handlers.on, self.clients.send, self.pool
+        on = handlers.on
+        send = self.clients.send
+        pool = self.pool
         self.store.serve(handlers)
         on(client_node.Hello, _refuse_hello)
         on(client_node.Ask, self.queries.on_ask)
@@ -189,7 +192,9 @@ class NodeAgent:
 
     def _head_handlers(self) -> Dispatcher[[]]:
         handlers = Dispatcher[[]]()
-        on, classes, leases = handlers.on, self.classes, self.leases
+        on = handlers.on
+        classes = self.classes
+        leases = self.leases
         on(node_head.ToClient, self.clients.on_to_client)
         on(node_head.NodeUp, self.on_node_up)
         on(node_head.NodeDown, lambda message: self.neighbours.remove(message.number))

@@ -141,8 +141,10 @@ class ClientMessages:
         peer = Peer(self._loop, Connection(sock, ClientToNode), lambda _messages: None, lambda: None)
         self._add(Client(worker.client, peer, job.number, worker), peer)
         info = self._info_of(job)
-        info["runtime_env"], info["env_key"] = job.environment["runtime_env"], worker.setting.env_key
-        info["gpus"], info["is_elsewhere"] = gpus, "is_elsewhere" in job.environment
+        info["runtime_env"] = job.environment["runtime_env"]
+        info["env_key"] = worker.setting.env_key
+        info["gpus"] = gpus
+        info["is_elsewhere"] = "is_elsewhere" in job.environment
         self._clients.send(worker.client, client_node.Welcome(worker.client, info))
 
     def _add(self, client: Client, peer: Peer) -> None:

@@ -67,9 +67,11 @@ class Reporter:
         before = self._id, self.problem
         try:
             records = self.store.changes()
-            self._id, self.problem = self.store.id, ""
+            self._id = self.store.id
+            self.problem = ""
         except Exception as error:
-            records, self.problem = [], _reason(error)
+            records = []
+            self.problem = _reason(error)
             if self.problem != before[1]:
                 log.warning("%s", self.problem)
         if not records and before == (self._id, self.problem):

@@ -29,7 +29,8 @@ BEAT_S = 1.25
 SILENCE_S = 1.5
 SINGLE_SILENCE_S = 3.0
 """`SILENCE_S` for a single head. There is no other leader."""
-MIN_PAUSE_S, MAX_PAUSE_S = 0.05, 0.5
+MIN_PAUSE_S = 0.05
+MAX_PAUSE_S = 0.5
 DIAL_S = 3.0
 """Seconds after which a dial is cancelled. The dial has its own, shorter limit, but it may hang."""
 JOIN_S = 5.0
@@ -224,7 +225,8 @@ class HeadSession:
         self.number, self.epoch = joined.number, max(joined.epoch, self.epoch)
         self.addresses = list(dict.fromkeys((*joined.heads, *self.addresses)))
         self.trouble = ""
-        self._pause, self._tries = MIN_PAUSE_S, []
+        self._pause = MIN_PAUSE_S
+        self._tries = []
         self._last_beat = now
         messages = (*self._kept.values(), *self._held_back)
         self._held_back.clear()
@@ -247,7 +249,8 @@ class HeadSession:
                 return self._lose(now, text)  # the head is still removing this node's previous registration
             self.number = NO_NODE
             self._kept.clear()
-            self._tries, self._next_try = [self.head], now
+            self._tries = [self.head]
+            self._next_try = now
             self.state = SessionState.SEARCHING
             return [Removed(text)]
         self.state = SessionState.OVER

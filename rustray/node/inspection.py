@@ -32,7 +32,8 @@ ANSWER_S = 0.7
 """A worker that runs Python code answers within milliseconds."""
 NEIGHBOUR_S = 10.0
 """Seconds to wait for another node."""
-SAMPLES, SAMPLE_S = 4, 0.05
+SAMPLES = 4
+SAMPLE_S = 0.05
 COMPUTES_PERCENT = 20
 LOAD_S = 1.0
 """The CPU use in the dashboard is an average over at least this time."""
@@ -83,7 +84,9 @@ class Inspector:
         if worker.stacks is None or worker.stacks.done():
             worker.stacks = asyncio.get_running_loop().create_future()
             self._clients.send(worker.client, ShowStacks())
-        answer, threads, is_continued = worker.stacks, [], worker.suspended
+        answer = worker.stacks
+        threads = []
+        is_continued = worker.suspended
         async with self._continued(worker):
             await asyncio.wait([answer], timeout=ANSWER_S)
             self._clients.receive_all(worker.client)  # this process may have been too busy to read the answer
@@ -146,7 +149,8 @@ class Inspector:
 
 async def _measure(pid: int) -> tuple[float, bool]:
     """Return the fields `cpu` and `computes` of an `Inspection`."""
-    start, samples = time.monotonic(), [cpu_use(pid)]
+    start = time.monotonic()
+    samples = [cpu_use(pid)]
     for _ in range(SAMPLES):
         await asyncio.sleep(SAMPLE_S)
         samples.append(cpu_use(pid))

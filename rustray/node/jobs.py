@@ -221,7 +221,8 @@ class NodeTaskClasses:
         )
 
     def on_demand(self, message: NeedLeases, client: ClientNumber) -> None:
-        key, count = message.key, message.count
+        key = message.key
+        count = message.count
         if key not in self._refused:
             demands = self._clients.connected[client].demands
             if count:

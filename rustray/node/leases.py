@@ -74,7 +74,9 @@ class WorkerLeases:
         return not all(lease.worker.is_resting for lease in self.here.values())
 
     def on_grant(self, grant: node_head.Grant) -> None:
-        number, key, client = grant.lease, grant.key, grant.client
+        number = grant.lease
+        key = grant.key
+        client = grant.client
         cls = self._classes.by_key.get(key)
         if self._clients.is_gone(client) or cls is None or cls.job not in self._jobs.by_number:
             self._head(node_head.LeaseReturned(number))
@@ -97,7 +99,9 @@ class WorkerLeases:
 
     def refuse_grant(self, grant: node_head.Grant, text: str) -> None:
         """A grant failed, and the next grant would fail too. Return the lease and notify the client."""
-        number, key, client = grant.lease, grant.key, grant.client
+        number = grant.lease
+        key = grant.key
+        client = grant.client
         local = self._clients.connected.get(client)
         if local is not None:
             local.demands.pop(key, None)

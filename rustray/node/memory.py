@@ -33,7 +33,10 @@ from rustray.wire.messages.node_head import WorkerMemory, WorkerSize
 log = logging.getLogger(__name__)
 
 DEFAULT_THRESHOLD = 0.95
-FASTEST_S, REPORT_S, STEADY_S, IDLE_S = 0.02, 0.1, 0.5, 2.0
+FASTEST_S = 0.02
+REPORT_S = 0.1
+STEADY_S = 0.5
+IDLE_S = 2.0
 """Seconds between two measurements: if memory is almost full, while a task grows, while tasks run, and otherwise."""
 SCARCE = 0.9
 """From this share of the allowed memory on, resting workers are measured too. One of their threads may be growing."""
@@ -134,7 +137,8 @@ class MemoryGuard:
             self._kill_one(now)
         until_full = free / FILLS_PER_S / max(1, len(tasks))
         pause = min(max(until_full, FASTEST_S), REPORT_S if growing or not tasks else STEADY_S)
-        self._measured_at, self._pause = now, max(pause, 10 * (time.monotonic() - now))
+        self._measured_at = now
+        self._pause = max(pause, 10 * (time.monotonic() - now))
         self.close()
         if tasks and self._pause < REPORT_S:
             self._timer = self._loop.call_later(self._pause, self.tick)
@@ -157,7 +161,8 @@ class MemoryGuard:
             if not size and worker.pid:
                 continue  # the process is ending, and `on_exited` needs its last size
             if not size or size > worker.grew_to * 1.02 + (1 << 20):
-                worker.grew_at, worker.grew_to = now, size
+                worker.grew_at = now
+                worker.grew_to = size
             worker.size, worker.grew_to = size, min(size, worker.grew_to)
             worker.baseline = min(size, worker.baseline)
         if families and not (self._thread is not None and self._thread.is_alive()):
@@ -259,7 +264,8 @@ class MemoryGuard:
                 more = 1.0
             else:
                 more = 1.25
-            now, key = time.monotonic(), victim.demand[0]
+            now = time.monotonic()
+            key = victim.demand[0]
             killed_at, factor = self._kills.get(key, (-inf, 1.0))
             if (since_kill := victim.started - killed_at) > 0:
                 factor = 1.5 * factor if since_kill < AGAIN_S else 1.0

@@ -135,7 +135,8 @@ class NamedObjects:
 
     def on_copy(self, message: node_head.CopyObject) -> None:
         """Copy an object of another node. Without `keep`, the copy is removed after the last reference."""
-        oid, keep = message.object, message.keep
+        oid = message.object
+        keep = message.keep
         if keep:
             self.keep(oid)
             self._loop.call_later(CHECK_COPY_S, self._ask, [oid])
@@ -242,7 +243,8 @@ class NamedObjects:
 
     def _add_backups(self, oid: bytes, with_contents: bool) -> None:
         """This node has a copy of an object, and copies of all objects whose refs it contains."""
-        new, found = [], [oid]
+        new = []
+        found = [oid]
         while found:
             inner = found.pop()
             found += self._store.ledger.contents(inner) if with_contents else ()
@@ -311,7 +313,8 @@ class NamedObjects:
         return True
 
     def on_located(self, message: node_head.Located) -> None:
-        oid, nodes = message.object, message.nodes
+        oid = message.object
+        nodes = message.nodes
         for client in self._locating.pop(oid, ()):
             if nodes:
                 self._store.do(self._store.ledger.federation.want_from(client, oid, nodes))

@@ -293,7 +293,9 @@ class Neighbours:
             near.close(f"node {self.number} cannot reach node {hello.target} either: {error}")
             return
         for source, sink in ((near, far), (far, near)):
-            source.on_messages, source.on_closed, source.feeds = partial(_forward, sink), sink.close, sink
+            source.on_messages = partial(_forward, sink)
+            source.on_closed = sink.close
+            source.feeds = sink
         _forward(far, early)
         if near.closed:
             far.close()
@@ -301,7 +303,9 @@ class Neighbours:
     # -- receiving -------------------------------------------------------------------------------------
 
     def on_channel(self, channel: Channel, hello: NeighbourHello) -> None:
-        number, epoch, expected = hello.number, hello.epoch, hello.expected
+        number = hello.number
+        epoch = hello.epoch
+        expected = hello.expected
         if expected != self.number:
             channel.close(f"this is node {self.number}, not node {expected}")
             return

@@ -135,7 +135,9 @@ class StoreService:
 
     def serve(self, handlers: Dispatcher[[ClientNumber]]) -> None:
         """Add the handlers for the messages of clients."""
-        on, do, ledger = handlers.on, self.do, self.ledger
+        on = handlers.on
+        do = self.do
+        ledger = self.ledger
         on(
             client_node.Allocate,
             lambda message, client: do(ledger.reserve(client, message.request, message.size, message.count)),
@@ -300,7 +302,9 @@ class StoreService:
             self._neighbours.send(node, StoreMessages(messages))
 
     def _deliver(self, action: Deliver) -> None:
-        oid, status, payload = action.oid, action.status, action.payload
+        oid = action.oid
+        status = action.status
+        payload = action.payload
         message: NodeToClient
         if isinstance(payload, Location):
             if self._segments[payload.segment].is_on_disk:
@@ -370,7 +374,8 @@ class StoreService:
         del self._segments[segment]  # this unmaps and closes the file
 
     def _spill(self, action: Spill) -> Callable[[], Sequence[Action]]:
-        source, target = self._segments[action.segment].fd, self._segments[action.disk_segment].fd
+        source = self._segments[action.segment].fd
+        target = self._segments[action.disk_segment].fd
         try:
             copy_range(source, action.offset, action.size, target, action.disk_offset)
         except StoreError as error:

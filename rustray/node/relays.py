@@ -122,7 +122,8 @@ class Relays:
     # -- on the client's node --------------------------------------------------------------------------
 
     def _on_open(self, message: OpenRelay, node: NodeNumber) -> None:
-        number, client = message.relay, message.client
+        number = message.relay
+        client = message.client
         ours, theirs = socket.socketpair()
         page = new_page()
         if self._deliver(node, client, message.message, [theirs.fileno(), page]):

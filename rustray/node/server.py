@@ -96,7 +96,8 @@ class NodeProcess(Daemon[NodeSettings]):
 
         self._name = f"node-{os.urandom(4).hex()}"
         self._gateway = settings.gateway
-        self._versions, self._next_versions = {} if self._gateway else installed(), 0.0
+        self._versions = {} if self._gateway else installed()
+        self._next_versions = 0.0
         self._address = self._own_address = ""
         """Where other nodes connect, and where this process listens. They differ if another process forwards."""
         self._draining = False
@@ -179,7 +180,8 @@ class NodeProcess(Daemon[NodeSettings]):
     def on_joined(self, joined: Joined) -> None:
         """The node belongs to the cluster: for the first time, again, or with a new number."""
         assert self._link is not None
-        agent, numbers = self._host.agent, [node.number for node in joined.nodes]
+        agent = self._host.agent
+        numbers = [node.number for node in joined.nodes]
         if agent is None:
             agent = self._make_agent(joined.number, self._link, numbers)
             agent.durable.refresh()

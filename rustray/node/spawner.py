@@ -33,7 +33,8 @@ from rustray.wire.messages import Message, node_zygote
 
 log = logging.getLogger(__name__)
 
-MIN_PAUSE_S, MAX_PAUSE_S = 0.1, 2.0
+MIN_PAUSE_S = 0.1
+MAX_PAUSE_S = 2.0
 _LIMIT = "this user or container has reached its limit of processes and threads, see ulimit -u"
 _CAUSES = {errno.EAGAIN: _LIMIT, errno.ENOMEM: "there is not enough memory"}
 

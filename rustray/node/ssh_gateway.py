@@ -59,11 +59,13 @@ class SshGateway(NodeProcess):
     async def _listen(self) -> None:
         from rustray.grpc_api.service import GrpcServer
 
-        settings, self._login = self.settings, Login(self._target)
+        settings = self.settings
+        self._login = Login(self._target)
         details = {**self._far_end, "address": settings.ssh.partition("?")[0]}
         asking = partial(self._login.ask, "connect", settings.packages, self.report_progress, **details)
         access = await asyncio.to_thread(asking)
-        settings.heads, self._address = access["heads"], access["address"]
+        settings.heads = access["heads"]
+        self._address = access["address"]
         self._security = Security(access["token"], *(pem.encode() for pem in access["tls"]))
         self._grpc = GrpcServer(settings.socket, self._security, self._on_channel, is_behind_ssh=True)
         self._own_address = await self._grpc.start("127.0.0.1", 0)

@@ -50,7 +50,8 @@ class Source:
         self._send()
 
     def _send(self) -> None:
-        channel, turns = self.channel, self._turns
+        channel = self.channel
+        turns = self._turns
         while turns and channel.backlog < AHEAD_BYTES and not channel.closed:
             turn = turns.popleft()
             place = self._find(turn.object)

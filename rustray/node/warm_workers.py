@@ -33,7 +33,8 @@ class JobZygote:
 
     def __init__(self, spawner: Spawner, imports: ProgramImports, environment: Environment) -> None:
         self._spawner = spawner
-        self.imports, self.environment = imports, environment
+        self.imports = imports
+        self.environment = environment
         self.ready: Peer | None = None
         self._successor: Peer | None = None
         self._restarts = 0
@@ -48,7 +49,8 @@ class JobZygote:
         self._left_out: list[str] = []
 
     def extend(self, imports: ProgramImports) -> None:
-        self.imports, self._restarts = imports, 0
+        self.imports = imports
+        self._restarts = 0
         self._advance()
 
     def _advance(self) -> None:
@@ -62,10 +64,8 @@ class JobZygote:
         ]
         if self._successor is not None or not modules:
             return
-        self._step, self._importing = (
-            Preload(modules, self.imports.own, self.environment, self.imports.changes),
-            Importing(""),
-        )
+        self._step = Preload(modules, self.imports.own, self.environment, self.imports.changes)
+        self._importing = Importing("")
         ours, theirs = socket.socketpair()
         with theirs:
             if self.ready is None:
@@ -104,7 +104,8 @@ class JobZygote:
 
     def fork(self, worker: WorkerProcess, fork: Fork, fd: int) -> None:
         assert self.ready is not None
-        worker.import_key, worker.preloaded_s = self.imports.key, self.progress.seconds
+        worker.import_key = self.imports.key
+        worker.preloaded_s = self.progress.seconds
         worker.inherited = self.progress.size
         worker.package_folders = _versions(self.progress.package_folders)
         first, second = socket.socketpair()

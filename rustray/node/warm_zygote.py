@@ -88,7 +88,8 @@ class WarmZygote:
         self._waited = 0.0
         self._searched: set[str] = set()
         """The top-level names that imports have searched, also without success."""
-        self._files, self._versions = bytearray(), array("q")
+        self._files = bytearray()
+        self._versions = array("q")
         """The imported files, each before a zero byte, and their hashes. A check of many small objects would write
         to pages that this process shares with its workers."""
         self._folders: object = None
@@ -142,13 +143,17 @@ class WarmZygote:
     # -- the imports of a successor --------------------------------------------------------------------
 
     def _import(self, fd: int, preload: Preload) -> None:
-        modules, self._own = preload.modules, preload.own
+        modules = preload.modules
+        self._own = preload.own
         self._connection = Connection(socket.socket(fileno=fd), NodeToZygote, takes_fds=True)
         self._connection.sock.setblocking(True)
         die_with_parent()
         os.setpgid(0, 0)
         zygote.redirect(memory_file("rustray-output", 0))
-        count, start, before, self._waited = 0, time.process_time(), _state(), waited_for_cpu()
+        count = 0
+        start = time.process_time()
+        before = _state()
+        self._waited = waited_for_cpu()
         sys.meta_path.insert(0, self)
         with die_with_peer(self._connection.sock):
             while count < len(modules) and time.process_time() < start + STEP_S:

@@ -157,7 +157,8 @@ class WorkerPool:
         worker.task_since = worker.grew_at = time.monotonic()
         if worker.key != key and worker.used and worker.pid:
             worker.size = worker.baseline = worker.measure()
-        worker.key, worker.used = key, True
+        worker.key = key
+        worker.used = True
 
     # -- idle workers ----------------------------------------------------------------------------------
 
@@ -215,7 +216,8 @@ class WorkerPool:
 
     def retire(self, worker: WorkerProcess) -> None:
         """Ask an idle worker to end. It refuses if it owns objects or tasks."""
-        worker.retired_at, worker.is_retiring = time.monotonic(), True
+        worker.retired_at = time.monotonic()
+        worker.is_retiring = True
         self._idle[worker.setting].remove(worker)
         self._clients.send(worker.client, RetireWorker())
 
@@ -229,7 +231,8 @@ class WorkerPool:
 
     def suspend(self, worker: WorkerProcess) -> None:
         if not worker.suspended:
-            worker.suspended, worker.suspended_at = True, time.monotonic()
+            worker.suspended = True
+            worker.suspended_at = time.monotonic()
             worker.inspection = (
                 worker.inspection if worker.inspection and not worker.inspection.done() else None
             )

@@ -171,7 +171,8 @@ class Zygote:
         self._connection.send([node_zygote.Forked(fork.worker, pid)])
 
     def _preload(self, preload: node_zygote.Preload) -> None:
-        fd, zygote = self._connection.fds.popleft(), os.getpid()
+        fd = self._connection.fds.popleft()
+        zygote = os.getpid()
         try:
             pid = self._fork_child()
         except OSError:
@@ -286,7 +287,8 @@ def become_worker(
             log = os.open(os.devnull, os.O_WRONLY)
         redirect(log)
         enter(place)
-        filters, variables = place["warnings"], {}
+        filters = place["warnings"]
+        variables = {}
         if place["runtime_env"]:
             from rustray import runtime_env
 

@@ -143,7 +143,8 @@ def _attached(client: CellClient, cell: CellState, label: str) -> AttachedCell:
 
 def labels(names: list[str]) -> list[str]:
     """Make names unique: of several equal names, the last stays unchanged and the others get numbers from 1."""
-    remaining, seen = Counter(names), Counter[str]()
+    remaining = Counter(names)
+    seen = Counter[str]()
     unique = []
     for name in names:
         remaining[name] -= 1

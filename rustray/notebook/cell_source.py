@@ -146,7 +146,8 @@ def names_of(statement: ast.stmt) -> tuple[list[str], set[str]]:
     """Return the global names that a statement may read, and the names that it may assign."""
     module = _ExplicitReads().visit(ast.Module([copy.deepcopy(statement)], []))
     top = symtable.symtable(ast.unparse(ast.fix_missing_locations(module)), "<cell>", "exec")
-    reads, binds = [], set()
+    reads = []
+    binds = set()
     for symbol in top.get_symbols():
         if symbol.get_name() == "__conditional_annotations__":  # a variable of the compiler of Python 3.14
             continue
@@ -195,7 +196,8 @@ def _reads(statements: Iterable[ast.stmt], bound: set[str]) -> Iterator[str]:
                 yield from _reads(statement.orelse, bound.copy())
             case ast.If():
                 yield from _reads([ast.Expr(statement.test)], bound)
-                then, otherwise = bound.copy(), bound.copy()
+                then = bound.copy()
+                otherwise = bound.copy()
                 yield from _reads(statement.body, then)
                 yield from _reads(statement.orelse, otherwise)
                 bound |= then & otherwise

@@ -182,7 +182,8 @@ def _restore(variables: dict[str, object], names: Sequence[str]) -> None:
     stored = {row.name: row for row in list_names()}
     own = {name: row.origins[notebook] for name, row in stored.items() if notebook in row.origins}
     names = names or [name for name in own if name.isidentifier()]
-    restored, failed = [], []
+    restored = []
+    failed = []
     for name in names:
         try:
             variables[name] = core.get(name, version=own.get(name))
@@ -255,7 +256,11 @@ def _refs(value: object, what: str) -> list[ObjectRef | ObjectRefGenerator | str
 
 # -- completion --------------------------------------------------------------------------------------------
 
-CLUSTERS, PANELS, LOGS, TASKS, VALUES = "clusters", "panels", "logs", "tasks", "values"
+CLUSTERS = "clusters"
+PANELS = "panels"
+LOGS = "logs"
+TASKS = "tasks"
+VALUES = "values"
 QUERY_TIMEOUT_S = 0.3
 """Maximum number of seconds that a query waits for the head."""
 MAX_NAMES = 20

@@ -246,7 +246,8 @@ class ConsoleMagics(Magics):
             arguments = parse_line(RUSTRAY, line)
             if arguments is None:
                 return None
-            name, run = arguments.pop("command"), arguments.pop("run")
+            name = arguments.pop("command")
+            run = arguments.pop("run")
             if name not in WITHOUT_CLUSTER and not is_initialized():
                 raise OptionError(
                     f"%rustray {name}: this notebook is not connected to a cluster. Run %rustray init first."

@@ -186,8 +186,10 @@ def run_map(
     wanted = cell.wanted
     name = cell.name
     loops = options.pop("loops")
-    block, resume = not options.pop("background", False), options.pop("resume", False)
-    seed, keeps_errors = options.pop("seed", None), options.pop("keeps_errors", False)
+    block = not options.pop("background", False)
+    resume = options.pop("resume", False)
+    seed = options.pop("seed", None)
+    keeps_errors = options.pop("keeps_errors", False)
     only = options.pop("only", ())
     if seed is not None:
         check.count(least=0)("--seed", seed)

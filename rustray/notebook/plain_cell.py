@@ -128,7 +128,8 @@ def _size(value: object) -> int:
     """Estimate the size of an array or table in bytes. `sys.getsizeof` takes seconds for a large DataFrame."""
     if type(value).__module__.partition(".")[0] not in _LIBRARIES:
         return 0
-    size, count = getattr(value, "nbytes", None), getattr(value, "size", None)
+    size = getattr(value, "nbytes", None)
+    count = getattr(value, "size", None)
     if isinstance(size, int):
         return size
     if isinstance(count, int):

@@ -160,7 +160,8 @@ class MappedCell:
         own: frozenset[str],
         variables: dict[str, Any],
     ) -> None:
-        self._file, self._wanted = file, wanted
+        self._file = file
+        self._wanted = wanted
         self._code = compiled(source, file, target)
         self._space: dict[str, object] = variables[GLOBALS_NAME].__globals__
         self._space |= variables

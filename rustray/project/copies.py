@@ -106,7 +106,8 @@ class Copy:
         return self.record.files.get(path, (None, None))[0]
 
     def _apply(self, changed: dict[str, File | None]) -> list[str]:
-        notes, wanted = [], dict[str, list[tuple[str, File]]]()
+        notes = []
+        wanted = dict[str, list[tuple[str, File]]]()
         changed = {  # a task may have created a link to another folder
             path: file
             for path, file in changed.items()
@@ -178,7 +179,8 @@ class Copy:
         return kept
 
     def _send(self, watch: FolderWatch) -> None:
-        known, host = self.record.files, socket.gethostname()
+        known = self.record.files
+        host = socket.gethostname()
         tops = self._changed_tops(watch)
         missing = {path for path, (_file, stamp) in known.items() if stamp} if self.top in tops else set()
         writes: list[tuple[Written, Stamp | None]] = []
@@ -190,7 +192,9 @@ class Copy:
             if stamp == old_stamp or old is not None and path.endswith("/"):
                 continue
             note = f"is too large to travel, and stays on {host} in {self.top + path}"
-            file, content = File("", status.st_mtime_ns, note=note), b""  # its time tells versions apart
+            # Its time tells versions apart.
+            file = File("", status.st_mtime_ns, note=note)
+            content = b""
             if status.st_size <= MAX_WRITTEN_BYTES:
                 try:
                     file, content = files.read(self.top + path)
@@ -203,7 +207,9 @@ class Copy:
             contents |= {file.digest: content} if file.digest else {}
             if (size := size + len(content)) > BATCH_BYTES:
                 self._report(writes, contents)
-                writes, contents, size = [], {}, 0
+                writes = []
+                contents = {}
+                size = 0
         writes += [
             (Written(path, None, (known[path][0],), host), None) for path in sorted(missing, reverse=True)
         ]

@@ -49,7 +49,8 @@ def same(one: File | None, other: File | None) -> bool:
 
 def stamp_of(status: os.stat_result) -> Stamp:
     """Return a value that changes with a file. A new file gets a unique one, because clocks of files are coarse."""
-    now, tick = time.time_ns(), 20_000_000 if status.st_ctime_ns % 10**9 else 2 * 10**9
+    now = time.time_ns()
+    tick = 20_000_000 if status.st_ctime_ns % 10**9 else 2 * 10**9
     changed = -now if abs(now - status.st_ctime_ns) < tick else status.st_ctime_ns
     return status.st_size, status.st_mtime_ns, changed, status.st_ino
 
@@ -58,7 +59,8 @@ def read(path: str) -> tuple[File, bytes]:
     if path.endswith("/"):
         return File(FOLDER), b""
     with open(path, "rb") as source:
-        content, mode = source.read(), os.fstat(source.fileno()).st_mode
+        content = source.read()
+        mode = os.fstat(source.fileno()).st_mode
     return File(hashlib.sha256(content).hexdigest(), len(content), bool(mode & stat.S_IXUSR)), content
 
 

@@ -118,7 +118,8 @@ class ProjectKeeper:
     def changes(self, since: Version) -> tuple[Version, dict[str, File | None]]:
         """Return the present version, and the paths that have changed. For another `id`, return all files."""
         with self._lock:
-            index, self._called = self._index, time.monotonic()
+            index = self._index
+            self._called = time.monotonic()
             paths = (path for path, number in index.changed.items() if number > since.number)
             changed = {
                 path: index.files.get(path) for path in (paths if since.id == index.id else index.files)
@@ -127,7 +128,8 @@ class ProjectKeeper:
 
     def contents(self, digests: Iterable[str]) -> Contents:
         """Return the first of these contents. Those of replaced files are missing."""
-        contents, size = {}, 0
+        contents = {}
+        size = 0
         with self._lock:
             for digest in digests:
                 if size < BATCH_BYTES and digest and digest not in contents:
@@ -161,11 +163,13 @@ class ProjectKeeper:
     def add_written(self, writes: list[Written], contents: Contents) -> int:
         """Take the changes of tasks. Return the time for `ProjectState.written`."""
         with self._lock:
-            index, replaced = self._index, list[File | None]()
+            index = self._index
+            replaced = list[File | None]()
             self._store(contents)
             last = {written.path: written for written in index.undelivered}
             for written in writes:
-                present, earlier = index.files.get(written.path), last.get(written.path)
+                present = index.files.get(written.path)
+                earlier = last.get(written.path)
                 if same(present, written.file):
                     continue
                 # After a conflict, the copy of the writer gets the present file back. The program keeps both.
@@ -236,7 +240,8 @@ class KeeperClient:
     """Calls the keeper of a project, and creates it if there is none."""
 
     def __init__(self, session: Session, project: str) -> None:
-        self._session, self._project = session, project
+        self._session = session
+        self._project = project
         self._handle: ActorHandle | None = None
 
     def call(self, method: Callable[Concatenate[ProjectKeeper, P], T], *args: P.args, **_: P.kwargs) -> T:
@@ -260,9 +265,7 @@ class KeeperClient:
                 max_concurrency=10_000,  # each worker may wait in a call
                 scheduling_strategy=NodeAffinitySchedulingStrategy(session.info["node"], soft=True),
             )
-            facts, code = (
-                ActorClass(ProjectKeeper, options).facts(),
-                serialize_code(ProjectKeeper, "the keeper"),
-            )
+            facts = ActorClass(ProjectKeeper, options).facts()
+            code = serialize_code(ProjectKeeper, "the keeper")
             self._handle = create_actor(session, facts, code, options, (self._project,), {}, ProjectKeeper)
         return session.reader.get([getattr(self._handle, method).remote(*args)], None)[0]

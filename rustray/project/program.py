@@ -40,8 +40,10 @@ class ProgramFiles:
     """Does nothing until the cluster has another machine. One thread talks to the keeper, so no call waits for it."""
 
     def __init__(self, session: Session) -> None:
-        self._session, self._link = session, session.project
-        self._folder, self._id = surroundings.working_directory(), os.urandom(8).hex()
+        self._session = session
+        self._link = session.project
+        self._folder = surroundings.working_directory()
+        self._id = os.urandom(8).hex()
         self._project = hashlib.sha256(
             repr((this_place().host, os.getuid(), self._folder)).encode()
         ).hexdigest()[:16]
@@ -62,7 +64,8 @@ class ProgramFiles:
         self._progress = threading.Condition()
         self._wanted = self._receives = self._done = 0  # numbers of exchanges
         # Only the thread changes the rest.
-        self._version, self._kept = Version(), dict[str, File]()
+        self._version = Version()
+        self._kept = dict[str, File]()
         self._read: dict[str, tuple[Stamp | None, File]] = {}
         self._said: set[str] = set()
         self._has_sent = False
@@ -113,12 +116,14 @@ class ProgramFiles:
             if self._seen != (
                 seen := (len(sys.modules), len(self._used), surroundings.revision, [*sys.path])
             ):
-                self._seen, modules = seen, folders.module_roots()
+                self._seen = seen
+                modules = folders.module_roots()
                 roots = [
                     root for root in dict.fromkeys((*self._used, *modules)) if os.path.isdir(root.folder)
                 ]
                 self._path = list(dict.fromkeys(root.folder for root in modules))
-                has_changed, self._roots = has_changed or roots != self._roots or not self._number, roots
+                has_changed = has_changed or roots != self._roots or not self._number
+                self._roots = roots
             if (
                 not has_changed and self._watch and self._scanned == self._number
             ):  # otherwise a scan follows anyway
@@ -131,7 +136,8 @@ class ProgramFiles:
                 for folder in {self._folder, *(root.folder for root in self._roots)} - self._proofs.keys():
                     self._proofs[folder] = folders.prove(folder, self._id)
                 self._number += 1
-                is_sent, proofs = self._watch is not None, dict(self._proofs)
+                is_sent = self._watch is not None
+                proofs = dict(self._proofs)
                 self._link.use(
                     ProjectState(
                         self._project,
@@ -223,7 +229,8 @@ class ProgramFiles:
         while True:
             reply = self._keeper.call(ProjectKeeper.collect, self._session.info["job"], writes, self._version)
             kept = (self._kept if reply.version.id == self._version.id else {}) | reply.changed
-            self._version, self._kept = reply.version, {path: file for path, file in kept.items() if file}
+            self._version = reply.version
+            self._kept = {path: file for path, file in kept.items() if file}
             for written in (writes := reply.writes):
                 self._deliver(written, reply.contents)
             if not reply.has_more:
@@ -232,12 +239,16 @@ class ProgramFiles:
     def _send(self, delivered: list[Written]) -> bool:
         """Send all differences. Return False if the keeper has written files that must be received first."""
         with self._lock:
-            number, listing = self._number, self._scan()
+            number = self._number
+            listing = self._scan()
             if number != self._scanned:  # workers learn of later changes only through a new number
-                self._scanned, self._listing = number, listing
+                self._scanned = number
+                self._listing = listing
         changed: dict[str, File | None] = {}
         contents: Contents = {}
-        size, update, id = 0, ProjectKeeper.update, self._version.id
+        size = 0
+        update = ProjectKeeper.update
+        id = self._version.id
         sizes = []
         for path in listing.keys() | self._kept.keys():
             kept, (stamp, note) = self._kept.get(path), listing.get(path, (None, None))
@@ -260,7 +271,8 @@ class ProgramFiles:
             else:
                 try:
                     file, content = files.read(path)
-                    contents[file.digest], size = content, size + file.size
+                    contents[file.digest] = content
+                    size = size + file.size
                     sizes.append(file.size)
                 except OSError as error:
                     file = File("", note=f"was not sent: {error.strerror}")
@@ -269,7 +281,9 @@ class ProgramFiles:
             if size > BATCH_BYTES:
                 if not self._keeper.call(update, id, delivered, changed, contents, {}):
                     return False
-                changed, contents, size = {}, {}, 0
+                changed = {}
+                contents = {}
+                size = 0
         # Before the last call, which lets tasks start. So the line appears in the cell that has caused it.
         if sizes and (not self._has_sent or len(sizes) >= NOTED_FILES or sum(sizes) >= NOTED_BYTES):
             self._has_sent = True
@@ -290,13 +304,13 @@ class ProgramFiles:
         return same(self._read[path][1], kept)
 
     def _deliver(self, written: Written, contents: Contents) -> None:
-        path, file, host = written.path, written.file, written.host
+        path = written.path
+        file = written.file
+        host = written.host
         if file is not None and not file.digest:
             return self._say(f"A task has written {path}. It {file.note}.")
-        real, own = (
-            os.path.realpath(path),
-            [os.path.realpath(root.folder) for root in self._roots if not root.name],
-        )
+        real = os.path.realpath(path)
+        own = [os.path.realpath(root.folder) for root in self._roots if not root.name]
         parts = [os.path.relpath(real, folder).split("/") for folder in own if is_inside(real, folder)]
         is_allowed = any(not any(part.startswith(".") and part != "." for part in one) for one in parts)
         if path.endswith("/"):

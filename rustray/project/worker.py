@@ -34,7 +34,9 @@ class WorkerFiles:
     """`log` sends output of the running task."""
 
     def __init__(self, session: Session, log: Log) -> None:
-        self._session, self._link, self._log = session, session.project, log
+        self._session = session
+        self._link = session.project
+        self._log = log
         self._lock = threading.RLock()
         self._is_set_up = False
         self._entered: ProjectState | None = None
@@ -94,7 +96,8 @@ class WorkerFiles:
 
     def _ask(self, needs_files: bool) -> bool:
         """Ask the program for its state. Return False if it does not answer now."""
-        requests, state = self._session.requests, self._link.state
+        requests = self._session.requests
+        state = self._link.state
         job = (
             self._session.info["job"] if state is None else state.job
         )  # a later kernel may have sent the state
@@ -134,8 +137,10 @@ class WorkerFiles:
         return state
 
     def _start_copy(self, copy: Copy) -> None:
-        self._watch, self._copy = FolderWatch(), copy
-        self._link.before_submit, self._link.explain = self.after_task, self._explain
+        self._watch = FolderWatch()
+        self._copy = copy
+        self._link.before_submit = self.after_task
+        self._link.explain = self._explain
         assert self._session.surroundings is not None
         self._session.surroundings.copy = copy.top
         copy.remove_unused_copies()
@@ -158,7 +163,8 @@ class WorkerFiles:
 
     def _set_up(self, state: ProjectState | None) -> None:
         """Enter the working directory, and apply the rest of the runtime environment. Its variables are set."""
-        info, start = self._session.info, self._session.surroundings
+        info = self._session.info
+        start = self._session.surroundings
         assert start is not None
         if state is not None:
             os.makedirs(self._place(state.folder), exist_ok=True)
@@ -176,7 +182,9 @@ class WorkerFiles:
             except RuntimeEnvSetupError as error:
                 self._session.send(SetupFailed(str(error)))  # so that not every task tries again
                 raise
-        start.folder, start.variables, self._is_set_up = os.getcwd(), dict(os.environ), True
+        start.folder = os.getcwd()
+        start.variables = dict(os.environ)
+        self._is_set_up = True
 
     def _explain(self, error: BaseException) -> None:
         if not isinstance(error, FileNotFoundError) or self._copy is None:

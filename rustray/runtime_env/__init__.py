@@ -92,7 +92,8 @@ def prepare(env: RuntimeEnv, session_dir: str) -> PreparedEnv:
     from rustray.runtime_env.files import copy_once
     from rustray.runtime_env.listing import CODE
 
-    folder, origins = os.path.join(session_dir, "runtime_envs"), dict[str, tuple[str, str, list[str]]]()
+    folder = os.path.join(session_dir, "runtime_envs")
+    origins = dict[str, tuple[str, str, list[str]]]()
 
     def copy(path: str, is_module: bool = False, is_package: bool = False) -> str:
         has_name = is_module or is_package

@@ -150,7 +150,8 @@ def install_once(packages: Sequence[str], folder: str, report: Callable[[str], N
     """
     name = blake2b(repr([sys.prefix, sys.version, *packages]).encode(), digest_size=16).hexdigest()
     target = os.path.join(folder, name)
-    complete, failed = os.path.join(target, "complete"), f"{target}.failed"
+    complete = os.path.join(target, "complete")
+    failed = f"{target}.failed"
     os.makedirs(folder, mode=0o700, exist_ok=True)
     start = time.time()
     with open(f"{target}.lock", "w") as lock:

@@ -47,7 +47,8 @@ class FunctionLimits:
     def on_demand(self, cls: SchedulingClass, limit: FunctionLimit, event: DemandChanged) -> None:
         wishes = self._wishes.setdefault((cls.job, limit), {})
         wish = wishes.setdefault((cls, event.client), _Wish(cls, event.client))
-        wish.count, wish.near = max(0, event.count), event.near
+        wish.count = max(0, event.count)
+        wish.near = event.near
 
     def on_client_gone(self, client: ClientNumber) -> None:
         for wishes in self._wishes.values():

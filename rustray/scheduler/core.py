@@ -206,7 +206,8 @@ class Scheduler:
             return
         demand.reported_infeasible = True
         missing, have, reason = self.ledger.nodes.closest(shape)
-        key, client = demand.cls.key, demand.client
+        key = demand.cls.key
+        client = demand.client
         self.ledger.actions.append(Infeasible(key, client, visible(missing), visible(have), reason))
 
     def _report_all_infeasible(self) -> None:
@@ -219,7 +220,8 @@ class Scheduler:
 
     def _on_lease_adopted(self, event: events.LeaseAdopted) -> None:
         ledger = self.ledger
-        cls, node = ledger.classes.get(event.key), ledger.nodes.by_name.get(event.node)
+        cls = ledger.classes.get(event.key)
+        node = ledger.nodes.by_name.get(event.node)
         if cls is None or node is None or event.lease in ledger.leases:
             return
         place = self._groups.place_of(cls.shape, node)

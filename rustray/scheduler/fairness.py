@@ -82,7 +82,9 @@ class Levels:
         job.weight = weight
 
     def set_level(self, cls: SchedulingClass, level: int, used: float, now: float) -> None:
-        cls.level, cls.used, cls.used_at = level, 0.0, now
+        cls.level = level
+        cls.used = 0.0
+        cls.used_at = now
         self.expiries.discard(cls)
         self._schedule_check(cls, now)
         cls.used = used
@@ -93,7 +95,8 @@ class Levels:
         while self.expiries.next_time() <= now and (cls := self.expiries.first()) is not None:
             self.expiries.discard(cls)
             if count_use(cls, now):
-                level, used = cls.level, cls.used
+                level = cls.level
+                used = cls.used
                 while used >= ALLOTMENTS[level]:
                     used -= ALLOTMENTS[level]
                     level += 1
@@ -133,7 +136,8 @@ class Levels:
             return cls.level, cls.used
         self._update_fair_share(cls, now)
         count_use(cls, now)
-        level, used = cls.level, cls.used
+        level = cls.level
+        used = cls.used
         while level > cls.top_level and used <= -ALLOTMENTS[level - 1]:
             level -= 1
             used += ALLOTMENTS[level]
@@ -154,7 +158,8 @@ class Levels:
         Resources of permanent leases are not distributed. If the class is bound to some nodes, it has at most
         one lease for each node.
         """
-        job, shape = cls.job, cls.shape
+        job = cls.job
+        shape = cls.shape
         if not (shape.cost and shape.hosts and job.active_classes):
             return 0.0
         permanent = self._nodes.permanent_cpus / max(1, self._nodes.total.get(CPU, 0))
@@ -167,7 +172,8 @@ class Levels:
         return leases / job.active_classes
 
     def _update_fair_share(self, cls: SchedulingClass, now: float) -> None:
-        cls.fair_share, cls.fair_share_at = self.fair_share(cls), now
+        cls.fair_share = self.fair_share(cls)
+        cls.fair_share_at = now
 
     def _schedule_check(self, cls: SchedulingClass, now: float) -> None:
         """Check the class when its allotment may be used up.
@@ -196,7 +202,8 @@ def has_short_tasks(cls: SchedulingClass) -> bool:
 
 def _use_rate(cls: SchedulingClass) -> float:
     """Return how fast the use of the class grows, in lease-seconds a second."""
-    running, share = cls.running, cls.fair_share
+    running = cls.running
+    share = cls.fair_share
     if running and (running > share / 2 or not has_short_tasks(cls)):
         return running - MIN_SHARE
     return running - max(share, MIN_SHARE)
@@ -205,7 +212,8 @@ def _use_rate(cls: SchedulingClass) -> float:
 def count_use(cls: SchedulingClass, now: float) -> bool:
     """Count the use of the class until now. Return whether its allotment is used up."""
     passed = now - cls.used_at
-    level, used = cls.level, cls.used
+    level = cls.level
+    used = cls.used
     if passed > 0:
         cls.used_at = now
         used += _use_rate(cls) * passed
@@ -285,7 +293,8 @@ class JobShares:
 
     def reset(self, job: Job, cluster: Resources) -> None:
         """Calculate the share again, after a change of the cluster or of the weight."""
-        job.cached_share, job.cluster = None, cluster
+        job.cached_share = None
+        job.cluster = cluster
         self._grown[job] = None
 
     def update(self, jobs: Iterable[Job], shapes: Iterable[Shape]) -> None:

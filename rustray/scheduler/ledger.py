@@ -180,14 +180,17 @@ class Ledger:
         cls = SchedulingClass(
             event.key, job, event.name, event.pinned, shape, priority, event.retriable, is_bundle, event.limit
         )
-        cls.tier, cls.used_at, cls.idle_since = -priority, self.now, self.now
+        cls.tier = -priority
+        cls.used_at = self.now
+        cls.idle_since = self.now
         self.classes[event.key] = job.classes[event.key] = cls
         self.set_estimate(cls, event.predicted, event.predicted_memory)
         return cls
 
     def set_estimate(self, cls: SchedulingClass, run_s: float | None, memory: int) -> None:
         """Set the expected run time and memory. If a class is slower than expected, it becomes less urgent."""
-        cls.run_s, cls.memory = run_s, memory
+        cls.run_s = run_s
+        cls.memory = memory
         allotments = enumerate(fairness.ALLOTMENTS)
         cls.top_level = 0 if run_s is None else next(level for level, used in allotments if run_s < used)
         if cls.level < cls.top_level:
@@ -258,7 +261,8 @@ class Ledger:
 
     def refresh(self, demand: Demand) -> None:
         """Update everything that depends on the numbers of a demand. Remove it if it has no leases and needs none."""
-        cls, need = demand.cls, demand.need
+        cls = demand.cls
+        need = demand.need
         job = cls.job
         if not cls.pinned:
             idle = 0
@@ -299,9 +303,13 @@ class Ledger:
 
     def reserve(self, reservation: Reservation) -> None:
         """Reserve resources that are available or that revoked leases will return."""
-        demand, node, lease = reservation.demand, reservation.node, reservation.lease
-        cls, takes = demand.cls, reservation.takes
-        job, shape = cls.job, cls.shape
+        demand = reservation.demand
+        node = reservation.node
+        lease = reservation.lease
+        cls = demand.cls
+        takes = reservation.takes
+        job = cls.job
+        shape = cls.shape
         node.reservations[reservation] = job.reservations[reservation] = None
         self.revocable.add_reservation(reservation)
         if lease is None:
@@ -346,8 +354,10 @@ class Ledger:
             self.refresh(reservation.demand)
 
     def _release(self, reservation: Reservation) -> None:
-        demand, node = reservation.demand, reservation.node
-        job, shape = demand.cls.job, demand.cls.shape
+        demand = reservation.demand
+        node = reservation.node
+        job = demand.cls.job
+        shape = demand.cls.shape
         del node.reservations[reservation], job.reservations[reservation]
         self.revocable.remove_reservation(reservation)
         if reservation.lease is None:
@@ -401,7 +411,9 @@ class Ledger:
         return lease
 
     def _add_lease(self, lease: Lease, is_charged: bool = False) -> None:
-        demand, node, number = lease.demand, lease.node, lease.number
+        demand = lease.demand
+        node = lease.node
+        number = lease.number
         cls = demand.cls
         self.leases[number] = demand.leases[number] = node.leases[number] = lease
         demand.need -= 1
@@ -418,7 +430,9 @@ class Ledger:
         self.refresh(demand)
 
     def remove_lease(self, lease: Lease) -> None:
-        demand, node, number = lease.demand, lease.node, lease.number
+        demand = lease.demand
+        node = lease.node
+        number = lease.number
         cls = demand.cls
         if lease.reservation is not None:
             self.cancel(lease.reservation)
@@ -445,7 +459,9 @@ class Ledger:
             self.refresh(demand)  # not necessary for an idle lease that was revoked
 
     def _remove_running(self, lease: Lease) -> None:
-        demand, node, number = lease.demand, lease.node, lease.number
+        demand = lease.demand
+        node = lease.node
+        number = lease.number
         if lease.state is REVOKED:
             del demand.revoked[number], node.revoked[number]
             node.add_returning(lease.takes, -1)
@@ -454,14 +470,18 @@ class Ledger:
             self.shares.charge(demand.cls.job, node, lease.takes, -1)
 
     def _remove_suspended(self, lease: Lease) -> None:
-        demand, node, number = lease.demand, lease.node, lease.number
+        demand = lease.demand
+        node = lease.node
+        number = lease.number
         del demand.suspended[number], node.suspended[number], node.suspending[number], self.suspended[lease]
         demand.cls.job.suspended -= 1
         self.queues.starved.discard(lease)
 
     def revoke(self, lease: Lease) -> None:
         """Ask the client to return the lease, if it was not asked before."""
-        demand, node, number = lease.demand, lease.node, lease.number
+        demand = lease.demand
+        node = lease.node
+        number = lease.number
         if lease.revoked_at < 0:
             lease.revoked_at = self.now
             self.actions.append(Revoke(number, demand.client))
@@ -499,7 +519,9 @@ class Ledger:
         if lease.revocable:
             self.revocable.remove(lease)
         lease.blocked = True
-        node, job, shape = lease.node, lease.demand.cls.job, lease.demand.cls.shape
+        node = lease.node
+        job = lease.demand.cls.job
+        shape = lease.demand.cls.shape
         if lease.state is SUSPENDED:
             self._note_release(node)  # the worker can now continue without a CPU
             return
@@ -523,8 +545,10 @@ class Ledger:
             self._continue(lease)
 
     def _continue(self, lease: Lease) -> None:
-        demand, node = lease.demand, lease.node
-        job, shape = demand.cls.job, demand.cls.shape
+        demand = lease.demand
+        node = lease.node
+        job = demand.cls.job
+        shape = demand.cls.shape
         lease.takes = shape.request
         node.take(shape.lent)
         demand.awake += 1
@@ -551,12 +575,17 @@ class Ledger:
     def suspend(self, lease: Lease) -> None:
         if lease.state is SUSPENDED:
             return
-        demand, node, number = lease.demand, lease.node, lease.number
-        job, shape = demand.cls.job, demand.cls.shape
+        demand = lease.demand
+        node = lease.node
+        number = lease.number
+        job = demand.cls.job
+        shape = demand.cls.shape
         if lease.revocable:
             self.revocable.remove(lease)
         self._remove_running(lease)
-        lease.state, lease.stop_order, lease.suspended_at = SUSPENDED, None, self.now
+        lease.state = SUSPENDED
+        lease.stop_order = None
+        lease.suspended_at = self.now
         lease.takes = shape.kept
         demand.suspended[number] = node.suspended[number] = node.suspending[number] = lease
         self.suspended[lease] = None
@@ -579,7 +608,8 @@ class Ledger:
             self.cancel(lease.reservation)
         self._remove_suspended(lease)
         self._hold(lease)
-        lease.running_since, lease.demand.cls.job.turn = self.now, next(self._turns)
+        lease.running_since = self.now
+        lease.demand.cls.job.turn = next(self._turns)
         if lease.blocked:
             self.refresh(lease.demand)
         else:

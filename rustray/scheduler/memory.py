@@ -34,13 +34,16 @@ class MemoryPlanner:
         host.memory_room = room
         for number, size in sizes.items():
             if (lease := self._ledger.leases.get(number)) is not None:
-                lease.size, lease.growing = size.size, size.growing
+                lease.size = size.size
+                lease.growing = size.growing
                 lease.count_memory()
         self._ledger.memory_changed(host)
 
     def on_estimate(self, cls: SchedulingClass) -> None:
         """Move the class to the shape for its present memory. Its demands must make new reservations."""
-        ledger, old, demands = self._ledger, cls.shape, list(cls.demands.values())
+        ledger = self._ledger
+        old = cls.shape
+        demands = list(cls.demands.values())
         need = memory_need(cls.memory, cls.run_s, old.request, cls.pinned)
         if need == old.memory:
             return
@@ -68,7 +71,8 @@ class MemoryPlanner:
 
     def request_turn(self, demand: Demand) -> bool:
         """Give the demand a turn if no node has memory for it. Return whether it waits for memory."""
-        shape, nodes = demand.cls.shape, self._ledger.nodes
+        shape = demand.cls.shape
+        nodes = self._ledger.nodes
         if shape.memory == 0 or any(node.has_memory(shape) for node in nodes.hosts(shape)):
             return False
         places = list(nodes.hosts(shape))
@@ -81,14 +85,16 @@ class MemoryPlanner:
             is_largest = host.memory_room >= most - abs(most) / 10
             running = (lease.takes for lease in host.large if lease.node is node and not lease.blocked)
             if is_largest and host.memory_turn is None and node.covers(shape.kept, sum(running, NOTHING)):
-                host.memory_turn, host.memory_turn_since = demand, self._ledger.now
+                host.memory_turn = demand
+                host.memory_turn_since = self._ledger.now
                 self._ledger.memory_changed(host)
                 break
         return True
 
     def _end_turn(self, host: Node, turn: Demand) -> None:
         """End the turn if it is over. A demand that lacks something else must not stop the tasks that it waits for."""
-        ledger, shape = self._ledger, turn.cls.shape
+        ledger = self._ledger
+        shape = turn.cls.shape
         is_over = turn.held or not turn.wanted
         starts_soon = any(shape.kept.fits(reservation.node.free) for reservation in turn.reservations)
         is_unused = host.has_memory(shape) and ledger.now - host.memory_turn_since >= UNUSED_S
@@ -122,7 +128,8 @@ class MemoryPlanner:
 
     def _report_limit(self, demand: Demand, node: Node) -> None:
         """Report once that the demand waits although the node has free slots, when its numbers are stable."""
-        cls, shape = demand.cls, demand.cls.shape
+        cls = demand.cls
+        shape = demand.cls.shape
         if demand.reported_memory or demand.need <= 0 or not shape.memory or node.has_memory(shape):
             return
         is_changing = any(

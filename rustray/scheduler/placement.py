@@ -133,7 +133,8 @@ class Nodes:
         return self._least_loaded(shape)
 
     def _least_loaded(self, shape: Shape) -> Node | None:
-        candidates, domain = shape.candidates, shape.domain
+        candidates = shape.candidates
+        domain = shape.domain
         log = domain.with_cpus if shape.cpus else domain.all
         if shape.log_position != log.position:
             for node in log.since(shape.log_position):
@@ -152,7 +153,8 @@ class Nodes:
 
     def count_hosts(self, shape: Shape) -> None:
         constraint = shape.constraint
-        shape.target, shape.hard = None, constraint.hard
+        shape.target = None
+        shape.hard = constraint.hard
         for hard in constraint.fallbacks:
             if any(self.hosts(shape)):
                 break
@@ -314,7 +316,10 @@ N = TypeVar("N")
 Room = Mapping[N, Mapping[str, int]]
 """Units of each resource that are available on each node. The preferred nodes are first."""
 
-PACK, SPREAD, STRICT_PACK, STRICT_SPREAD = "PACK", "SPREAD", "STRICT_PACK", "STRICT_SPREAD"
+PACK = "PACK"
+SPREAD = "SPREAD"
+STRICT_PACK = "STRICT_PACK"
+STRICT_SPREAD = "STRICT_SPREAD"
 
 
 class Bundles(NamedTuple, Generic[N]):

@@ -208,7 +208,8 @@ class Groups:
 
     def _request(self, bundle: Bundle, host: Node) -> None:
         """Let the bundle wait for room on `host`."""
-        group, ledger = bundle.group, self._ledger
+        group = bundle.group
+        ledger = self._ledger
         key = b"bundle" + group.id + bundle.index.to_bytes(4, "big")
         name = f"bundle {bundle.index} of placement group {group.id.hex()}"
         constraint = Constraint(node=host.name)
@@ -225,9 +226,13 @@ class Groups:
 
     def _open(self, bundle: Bundle) -> None:
         """Let tasks run in a reserved bundle."""
-        node, host = bundle.node, bundle.host
+        node = bundle.node
+        host = bundle.host
         assert host is not None
-        node.name, node.labels, node.host, node.placed = host.name, host.labels, host, True
+        node.name = host.name
+        node.labels = host.labels
+        node.host = host
+        node.placed = True
         node.free = dict(node.total)
         node.available = dict(node.total)
         self._ledger.nodes.bundles[node] = None
@@ -235,7 +240,8 @@ class Groups:
 
     def _release(self, bundle: Bundle) -> None:
         """Release the resources of the bundle, or stop waiting for them."""
-        demand, node = bundle.demand, bundle.node
+        demand = bundle.demand
+        node = bundle.node
         bundle.host = bundle.demand = None
         if node.placed:
             node.placed = False

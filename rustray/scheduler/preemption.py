@@ -48,7 +48,8 @@ class Preemption:
 
     def check(self, reservation: Reservation) -> None:
         """Check the node of a new reservation soon."""
-        node, due = reservation.node, self._ledger.now
+        node = reservation.node
+        due = self._ledger.now
         if not (reservation.urgent or reservation.more_urgent):
             due += GRACE_S
         if node not in self._checks.ranks or due < self._checks.ranks[node][0]:
@@ -85,7 +86,8 @@ class Preemption:
         next_check = inf
         for reservation in node.reservations_in_order():
             missing = reservation.takes.missing(left)
-            cls, resumes = reservation.demand.cls, reservation.lease is not None
+            cls = reservation.demand.cls
+            resumes = reservation.lease is not None
             allowed = [lease for lease in leases if lease.yields_to(cls, resumes)]
             others = sum((lease.takes for lease in allowed), NOTHING)
             reservation.patient = len(allowed) < len(leases) and not missing.fits(others)
@@ -160,7 +162,8 @@ def _has_room(reservation: Reservation) -> bool:
 
 def _suspension_time(lease: Lease, reservation: Reservation) -> float:
     """Return when the worker may be suspended for the reservation, or infinity."""
-    cls, other = lease.demand.cls, reservation.demand.cls
+    cls = lease.demand.cls
+    other = reservation.demand.cls
     due = max(lease.revoked_at + GRACE_S, lease.protected_until)
     if reservation.urgent or (reservation.more_urgent and cls.tier > other.tier):
         return due
@@ -174,7 +177,8 @@ def _suspension_time(lease: Lease, reservation: Reservation) -> float:
 
 def can_suspend(lease: Lease) -> bool:
     """Return whether the worker can be suspended, and can continue later."""
-    shape, node = lease.demand.cls.shape, lease.node
+    shape = lease.demand.cls.shape
+    node = lease.node
     return not shape.permanent and (
         not node.permanent
         or all(units <= node.total[name] - node.permanent.get(name, 0) for name, units in shape.lent.items())

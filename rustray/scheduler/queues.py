@@ -36,13 +36,15 @@ class DemandQueues:
     def update(self, demand: Demand, now: float) -> None:
         """Add, move or remove a demand after a change of its needs."""
         cls = demand.cls
-        job, shape = cls.job, cls.shape
+        job = cls.job
+        shape = cls.shape
         queue = job.queues.get(shape)
         if demand.need > 0:
             if queue is None:
                 queue = job.queues[shape] = RankedQueue()
             if demand not in queue.ranks:
-                demand.turn, demand.waiting_since = next(self._turns), now
+                demand.turn = next(self._turns)
+                demand.waiting_since = now
                 self.unserved[shape] = None
             served = demand.served
             queue.put(demand, (cls.tier, served, demand.turn))
@@ -58,7 +60,8 @@ class DemandQueues:
 
     def remove(self, demand: Demand) -> None:
         """Remove a demand from the queue of its shape, if it is there."""
-        job, shape = demand.cls.job, demand.cls.shape
+        job = demand.cls.job
+        shape = demand.cls.shape
         queue = job.queues.get(shape)
         if queue is not None and demand in queue.ranks:
             queue.discard(demand)
@@ -96,7 +99,8 @@ class DemandQueues:
                 self._rank(job, shape)
 
     def _rank(self, job: Job, shape: Shape) -> None:
-        jobs, queue = shape.jobs, job.queues.get(shape)
+        jobs = shape.jobs
+        queue = job.queues.get(shape)
         first = queue.first() if queue is not None else None
         if first is None or (job.max_cpus is not None and job.exceeds_limit(shape.cpus)):
             if job in jobs.ranks:
@@ -141,7 +145,8 @@ class RevocableLeases:
 
     def add(self, lease: Lease) -> None:
         cls = lease.demand.cls
-        job, tier = cls.job, cls.tier
+        job = cls.job
+        tier = cls.tier
         if tier not in job.revocable:
             job.revocable[tier] = {}
             self.jobs.setdefault(tier, {})[job] = None
@@ -150,7 +155,8 @@ class RevocableLeases:
         lease.revocable = True
 
     def remove(self, lease: Lease) -> None:
-        job, tier = lease.demand.cls.job, lease.tier
+        job = lease.demand.cls.job
+        tier = lease.tier
         leases = job.revocable[tier]
         del leases[lease]
         lease.revocable = False

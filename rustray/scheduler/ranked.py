@@ -30,7 +30,8 @@ class RankedQueue(Generic[T]):
 
     def put(self, item: T, rank: Rank) -> None:
         """Add the item, or change its rank."""
-        ranks, heap = self.ranks, self._heap
+        ranks = self.ranks
+        heap = self._heap
         if ranks.get(item) == rank:
             return
         ranks[item] = rank
@@ -46,7 +47,8 @@ class RankedQueue(Generic[T]):
         self.ranks.pop(item, None)
 
     def first(self) -> T | None:
-        heap, ranks = self._heap, self.ranks
+        heap = self._heap
+        ranks = self.ranks
         while heap:
             rank, _, item = heap[0]
             if ranks.get(item) is rank:

@@ -63,7 +63,8 @@ class Reclaimer:
 
     def for_demand(self, demand: Demand) -> None:
         """A demand changed: request the leases that it needs, and offer its idle leases."""
-        ledger, cls = self._ledger, demand.cls
+        ledger = self._ledger
+        cls = demand.cls
         if demand.need > 0:
             self._pass_patient(demand)
             self._searches_left = 1
@@ -160,7 +161,8 @@ class Reclaimer:
 
     def _reasons(self, request: SlotRequest) -> list[PreemptionReason]:
         """Return the reasons for which a search may find something. This avoids most searches."""
-        ledger, cls = self._ledger, request.demand.cls
+        ledger = self._ledger
+        cls = request.demand.cls
         reasons = []
         if cls.job.below_guarantee:
             reasons.append(PreemptionReason.GUARANTEE)
@@ -174,7 +176,8 @@ class Reclaimer:
         return reasons
 
     def _may_lack_share(self, request: SlotRequest) -> bool:
-        shares, job = self._ledger.shares, request.demand.cls.job
+        shares = self._ledger.shares
+        job = request.demand.cls.job
         if shares.largest_share() - shares.smallest_cost - request.share_after(self._ledger) > -EPSILON:
             return True
         holders = job.largest_holders()
@@ -213,7 +216,8 @@ class Reclaimer:
 
     def _request_turns(self) -> None:
         """Request a turn for each due demand or lease. Starved ones are first, then jobs with the least service."""
-        ledger, starved = self._ledger, self._ledger.queues.starved
+        ledger = self._ledger
+        starved = self._ledger.queues.starved
         due: list[tuple[bool, float, float, Demand | Lease]] = []
         while len(due) < MAX_TURNS and starved.next_time() <= ledger.now:
             item = starved.first()
@@ -229,7 +233,8 @@ class Reclaimer:
     def _request_turn(self, item: Demand | Lease) -> None:
         lease = item if isinstance(item, Lease) else None
         demand = item if isinstance(item, Demand) else item.demand
-        request, job = SlotRequest(demand, lease), demand.cls.job
+        request = SlotRequest(demand, lease)
+        job = demand.cls.job
         if lease is not None:
             reasons = self._reasons(request)
             if self._may_lack_service(job):
@@ -262,7 +267,8 @@ class Reclaimer:
 
     def _offer_idle(self, demand: Demand) -> None:
         """Give each idle lease to the first request for which its resources are enough."""
-        queues, failures = self._ledger.queues, 0
+        queues = self._ledger.queues
+        failures = 0
         for lease in list(demand.leases.values()):
             if not demand.idle or failures == MAX_OFFERS:
                 return
@@ -276,7 +282,9 @@ class Reclaimer:
                 self._carry_out(Eviction(lease.node, victims), request, PreemptionReason.IDLE)
 
     def _first_for(self, lease: Lease) -> SlotRequest | None:
-        queues, node, takes = self._ledger.queues, lease.node, lease.takes
+        queues = self._ledger.queues
+        node = lease.node
+        takes = lease.takes
         best: tuple[Rank, SlotRequest] | None = None
         for shape in queues.waiting:
             if node.covers(shape.request, takes):
@@ -356,7 +364,8 @@ class Reclaimer:
         A node has too many running workers after a waiting worker continues, and with extra slots. Leases are revoked
         only after `TURN_S`, because that worker may soon wait again.
         """
-        ledger, overcommitted = self._ledger, self._ledger.overcommitted
+        ledger = self._ledger
+        overcommitted = self._ledger.overcommitted
         for node in (*ledger.nodes.by_name.values(), *ledger.nodes.bundles):
             if node.draining and node.host is None:
                 self.empty(node)

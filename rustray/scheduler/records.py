@@ -183,13 +183,15 @@ class Node:
         return share, len(self.leases) + len(self.revoked), self.number
 
     def take(self, amounts: Resources) -> None:
-        free, available = self.free, self.available
+        free = self.free
+        available = self.available
         for name, units in amounts.items():
             free[name] = free.get(name, 0) - units
             available[name] = available.get(name, 0) - units
 
     def give_back(self, amounts: Resources) -> None:
-        free, available = self.free, self.available
+        free = self.free
+        available = self.available
         for name, units in amounts.items():
             free[name] += units
             available[name] += units
@@ -206,7 +208,8 @@ class Node:
 
     def covers(self, request: Resources, more: Resources) -> bool:
         """Return whether the request fits once all revoked leases and `more` are returned."""
-        available, returning = self.available, self.returning
+        available = self.available
+        returning = self.returning
         for name, units in request.items():
             if units > available.get(name, 0) + returning.get(name, 0) + more.get(name, 0):
                 return False
@@ -215,7 +218,8 @@ class Node:
     def missing(self, request: Resources) -> Resources:
         """Return the resources that the request still lacks once all revoked leases are returned."""
         missing = {}
-        available, returning = self.available, self.returning
+        available = self.available
+        returning = self.returning
         for name, units in request.items():
             short = units - available.get(name, 0) - returning.get(name, 0)
             if short > 0:
@@ -495,7 +499,8 @@ class Lease:
 
     def count_memory(self, ended: bool = False) -> None:
         """Update the sums of the node, after the lease has begun or ended, or its size or its class has changed."""
-        host, expected = self.node.machine, self.demand.cls.shape.memory or 0
+        host = self.node.machine
+        expected = self.demand.cls.shape.memory or 0
         counted = 0 if ended else max(self.size, expected) + self.is_watched * RAMP_BYTES
         host.memory_counted += counted - self.bytes
         self.bytes = counted

@@ -248,14 +248,16 @@ class SchedulerStatus:
         return "waiting" if demand.cls.shape.hosts else "infeasible"
 
     def _missing(self, demand: Demand) -> dict[str, float]:
-        shape, nodes = demand.cls.shape, self._ledger.nodes
+        shape = demand.cls.shape
+        nodes = self._ledger.nodes
         if not shape.hosts:
             return visible(nodes.closest(shape)[0])
         lacks = [shape.request.missing(node.free) for node in nodes.hosts(shape)] or [shape.request]
         return visible(min(lacks, key=lambda lack: (len(lack), sum(lack.values()))))
 
     def _reason(self, demand: Demand) -> str:
-        shape, job = demand.cls.shape, demand.cls.job
+        shape = demand.cls.shape
+        job = demand.cls.job
         if shape.hosts and job.max_cpus is not None and job.exceeds_limit(shape.cpus):
             return f"its job is at its limit of {job.max_cpus / UNIT:g} CPU"
         if not shape.hosts:
@@ -294,7 +296,8 @@ def start_s(ledger: Ledger, demand: Demand, ahead: Sequence[Demand]) -> float | 
 
     None if that is unknown, or if the slot of a single task is not enough.
     """
-    shape, slots = demand.cls.shape, []
+    shape = demand.cls.shape
+    slots = []
     for node in ledger.nodes.hosts(shape):
         for lease in (*node.leases.values(), *node.revoked.values()):
             room = {name: node.free.get(name, 0) + units for name, units in lease.takes.items()}
@@ -311,7 +314,8 @@ def start_s(ledger: Ledger, demand: Demand, ahead: Sequence[Demand]) -> float | 
 
 def _end_s(lease: Lease, demand: Demand, now: float) -> float:
     """Return the seconds until the lease's task ends or makes way for the demand; infinity if that is unknown."""
-    cls, ran = lease.demand.cls, now - lease.running_since
+    cls = lease.demand.cls
+    ran = now - lease.running_since
     end = cls.run_s - ran % cls.run_s if cls.run_s and not cls.pinned else inf
     if not lease.yields_to(demand.cls):
         return min(end, GRACE_S) if may_run_beside(demand.cls, lease) else end

@@ -94,7 +94,8 @@ class SlotRequest:
 
     def share_after(self, ledger: Ledger) -> float:
         """Return the share of the demand's job with these resources."""
-        job, cluster = self.demand.cls.job, ledger.nodes.total
+        job = self.demand.cls.job
+        cluster = ledger.nodes.total
         share = job.share * job.weight
         for name, units in self.resources.items():
             total = cluster.get(name)
@@ -145,7 +146,8 @@ class VictimSearch:
 
     def _forget_victims(self) -> None:
         if self._lost_by_demand:
-            self._lost_by_demand, self._lost_by_job = {}, {}
+            self._lost_by_demand = {}
+            self._lost_by_job = {}
 
     # -- search
 
@@ -162,7 +164,8 @@ class VictimSearch:
 
         If all slots have the same size, this is enough to find a victim.
         """
-        ledger, resources = self._ledger, self._request.resources
+        ledger = self._ledger
+        resources = self._request.resources
         if ledger.nodes.few_hosts(self._demand.cls.shape) is not None:
             return
         if self._reason is PreemptionReason.URGENCY:
@@ -222,7 +225,8 @@ class VictimSearch:
     def _may_overtake(self, patient: Reservation) -> bool:
         """Return whether the request could suspend a task that the reservation waits for."""
         self._forget_victims()
-        cls, resumes = self._demand.cls, self._request.lease is not None
+        cls = self._demand.cls
+        resumes = self._request.lease is not None
         return any(
             lease.demand.cls.job is patient.demand.cls.job
             and lease.yields_to(cls, resumes)
@@ -232,7 +236,9 @@ class VictimSearch:
 
     def _choose(self, missing: Resources, node: Node) -> list[Lease] | None:
         self._forget_victims()
-        own_only, tier, job = self._reason is PreemptionReason.OWN_TURN, self._tier, self._job
+        own_only = self._reason is PreemptionReason.OWN_TURN
+        tier = self._tier
+        job = self._job
         leases = []
         for lease in node.leases.values() if missing else ():
             if not lease.revocable:
@@ -274,7 +280,8 @@ class VictimSearch:
 
         `only_fitting`: leave out idle leases that are too small for the request.
         """
-        reason, own = self._reason, self._job
+        reason = self._reason
+        own = self._job
         yield from self._idle_leases(only_fitting)
         if reason is not PreemptionReason.OWN_TURN and reason is not PreemptionReason.IDLE:
             yield from self._leases_by_tier()
@@ -288,7 +295,8 @@ class VictimSearch:
 
     def _idle_leases(self, only_fitting: bool) -> Iterator[Lease]:
         """Iterate over idle leases. The smallest lease that is large enough is first."""
-        idle, resources = self._ledger.revocable.idle, self._request.resources
+        idle = self._ledger.revocable.idle
+        resources = self._request.resources
         shapes = sorted((s for s in idle if resources.fits(s.request)), key=lambda shape: shape.cost)
         if not only_fitting:
             shapes += [shape for shape in idle if shape not in shapes]
@@ -298,7 +306,8 @@ class VictimSearch:
 
     def _leases_by_tier(self) -> Iterator[Lease]:
         """Iterate over leases, the least urgent tier first. In a tier, jobs with the largest shares are first."""
-        reason, revocable = self._reason, self._ledger.revocable.jobs
+        reason = self._reason
+        revocable = self._ledger.revocable.jobs
         by_tier = reason is PreemptionReason.URGENCY
         any_tier = reason is PreemptionReason.GUARANTEE or reason is PreemptionReason.STARVATION
         for tier in sorted(revocable, reverse=True):
@@ -380,7 +389,8 @@ class VictimSearch:
 
         If the other job keeps another lease, the difference must be larger, so that leases move less often.
         """
-        mine, lag = self._job, self._service_lag(job, shape)
+        mine = self._job
+        lag = self._service_lag(job, shape)
         if lag < MIN_LAG_S:
             return False
         lost = self._lost_by_job.get(job)
@@ -392,7 +402,8 @@ class VictimSearch:
 
     def _share_without(self, lease: Lease) -> float:
         """Return the share of the lease's job without this lease and the earlier victims."""
-        job, shape = lease.demand.cls.job, lease.demand.cls.shape
+        job = lease.demand.cls.job
+        shape = lease.demand.cls.shape
         lost = self._lost_by_job.get(job)
         if lost is not None:
             return self._share_after_loss(job, lost + lease.takes)
@@ -409,7 +420,8 @@ class VictimSearch:
         """Count one more victim. Return False if the earlier victims no longer allow it."""
         if self._lost_by_demand and not self._may_revoke(lease):
             return False
-        demand, job = lease.demand, lease.demand.cls.job
+        demand = lease.demand
+        job = lease.demand.cls.job
         self._lost_by_demand[demand] = self._lost_by_demand.get(demand, 0) + 1
         self._lost_by_job[job] = self._lost_by_job.get(job, NOTHING) + lease.takes
         return True

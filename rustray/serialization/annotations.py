@@ -222,7 +222,8 @@ def _is_declared(parameter: TypeParameter) -> bool:
 def _declaration(parameter: TypeParameter) -> tuple[str, str, dict[tuple[str, str], _Outcome]]:
     """Return the identity of a type parameter, the source that declares it, and the parts that the source reads."""
     identity = identity_of(parameter)
-    source, parts = _STARS[type(parameter)] + parameter.__name__, {}
+    source = _STARS[type(parameter)] + parameter.__name__
+    parts = {}
     if type(parameter) is typing.TypeVar:
         bound, constraints = (
             _evaluate(getattr, parameter, name) for name in ("__bound__", "__constraints__")
@@ -279,10 +280,13 @@ if sys.version_info >= (3, 12):
     def _reduce_alias(value: Any) -> Reduced:
         if is_importable(value, value.__name__):
             return str(value.__name__)
-        identity, name, parameters = _identity(value), value.__name__, value.__type_params__
+        identity = _identity(value)
+        name = value.__name__
+        parameters = value.__type_params__
         if not name.isidentifier() or not all(map(_is_declared, parameters)):  # a call has created it
             return _called_alias, (identity, name, value.__value__, parameters)
-        sources, parts = {}, {(identity, "value"): _evaluate(getattr, value, "__value__")}
+        sources = {}
+        parts = {(identity, "value"): _evaluate(getattr, value, "__value__")}
         for parameter, source, its_parts in map(_declaration, parameters):
             sources[parameter] = source
             parts |= its_parts

@@ -91,9 +91,11 @@ class Variable:
         old = self.reader()()
         if old is value or self.key in ("__bases__", "__code__") and old == value:
             return
-        owner, key = self.owner, self.key
+        owner = self.owner
+        key = self.key
         if isinstance(key, int):
-            owner, key = owner.__closure__[key], "cell_contents"
+            owner = owner.__closure__[key]
+            key = "cell_contents"
         if isinstance(owner, dict | ModuleType):
             namespace_of(owner)[key] = value
             if value is ABSENT:

@@ -182,7 +182,8 @@ def reduce_class(cls: type, complete: bool) -> Reduced:
     identity = identity_of(cls)
     received = _received.get(cls)
     if received is not None:
-        revision, versions = received.revision, received.versions.copy()
+        revision = received.revision
+        versions = received.versions.copy()
         state = state_of(cls)
     else:
         with _lock:
@@ -196,19 +197,24 @@ def reduce_class(cls: type, complete: bool) -> Reduced:
                         from rustray.serialization.pickler import dumps_class
 
                         entry.methods = None  # a base class may have changed, so this is a new revision
-                        entry.packed, entry.snapshot = dumps_class(cls), snapshot
+                        entry.packed = dumps_class(cls)
+                        entry.snapshot = snapshot
                     return _unpack, (identity, entry.revision, entry.packed)
             state = state_of(cls)
-            before, methods = dict(entry.attributes), identify_methods(state)
+            before = dict(entry.attributes)
+            methods = identify_methods(state)
             versions = _new_versions(entry, state)
             if methods != entry.methods or before != entry.attributes:
-                entry.revision, entry.methods = entry.revision + 1, methods
+                entry.revision = entry.revision + 1
+                entry.methods = methods
             revision = entry.revision
     make: Callable[..., type]
     if issubclass(cls, Enum):
-        make, arguments = _make_enum, _enum_arguments(cls)
+        make = _make_enum
+        arguments = _enum_arguments(cls)
     else:
-        make, arguments = _make_class, _class_arguments(cls)
+        make = _make_class
+        arguments = _class_arguments(cls)
     return _find_or_make, (identity, make, arguments), _Copy(revision, versions, state), None, None, _update
 
 
@@ -270,7 +276,8 @@ def _update(cls: type, arrived: _Copy) -> None:
     with _lock:
         if not received.is_ordered:
             _reset(cls, received, state)
-        applied, changed = received.versions, {}
+        applied = received.versions
+        changed = {}
         for name, value in state.items():
             code = method_code(value)
             if code is None:
@@ -282,7 +289,8 @@ def _update(cls: type, arrived: _Copy) -> None:
                 # arrived with it. A method that this process has replaced stays.
                 current = method_code(cls.__dict__.get(name))
                 if received.methods.get(name) is current:
-                    changed[name], received.methods[name] = value, code
+                    changed[name] = value
+                    received.methods[name] = code
         for name in received.methods.keys() - state.keys() if revision >= received.revision else ():
             if received.methods.pop(name) is method_code(cls.__dict__.get(name)):
                 delattr(cls, name)

@@ -70,7 +70,8 @@ class _Markers:
             for key in [key for key, count in counts.items() if count == counts[b""]]:
                 self._identities.pop(id(markers.pop(key)), None)
             self._limit = max(_MIN_LIMIT, 2 * len(markers))
-        markers[identity], self._identities[id(marker)] = marker, identity
+        markers[identity] = marker
+        self._identities[id(marker)] = identity
         return identity
 
 

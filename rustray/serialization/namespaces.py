@@ -24,7 +24,8 @@ class SharingPickler(ByValuePickler):
 
     def __init__(self, sent: Namespaces, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self._sent, self._cells = sent, {}
+        self._sent = sent
+        self._cells = {}
         self.globals_ref: dict[int, Any] = {}
 
     def reducer_override(self, value: Any) -> object:

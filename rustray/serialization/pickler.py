@@ -225,7 +225,8 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
             if (annotate := reduce_annotate(value)) is not None:
                 return annotate
             if self.globals_ref is None:
-                self.globals_ref, self._cells = {}, {}
+                self.globals_ref = {}
+                self._cells = {}
             reduced = reduce_function(self, without_annotations(value))
             slots = function_slots(reduced)
             self._add_globals(value, slots["__globals__"])
@@ -250,7 +251,8 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
 
     def _add_globals(self, function: FunctionType, sent: dict[str, object]) -> None:
         """Add the global variables that cloudpickle does not find."""
-        variables, names = function.__globals__, global_names(function)
+        variables = function.__globals__
+        names = global_names(function)
         for name in (*names.used, *names.mentioned):
             if name in variables and name not in sent:
                 if name in names.used or self._sends_mentioned(variables[name]):

@@ -79,7 +79,8 @@ class Allocator:
             segment = self._find_idle(length, client)
             if segment is None:
                 return None
-            offset, length = 0, segment.size
+            offset = 0
+            length = segment.size
         else:
             index = bisect_left(self._gaps, (length * count,))
             if index == len(self._gaps):
@@ -94,7 +95,8 @@ class Allocator:
 
     def extend(self, block: Block, count: int) -> list[Block]:
         """Allocate up to `count` further blocks of the same size in the gap behind a block, and return them."""
-        segment, size = block.segment, block.size
+        segment = block.segment
+        size = block.size
         start = block.offset + size
         count = min(count, segment.gaps.get(start, 0) // size)
         if count:
@@ -152,7 +154,9 @@ class Allocator:
             self.idle[segment.number] = segment
 
     def free(self, block: Block) -> None:
-        segment, offset, size = block.segment, block.offset, block.size
+        segment = block.segment
+        offset = block.offset
+        size = block.size
         del segment.blocks[offset]
         self.used -= size
         segment.last_writer = block.client

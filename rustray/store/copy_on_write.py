@@ -61,7 +61,8 @@ def has_views() -> bool:
 
 
 def _copy(fd: int, offset: int, size: int) -> memoryview:
-    copy, done = memoryview(bytearray(size)), 0
+    copy = memoryview(bytearray(size))
+    done = 0
     while done < size:
         piece = os.pread(fd, min(size - done, SMALL_BYTES), offset + done)
         if not piece:

@@ -35,7 +35,9 @@ class Federation:
     def __init__(self, lifecycle: Lifecycle) -> None:
         self._lifecycle = lifecycle
         self._table = lifecycle.table
-        holders, copies, pulls = lifecycle.holders, lifecycle.copies, lifecycle.pulls
+        holders = lifecycle.holders
+        copies = lifecycle.copies
+        pulls = lifecycle.pulls
         self._handle = Dispatcher[[NodeNumber]]()
         on = self._handle.on
         on(Hold, lambda message, node: holders.on_hold(node, message.objects))
@@ -144,7 +146,8 @@ class Federation:
             if entry.state == UNKNOWN and entry.remote is not None:
                 entry.waiting[client] = None
                 self._table.clients[client].awaited[entry] = None
-                entry.remote.untried, entry.remote.is_located = list(nodes), True
+                entry.remote.untried = list(nodes)
+                entry.remote.is_located = True
                 self._lifecycle.pulls.request_next(entry, entry.remote)
             else:
                 self._lifecycle.wait_for(entry, client)
@@ -158,7 +161,8 @@ class Federation:
 
         Its own references remain until `forget_node`: it may have passed them to nodes that have not registered yet.
         """
-        table, lifecycle = self._table, self._lifecycle
+        table = self._table
+        lifecycle = self._lifecycle
         lost = table.nodes.get(node)
         if lost.is_down:
             return []
@@ -183,7 +187,8 @@ class Federation:
 
     def _on_owner_down(self, entry: StoredObject) -> None:
         """The owner node of an object is lost. A copy here still serves the clients of this node."""
-        table, remote = self._table, entry.remote
+        table = self._table
+        remote = entry.remote
         assert remote is not None
         remote.registered_holds = 0
         remote.is_requested = remote.is_listed = remote.is_secondary = False
@@ -237,7 +242,8 @@ class Federation:
 
     def _take_over(self, entry: StoredObject, remote: RemoteInfo) -> None:
         """A node with a copy is leaving. Make sure that this node, or another node that stays, has a copy."""
-        copies, nodes = self._lifecycle.copies, self._table.nodes
+        copies = self._lifecycle.copies
+        nodes = self._table.nodes
         staying = [other for other in remote.copies if not nodes.get(other).is_leaving]
         if entry.state in LOCAL:
             copies.drop_leaving(entry, remote)

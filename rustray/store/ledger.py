@@ -150,7 +150,8 @@ class ObjectLedger:
         reading: whether the holder also learns the location, so that it will send `unread`.
         origin: shows users which code has created the value.
         """
-        table, lifecycle = self._table, self._lifecycle
+        table = self._table
+        lifecycle = self._lifecycle
         block = self._room.take_unsealed(client, segment, offset)
         if size > block.size:
             table.free(block)
@@ -206,7 +207,8 @@ class ObjectLedger:
         entry = self._table.entry(oid)
         if self._table.is_replaceable(entry):
             self._lifecycle.set_value(entry, INLINE, tuple(contains))
-            entry.status, entry.payload = status, payload
+            entry.status = status
+            entry.payload = payload
             self._lifecycle.answer_all(entry, status, payload)
         return self._lifecycle.finish()
 
@@ -312,7 +314,8 @@ class ObjectLedger:
 
     def borrow(self, client: ClientNumber, lender: bytes, oids: list[bytes]) -> list[Action]:
         """`client` keeps references to objects that the object `lender` contains."""
-        node, nodes = owner_node_of(lender), self._table.nodes
+        node = owner_node_of(lender)
+        nodes = self._table.nodes
         if not nodes.own or node == nodes.own or nodes.is_down(node):
             return self.hold(client, oids)
         return [SendToNode(node, Borrow(client, oids))] if oids else []

@@ -122,7 +122,9 @@ class Lifecycle:
 
     def wait_for(self, entry: StoredObject, client: ClientNumber) -> None:
         """Deliver the value if it is in a block here. Otherwise let the client wait, and start fetching the value."""
-        table, state, remote = self.table, entry.state, entry.remote
+        table = self.table
+        state = entry.state
+        remote = entry.remote
         if state in (BLOCK, SPILLING) and (remote is not None or table.is_held(entry) or entry.readers):
             assert entry.block is not None
             table.mark_used(entry.block)
@@ -197,7 +199,8 @@ class Lifecycle:
         self.table.to_recheck.clear()
 
     def _is_used(self, entry: StoredObject) -> bool:
-        remote, state = entry.remote, entry.state
+        remote = entry.remote
+        state = entry.state
         if state == FREED:
             return True
         if remote is not None and remote.owner_node:

@@ -144,7 +144,8 @@ class StoreTable:
         block.segment.last_used = self._uses
 
     def put_block(self, entry: StoredObject, block: Block) -> None:
-        entry.block, block.entry = block, entry
+        entry.block = block
+        block.entry = entry
 
     def retire(self, entry: StoredObject) -> None:
         """Never reuse the present blocks of an object, because a reader cannot report the end of its views."""

@@ -78,7 +78,8 @@ class Copies:
 
     def on_local_loss(self, entry: StoredObject) -> None:
         """The value on this node is gone, but other nodes have copies, or the owner node decides what to do."""
-        table, remote = self._table, entry.remote
+        table = self._table
+        remote = entry.remote
         assert remote is not None
         table.set_contents(entry, ())
         remote.is_secondary = False
@@ -96,7 +97,8 @@ class Copies:
         table.recheck(entry)
 
     def on_freed(self, entry: StoredObject) -> None:
-        table, remote = self._table, entry.remote
+        table = self._table
+        remote = entry.remote
         assert remote is not None
         if entry.state == PULLING:
             self._lifecycle.pulls.stop(entry)
@@ -223,7 +225,8 @@ class Copies:
     def on_want(self, node: NodeNumber, oid: bytes) -> None:
         table = self._table
         entry = table.entry(oid)
-        state, remote = entry.state, entry.remote
+        state = entry.state
+        remote = entry.remote
         if state == INLINE:
             self.answer(entry, node, entry.status, entry.payload)
         elif remote is not None and self._is_elsewhere(state, remote, node):
@@ -383,7 +386,8 @@ class Pulls:
             return
         assert entry is not None and entry.remote is not None
         table.set_state(entry, PULLING)
-        entry.remote.source, entry.remote.is_offered = node, True
+        entry.remote.source = node
+        entry.remote.is_offered = True
         table.nodes.get(node).pulls[entry] = None
         entry.size = size
         table.set_contents(entry, tuple(contains))
@@ -397,7 +401,8 @@ class Pulls:
 
     def stop(self, entry: StoredObject) -> None:
         """End a pull at any stage. The entry is as it was before the pull."""
-        table, remote = self._table, entry.remote
+        table = self._table
+        remote = entry.remote
         assert remote is not None
         self._end(entry, remote)
         entry.request = None
@@ -412,14 +417,17 @@ class Pulls:
         self._table.nodes.recheck(source)
         if remote.is_offered:
             self._table.send(remote.source, Unread(entry.oid))
-        remote.source, remote.is_offered = NO_NODE, False
+        remote.source = NO_NODE
+        remote.is_offered = False
 
     def on_pulled(self, oid: bytes) -> None:
         table = self._table
         entry = table.entries[oid]
         remote = entry.remote
         assert remote is not None and entry.block is not None
-        remote.untried, remote.is_located, remote.failures = [], False, 0
+        remote.untried = []
+        remote.is_located = False
+        remote.failures = 0
         remote.is_secondary = not remote.is_listed  # a task may have created the value here in the meantime
         table.set_state(entry, BLOCK)
         if not remote.owner_node:
@@ -490,7 +498,10 @@ class Pulls:
             self._table.recheck(entry)
 
     def on_value(self, message: node_node.SmallValue, node: NodeNumber) -> None:
-        table, oid, status, contains = self._table, message.object, message.status, message.contains
+        table = self._table
+        oid = message.object
+        status = message.status
+        contains = message.contains
         payload = message.payload if message.reason is None else message.reason
         self._lifecycle.holders.take(node, contains)
         entry = table.entries.get(oid)
@@ -504,6 +515,7 @@ class Pulls:
         if status >= 0:
             assert entry.remote is not None
             self._lifecycle.set_value(entry, INLINE, tuple(contains))
-            entry.status, entry.payload = status, payload
+            entry.status = status
+            entry.payload = payload
             entry.remote.is_listed = bool(contains) and node == entry.remote.owner_node
         self._lifecycle.answer_all(entry, status, payload)

@@ -68,7 +68,8 @@ class Room:
         self.describe: Callable[[ClientNumber], str] = "client {:x}".format
         self._lifecycle = lifecycle
         self._table = lifecycle.table
-        self._memory, self._disk = self._table.memory, self._table.disk
+        self._memory = self._table.memory
+        self._disk = self._table.disk
         self._error = ""
         """Why the last segment could not be created, or the last object could not be spilled."""
 
@@ -112,7 +113,8 @@ class Room:
             if not is_hint and not awaits_file:
                 # The next request checks again whether the system has memory and disk space. If the file fails, this
                 # request must not try the memory again: it would alternate between the two forever.
-                self._memory.limit, self._disk.limit = self._memory.capacity, self._disk.capacity
+                self._memory.limit = self._memory.capacity
+                self._disk.limit = self._disk.capacity
             if block is not None:
                 self._assign(block, request)
             elif is_hint:
@@ -183,7 +185,8 @@ class Room:
         allocator.limit = allocator.total
 
     def on_spilled(self, oid: bytes) -> None:
-        table, entry = self._table, self._table.entries[oid]
+        table = self._table
+        entry = self._table.entries[oid]
         block, entry.spill_block = entry.spill_block, None
         assert block is not None
         if entry.readers or entry.waiting or not table.is_held(entry):
@@ -244,7 +247,8 @@ class Room:
     def _hand_over(self, block: Block, request: BlockRequest) -> None:
         block.request = None
         entry = request.entry
-        segment, offset = block.segment.number, block.offset
+        segment = block.segment.number
+        offset = block.offset
         if entry is None:
             assert request.client is not None
             count = 1
@@ -354,7 +358,8 @@ def _find_victims(allocator: Allocator, size: int, is_evictable: Callable[[Block
     Whole segments are evicted, because an empty segment fits any size. The least recently used segment is first. If
     every segment has an object that must stay, adjacent blocks of one segment are evicted.
     """
-    length, free = pages(size), allocator.available()
+    length = pages(size)
+    free = allocator.available()
     segments = sorted(
         (segment for segment in allocator.segments.values() if segment.is_ready and segment.blocks),
         key=lambda segment: segment.last_used,

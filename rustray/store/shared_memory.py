@@ -68,7 +68,9 @@ def copy_range(source: int, offset: int, size: int, target: int, target_offset: 
 # Mappings
 
 _HUGE = 4 << 20  # smaller ranges are not moved into huge pages
-_COST_OF_HUGE_PAGES, _COST_OF_COPY, _COST_OF_VIEW = 16, 1, 4
+_COST_OF_HUGE_PAGES = 16
+_COST_OF_COPY = 1
+_COST_OF_VIEW = 4
 """The relative times to move a range into huge pages, and that a copy to it or a view of it loses without them."""
 _CHUNK_BITS = 18  # the use of a segment is recorded in chunks of 256 KiB
 _BIG = 1 << 20  # larger copies release the interpreter lock
@@ -78,7 +80,8 @@ _SMALLEST_PIECE = 1 << 20
 _HALVES = 480 << 20  # from this size, each thread copies one half: memmove is fastest for large ranges
 
 # How a client has used a chunk: not at all, written once, written twice, or mapped.
-_TWICE, _MAPPED = 2, 3
+_TWICE = 2
+_MAPPED = 3
 _AFTER_WRITE = bytes((1, 2, 2, 3)) + bytes(252)
 
 
@@ -204,7 +207,8 @@ class SegmentFile(Mapping):
         """Map all pages of these chunks. If memory is short, return False, because a write could raise SIGBUS."""
         if not self._try_to_map():
             return False
-        start, end = chunks.start << _CHUNK_BITS, min(chunks.stop << _CHUNK_BITS, self.size)
+        start = chunks.start << _CHUNK_BITS
+        end = min(chunks.stop << _CHUNK_BITS, self.size)
         if not self._map_shared()[0].try_to_populate(start, end - start):
             return False
         self._uses[chunks] = bytes((_MAPPED,)) * (chunks.stop - chunks.start)

@@ -114,7 +114,9 @@ def sync_folder(folder: str | os.PathLike[str]) -> None:
         os.close(file)
 
 
-_F_PREALLOCATE, _F_ALLOCATEALL, _F_PEOFPOSMODE = 42, 4, 3
+_F_PREALLOCATE = 42
+_F_ALLOCATEALL = 4
+_F_PEOFPOSMODE = 3
 """From sys/fcntl.h of macOS."""
 
 
@@ -136,7 +138,8 @@ def allocate(fd: int, size: int) -> None:
             start += os.pwrite(fd, zeros[: size - start], start)
 
 
-_MAX_VIEWS, _MAX_WRITE = 1024, 1 << 30
+_MAX_VIEWS = 1024
+_MAX_WRITE = 1 << 30
 """The limits for one call of pwritev. macOS refuses 2 GiB or more."""
 
 
@@ -199,7 +202,9 @@ def unbuffer_c_output() -> None:
     """Let C and Fortran write their standard output at once. Otherwise they collect it, because it is a file."""
     import ctypes
 
-    libc, unbuffered = ctypes.CDLL(None), 2  # _IONBF
+    # The mode 2 is _IONBF.
+    libc = ctypes.CDLL(None)
+    unbuffered = 2
     libc.setvbuf(
         ctypes.c_void_p.in_dll(libc, "stdout" if hasattr(libc, "stdout") else "__stdoutp"),
         None,

@@ -46,14 +46,16 @@ def memory(root: Path = ROOT, own: Callable[[], int] = int) -> tuple[int, int]:
             current = _read_number(folder / "memory.current") or _read_number(
                 folder / "memory.usage_in_bytes"
             )
-            total, used = limit, max(0, (current or 0) - _cached(folder))
+            total = limit
+            used = max(0, (current or 0) - _cached(folder))
     if "SLURM_JOB_ID" in os.environ:
         megabytes = _number(os.environ.get("SLURM_MEM_PER_NODE", ""))
         if not megabytes:
             for_each = _number(os.environ.get("SLURM_MEM_PER_CPU", ""))
             megabytes = for_each * usable_cpus(root) if for_each else None
         if megabytes and megabytes << 20 < total:
-            total, used = megabytes << 20, own()
+            total = megabytes << 20
+            used = own()
     return used, total
 
 
@@ -125,7 +127,8 @@ def _quota(folder: Path) -> float | None:
     except (OSError, ValueError):
         limit = str(_read_number(folder / "cpu.cfs_quota_us") or -1)
         period = str(_read_number(folder / "cpu.cfs_period_us") or 0)
-    quota, length = _number(limit), _number(period)
+    quota = _number(limit)
+    length = _number(period)
     return quota / length if quota and length else None
 
 

@@ -14,11 +14,14 @@ MAX_MAPPINGS = 65_530
 """The mappings that Linux allows one process by default (vm.max_map_count). Threads and `malloc` need some of them."""
 
 _IS_LINUX = sys.platform == "linux"
-_PROT_NONE, _PROT_READ_WRITE = 0, mmap.PROT_READ | mmap.PROT_WRITE
+_PROT_NONE = 0
+_PROT_READ_WRITE = mmap.PROT_READ | mmap.PROT_WRITE
 _MAP_FIXED = 0x10
 # Without this flag, Linux refuses a private mapping that is larger than the memory. macOS never reserves memory.
 _MAP_NORESERVE = getattr(mmap, "MAP_NORESERVE", 0x4000) if _IS_LINUX else 0
-_MADV_POPULATE_READ, _MADV_POPULATE_WRITE = 22, 23  # since Linux 5.14
+# Since Linux 5.14.
+_MADV_POPULATE_READ = 22
+_MADV_POPULATE_WRITE = 23
 _MADV_COLLAPSE = 25  # since Linux 6.1; it works even if the system does not use huge pages for shared memory
 _F_GET_SEALS = 1034
 _MAP_FAILED = ctypes.c_void_p(-1).value

@@ -109,7 +109,8 @@ def send_range(source: int, offset: int, size: int, target: int, target_offset: 
 # for every 4 KiB. With gRPC's own buffers this costs about 300 us per MiB on each side of a copy between nodes, as much
 # as all other work.
 
-_TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3
+_TRIM_THRESHOLD = -1
+_MMAP_THRESHOLD = -3
 """From glibc's malloc.h."""
 SEPARATE_BYTES = 16 << 20
 """Buffers of at least this size are still returned to the system."""

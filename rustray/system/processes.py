@@ -75,7 +75,8 @@ def file_system_view() -> str:
 
     A host name proves nothing: containers and mount namespaces have other files, and names are not unique.
     """
-    root, mounts = os.stat("/"), ""
+    root = os.stat("/")
+    mounts = ""
     with contextlib.suppress(OSError):  # macOS has no namespaces
         mounts = os.readlink("/proc/self/ns/mnt")
     return f"{this_place().machine} {mounts} {root.st_dev} {root.st_ino} {os.getuid()}"
@@ -99,7 +100,8 @@ def _hardware_id() -> str:
     """Return the UUID of a Mac, or "" if it is not available."""
     import ctypes
 
-    libc, uuid = ctypes.CDLL(None), ctypes.create_string_buffer(16)
+    libc = ctypes.CDLL(None)
+    uuid = ctypes.create_string_buffer(16)
     timeout = (ctypes.c_long * 2)(5, 0)  # struct timespec
     return uuid.raw.hex() if hasattr(libc, "gethostuuid") and libc.gethostuuid(uuid, timeout) == 0 else ""
 
@@ -233,7 +235,8 @@ def cpu_use(pid: int) -> CpuUse:
     """Return the CPU time of a process and its descendants."""
     import psutil
 
-    seconds, is_runnable = 0.0, False
+    seconds = 0.0
+    is_runnable = False
     for member in (pid, *descendants(pid)):
         with contextlib.suppress(psutil.Error, OSError):  # it has ended
             process = psutil.Process(member)

@@ -42,7 +42,8 @@ class Programs:
     def _is_new(self, process: Process) -> bool:
         if not has_proc():
             return bool(process.create_time() > self._since)
-        start, newest = create_time(process.pid) or 0.0, self._newest.split()
+        start = create_time(process.pid) or 0.0
+        newest = self._newest.split()
         is_close = start + 1 / os.sysconf("SC_CLK_TCK") > self._since
         return start > self._since or (is_close and bool(newest) and process.pid > int(newest[-1]) > 0)
 
@@ -80,7 +81,8 @@ def _open_load() -> int:
 
 def family_of(worker: int, with_orphans: bool = True) -> list[Process]:
     """Return the descendants of a worker that are in its process group. If it leads the group, all members are."""
-    group, members = os.getpgid(worker), []
+    group = os.getpgid(worker)
+    members = []
     for pid in _candidates(worker, with_orphans and group == worker):
         with contextlib.suppress(OSError):
             if pid != worker and os.getpgid(pid) == group and create_time(pid) is not None:

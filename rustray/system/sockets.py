@@ -9,7 +9,9 @@ import struct
 import sys
 
 _BUFFER_BYTES = 256 << 10
-_SOL_LOCAL, _LOCAL_PEERCRED, _XUCRED_BYTES = 0, 1, 76
+_SOL_LOCAL = 0
+_LOCAL_PEERCRED = 1
+_XUCRED_BYTES = 76
 """From sys/un.h and sys/ucred.h of macOS."""
 
 

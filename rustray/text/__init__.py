@@ -47,11 +47,14 @@ def pace_left(left: int, per_second: float, quiet_s: float) -> float | None:
 def rate_text(per_second: float) -> str:
     """Return a rate such as "1,234/s" or "12/min"."""
     if per_second >= 1:
-        period, rate = "s", per_second
+        period = "s"
+        rate = per_second
     elif per_second * 60 >= 1:
-        period, rate = "min", per_second * 60
+        period = "min"
+        rate = per_second * 60
     else:
-        period, rate = "h", per_second * 3600
+        period = "h"
+        rate = per_second * 3600
     number = f"{rate:,.0f}" if rate >= 99.95 else f"{rate:.3g}"
     return f"{number}/{period}"
 
@@ -189,7 +192,8 @@ def _task_text(state: str, facts: Description) -> str:
 
 
 def _actor_text(facts: Description) -> str:
-    state, lease = facts["actor_state"], facts.get("lease", {})
+    state = facts["actor_state"]
+    lease = facts.get("lease", {})
     if facts.get("without_head"):
         return "cannot be reached now"
     if state == "ALIVE":

@@ -6,11 +6,22 @@ from __future__ import annotations
 # Ito, "Color Universal Design", 2008. A colour means the same in every panel. A name, a number or a mark always shows
 # the same information as the colour.
 
-BLUE, SKY, GREEN, ORANGE = "#2b83c6", "#6fb9e8", "#14976f", "#e09a14"
-VERMILION, PURPLE, GREY = "#d55e2e", "#b779a6", "#8f959b"
-OLIVE, BROWN = "#a3a13c", "#9a7454"
+BLUE = "#2b83c6"
+SKY = "#6fb9e8"
+GREEN = "#14976f"
+ORANGE = "#e09a14"
+VERMILION = "#d55e2e"
+PURPLE = "#b779a6"
+GREY = "#8f959b"
+OLIVE = "#a3a13c"
+BROWN = "#9a7454"
 
-DONE, RUNNING, WAITING, FAILED, SUSPENDED, CANCELLED = GREEN, BLUE, GREY, VERMILION, PURPLE, BROWN
+DONE = GREEN
+RUNNING = BLUE
+WAITING = GREY
+FAILED = VERMILION
+SUSPENDED = PURPLE
+CANCELLED = BROWN
 
 LEVELS = ("#eab93a", "#62b77c", "#3390a0", "#5a5597")
 """The colours of the queues, from the most to the least urgent."""

@@ -15,7 +15,8 @@ LIBRARY_LINES = 5
 
 def stack_text(stack: Sequence[StackLine]) -> str:
     """Return the lines of the user's code, and then the innermost lines of libraries. Both begin with the innermost."""
-    own, others = [], []
+    own = []
+    others = []
     for file, line, function, source in reversed(stack):
         if "-packages" in file or is_standard_file(file):
             name = file.rpartition("-packages/")[2] if "-packages/" in file else os.path.basename(file)

@@ -124,7 +124,8 @@ class RustRayBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         """Store a large value, and return a placeholder for it."""
         if _size(value) < SHARED_BYTES:
             return value
-        key, shared = id(value), self._shared
+        key = id(value)
+        shared = self._shared
         if key not in shared:
             shared[key] = weakref.ref(value, lambda _value: shared.pop(key, None)), OnArrival(get, put(value))
         return shared[key][1]

@@ -81,7 +81,8 @@ class Pool(multiprocessing.pool.ThreadPool):
 
     def _setup_queues(self) -> None:
         self._outqueue: SimpleQueue[object] = SimpleQueue()
-        self._quick_put, self._quick_get = self._inqueue.send, self._outqueue.get
+        self._quick_put = self._inqueue.send
+        self._quick_get = self._outqueue.get
 
     def terminate(self) -> None:
         """End the running calls. Results that are not ready raise ActorDiedError."""

@@ -189,7 +189,8 @@ class ActorWorkers(TaskWorkers):
                 self._add_actor()
 
     def _add_actor(self) -> None:
-        actor, idle = self._context.run(self._class.remote), self._idle
+        actor = self._context.run(self._class.remote)
+        idle = self._idle
         self.started[actor] = actor.run.remote(self._initializer, True)
         # An actor takes no call before it has started, because its resources may never be free.
         self.started[actor].future().add_done_callback(lambda _future: idle.put((actor, 0)))
@@ -222,7 +223,8 @@ class ActorWorkers(TaskWorkers):
     def interrupt(self, force: bool = False) -> None:
         """End the actors and their calls."""
         with self._lock, contextlib.suppress(errors.SessionError):  # they have ended with the session
-            actors, self._is_ended = [] if self._is_ended else list(self.started), True
+            actors = [] if self._is_ended else list(self.started)
+            self._is_ended = True
             for actor in actors:
                 kill(actor)
 

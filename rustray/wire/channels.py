@@ -156,11 +156,13 @@ class Channel:
                 if self._compression is not None:
                     batch = self._compression.unpack(batch, MAX_MESSAGE_BYTES)
                 if incomplete is not None:
-                    messages, incomplete = list[Message]([ObjectChunk(incomplete.number, batch)]), None
+                    messages = list[Message]([ObjectChunk(incomplete.number, batch)])
+                    incomplete = None
                 else:
                     messages = frames.feed(batch)
                     if messages and isinstance(last := messages[-1], ObjectChunk):
-                        incomplete, messages = last, messages[:-1]
+                        incomplete = last
+                        messages = messages[:-1]
             except ConnectionClosed as error:
                 log.warning("closed the channel to %s: it sent invalid data: %s", self.peer, error)
                 return f"{self.peer} sent invalid data: {error}"

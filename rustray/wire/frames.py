@@ -78,7 +78,8 @@ class FrameReader:
             piece, self._buffer = self._buffer, bytearray()
         view = memoryview(piece)
         messages: list[Message] = []
-        start, end = 0, len(view)
+        start = 0
+        end = len(view)
         needed = 4
         while end - start >= 4:
             (size,) = _LENGTH.unpack_from(view, start)

@@ -87,7 +87,8 @@ class LeasePage:
 
     def progress(self) -> tuple[int, list[TaskAnswer]]:
         """Return `started` and the kept answers."""
-        content, before = b"", None
+        content = b""
+        before = None
         while content != before:  # the worker may be writing
             before, content = content, self._memory[: max(_ANSWERS_AT, _HEAD.unpack_from(self._memory)[2])]
         started, count, _end = _HEAD.unpack_from(content)

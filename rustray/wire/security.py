@@ -13,7 +13,10 @@ from dataclasses import dataclass, field
 
 from rustray.errors import AuthenticationError, ClusterStartError, OptionError
 
-CA_FILE, CA_KEY_FILE, CERTIFICATE_FILE, KEY_FILE = "ca.pem", "ca.key", "cert.pem", "key.pem"
+CA_FILE = "ca.pem"
+CA_KEY_FILE = "ca.key"
+CERTIFICATE_FILE = "cert.pem"
+KEY_FILE = "key.pem"
 """The files of a TLS folder. Only the folder in which certificates are made has `ca.key` (`rustray certs`)."""
 TLS_NAME = "member.rustray.internal"
 """A name in every certificate of `rustray certs`. Clients check this name instead of the host name. A certificate from

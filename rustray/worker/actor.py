@@ -216,7 +216,8 @@ class ActorHost:
             self.instance = cls.__new__(cls, *positional, **kwargs)
             await self.instance.__init__(*positional, **kwargs)
 
-        loop, self.context = asyncio.get_event_loop(), contextvars.copy_context()
+        loop = asyncio.get_event_loop()
+        self.context = contextvars.copy_context()
         loop.run_until_complete(loop.create_task(create(), context=self.context))
 
     def find(self, call: Call) -> Callable[..., object]:
@@ -306,7 +307,8 @@ class ActorHost:
         """Start no further calls, because a concurrent call has ended the actor."""
         assert self._calls is not None
         with self._lock:
-            is_first, self.phase = self.phase < Phase.ENDED, max(self.phase, Phase.ENDED)
+            is_first = self.phase < Phase.ENDED
+            self.phase = max(self.phase, Phase.ENDED)
         if is_first:
             self._send(ActorEnded(self.id, text))
             self.on_finished(self._calls.drop_waiting())

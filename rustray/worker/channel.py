@@ -43,7 +43,8 @@ MAX_BATCH = 256
 """Maximum number of results in a batch."""
 MAX_OUTPUT_CHARS = 1 << 16
 """Maximum number of characters of output that are held back."""
-LINES_AT_ONCE, LINES_PER_S = 100.0, 100.0
+LINES_AT_ONCE = 100.0
+LINES_PER_S = 100.0
 """Limits for lines that are sent immediately, to show what preceded a crash. Further lines are sent in batches."""
 
 
@@ -169,7 +170,9 @@ class Channel:
                 self.before_results()
                 messages.append(TasksDone(self._results[:count], sum(self._run_times[:count])))
                 del self._results[:count], self._run_times[:count]
-            self._output, self._output_chars, self._delay = [], 0, 0.0
+            self._output = []
+            self._output_chars = 0
+            self._delay = 0.0
             # Sent under the lock, so that a later result cannot overtake this one.
             self.connection.send(messages)
 

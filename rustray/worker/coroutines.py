@@ -184,7 +184,8 @@ async def run_coroutine(
             sampler().begin(task)
         outcome = await _attempt(executor, channel, call, task, find, lent)
     except asyncio.CancelledError:
-        outcome, cancelled = cancellation(task.name), True
+        outcome = cancellation(task.name)
+        cancelled = True
     except BaseException as error:
         outcome = executor.failure(error, channel, call, task)
     finally:
@@ -245,7 +246,9 @@ _NO_LIMIT = contextlib.nullcontext()
 @contextlib.contextmanager
 def _time_limit(executor: Executor, call: Call, task: Running) -> Iterator[None]:
     """Do the same as `Clock.run` for a coroutine."""
-    clock, loop, coroutine = executor.clock_of(task, call), asyncio.get_running_loop(), asyncio.current_task()
+    clock = executor.clock_of(task, call)
+    loop = asyncio.get_running_loop()
+    coroutine = asyncio.current_task()
     assert coroutine is not None
     clock.cancel = lambda: loop.call_soon_threadsafe(lambda: clock.frames is not None and coroutine.cancel())
     error = None

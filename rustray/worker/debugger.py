@@ -42,7 +42,8 @@ class _Collector:
 class Debugger(pdb.Pdb):
     def __init__(self, frames: list[FailedFrame], output: TaskOutput) -> None:
         super().__init__(stdin=io.StringIO(), stdout=output.stdout, nosigint=True, readrc=False)  # type: ignore[arg-type]
-        self._frames, self._output = frames, output
+        self._frames = frames
+        self._output = output
         self._threads: set[int] = set()  # they run a command
         self.reset()
         self.setup(None, None)
@@ -58,7 +59,8 @@ class Debugger(pdb.Pdb):
 
     def run_command(self, command: str | None) -> tuple[list[tuple[str, str]], bool]:
         """Return the output, and whether the debugger has ended. Without a command, show the present frame."""
-        collector, has_ended = _Collector(), False
+        collector = _Collector()
+        has_ended = False
         running.set(task := Running(collector, 0, "debugger"))
         with as_imported(frame.f_code.co_filename for frame in self._frames):
             if command is None:

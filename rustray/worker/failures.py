@@ -33,7 +33,8 @@ KEEP_ALL_S = 30.0
 MAX_FAILURES = 8
 LARGE_BYTES = 256 << 20
 """If the process was larger than this at a failure, and then grows by as much, the frames are dropped."""
-TIME_SHARE, BURST_S = 0.02, 5.0
+TIME_SHARE = 0.02
+BURST_S = 5.0
 """Failures that repeat an earlier one are only kept while this takes at most this share of the last seconds."""
 
 
@@ -75,7 +76,9 @@ class KeptFailures:
         if not (self.worker and frames) or is_internal_code(task.name):
             return None
         kind = task.channel.lease, frames[-1].f_code.co_filename, frames[-1].f_lineno
-        now, has_all, key = time.monotonic(), task.observer == DEBUGGER, os.urandom(12)
+        now = time.monotonic()
+        has_all = task.observer == DEBUGGER
+        key = os.urandom(12)
         with self._lock:
             if (
                 now < self._busy_until
@@ -83,7 +86,8 @@ class KeptFailures:
                 and any(kind == one.kind for one in self._failures.values())
             ):
                 return None
-        started, keeper = time.thread_time(), Keeper(self.actor)
+        started = time.thread_time()
+        keeper = Keeper(self.actor)
         try:
             frames = _with_variables(frames, dict if has_all else keeper.variables)
         except BaseException:  # the user's values can raise anything, and the error of the task must arrive

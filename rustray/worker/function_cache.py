@@ -58,7 +58,8 @@ class LoadedFunctions:
         if not self._has_changed:
             return False
         self._has_changed = False
-        before, leased = self._functions, set(self._leases.values())
+        before = self._functions
+        leased = set(self._leases.values())
         self._functions = {key: one for key, one in before.items() if one.class_keys or key in leased}
         return len(self._functions) < len(before)
 

@@ -55,7 +55,8 @@ def _frames_of(awaitable: object) -> Iterator[FrameType]:
 
 
 def _line_of(frame: FrameType) -> StackLine:
-    code, line = frame.f_code, frame.f_lineno or 0
+    code = frame.f_code
+    line = frame.f_lineno or 0
     source = "" if is_rustray_file(code.co_filename) else linecache.getline(code.co_filename, line).strip()
     return StackLine(code.co_filename, line, code.co_name, source)
 
@@ -69,7 +70,8 @@ def _view_of(frames: list[FrameType], lines: list[StackLine]) -> TaskView | None
     text = task.input
     if text is None and {"function", "args", "kwargs"} <= variables.keys():  # only while the function runs
         text = arguments_text(variables["function"], variables["args"], variables["kwargs"])
-    awaits, call = list[str](), _called_by_user(frames)
+    awaits = list[str]()
+    call = _called_by_user(frames)
     for value in list(call.f_locals.values()) if call is not None and lines else ():
         for ref in value if type(value) in (list, tuple) else (value,):
             if len(awaits) == MAX_AWAITED:

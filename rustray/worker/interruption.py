@@ -94,7 +94,8 @@ class Interruption:
         )
 
     def _on_signal(self, _number: int, _frame: object) -> None:
-        current, cancelled = self.current, self.cancelled
+        current = self.current
+        cancelled = self.cancelled
         is_own, self._has_signalled = self._has_signalled, False
         if self._on_ray and not (is_own or self.overdue):
             self.interrupted = current
@@ -114,5 +115,6 @@ class Interruption:
         self.has_raised = True
         if cancelled != current.number:
             raise KeyboardInterrupt("the task has reached its time limit")
-        self.cancelled, self.interrupted = None, current
+        self.cancelled = None
+        self.interrupted = current
         raise KeyboardInterrupt("the task was cancelled")

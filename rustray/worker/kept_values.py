@@ -80,7 +80,8 @@ class Keeper:
         self._kept: dict[int, object] = {}
         self._incomplete: set[int] = set()
         self._copied = 0
-        self._is_array, self._must_be_closed = cache(_is_array), cache(_must_be_closed)
+        self._is_array = cache(_is_array)
+        self._must_be_closed = cache(_must_be_closed)
         self._pickle_files = cache(_pickle_files)
         self.lost: dict[str, None] = {}
 
@@ -160,7 +161,8 @@ class Keeper:
                 return None
             self._check_time()
             kind: type = type(part)
-            files, is_function = self._pickle_files(kind), kind is FunctionType
+            files = self._pickle_files(kind)
+            is_function = kind is FunctionType
             if self._stays(part) or (is_function or files) and not self._needs_copy(part):
                 others.append(part)
             elif (
@@ -177,7 +179,8 @@ class Keeper:
                 return None
             return len(others) - 1
 
-        file, buffers = io.BytesIO(), list[pickle.PickleBuffer]()
+        file = io.BytesIO()
+        buffers = list[pickle.PickleBuffer]()
         writer = _Writer(file, 5, buffer_callback=buffers.append)
         writer.replace = replace
         writer.dump(value)

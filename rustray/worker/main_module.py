@@ -84,7 +84,8 @@ def _received_value(name: str) -> object:
 
 def _input(prompt: object = "") -> str:
     sys.stdout.flush()
-    requests, question = current().requests, uuid.uuid4().hex
+    requests = current().requests
+    question = uuid.uuid4().hex
     try:
         return requests.ask_driver(None, ReadLine(str(prompt), question))
     except KeyboardInterrupt:  # the task was cancelled

@@ -50,7 +50,8 @@ class _Buffer(io.BufferedIOBase):
     def __init__(self, stream: TaskStream) -> None:
         self._stream = stream
         self._decode = codecs.getincrementaldecoder("utf-8")("replace").decode
-        self.name, self.raw = stream.name, self
+        self.name = stream.name
+        self.raw = self
 
     def writable(self) -> bool:
         return True
@@ -205,7 +206,8 @@ class TaskOutput:
             # The streams of a warm zygote stay in use, because its modules may have kept them, as log handlers do.
             self._streams = sys.stdout, sys.stderr
             for stream in self._streams:
-                stream.log, stream.main_task = self._log, self._main_task
+                stream.log = self._log
+                stream.main_task = self._main_task
         sys.stdout, sys.stderr = self._streams
         unbuffer_c_output()
         worker_setup.install(self.publish, self.send, running.get, lambda: __import__("rustray.util.joblib"))
@@ -360,7 +362,8 @@ class WorkerLog:
             self._position = end
         if end == self._position:
             return
-        start, self._position = max(self._position, end - MAX_READ_BYTES), end
+        start = max(self._position, end - MAX_READ_BYTES)
+        self._position = end
         try:
             if self._reader is None:
                 self._reader = os.open(self.path(), os.O_RDONLY | os.O_CLOEXEC)

@@ -244,7 +244,8 @@ class Worker:
                 channel.abandon()
 
     def _serve(self) -> NoReturn:
-        inbox, interruption = self._inbox, self._interruption
+        inbox = self._inbox
+        interruption = self._interruption
         queue = inbox.queue
         while True:
             if not queue and not inbox.creates_actor:
@@ -258,7 +259,8 @@ class Worker:
             if inbox.exit_code is not None:
                 self._leave(inbox.exit_code)
             with inbox.lock:
-                actor, task = self._actor, None
+                actor = self._actor
+                task = None
                 if queue and not inbox.creates_actor:
                     channel, call = queue.popleft()
                     name = channel.name if actor is None else call_name(actor.name, call.method)
@@ -266,7 +268,8 @@ class Worker:
             if task is not None:
                 self._run_task(channel, call, task)
             elif actor is not None and inbox.creates_actor:
-                inbox.creates_actor, interruption.current = False, actor.background
+                inbox.creates_actor = False
+                interruption.current = actor.background
                 actor.construct()
 
     def _end_lease(self, lease: int) -> None:
@@ -286,9 +289,11 @@ class Worker:
         self._function = channel.function
         try:
             self._enter(channel.surroundings)
-            self._surroundings, self._find = channel.surroundings, self._find_function
+            self._surroundings = channel.surroundings
+            self._find = self._find_function
         except RuntimeEnvSetupError as error:
-            self._surroundings, self._find = None, functools.partial(_refuse, str(error))
+            self._surroundings = None
+            self._find = functools.partial(_refuse, str(error))
 
     def _find_function(self, _call: Call) -> Callable[..., object]:
         function = self._functions.load(self._function, self._surroundings)
@@ -299,7 +304,8 @@ class Worker:
         return function
 
     def _run_task(self, channel: Channel, call: Call, task: Running) -> None:
-        is_task, function = self._actor is None, call.method or channel.function
+        is_task = self._actor is None
+        function = call.method or channel.function
         if self._durations.get(function, 1.0) > FLUSH_S:
             self._flush()  # this task may take long, and must not delay the results of earlier tasks
         if not (channel.begin(call.number) if is_task else channel.page.begin(call.number)):
@@ -398,7 +404,8 @@ class Worker:
                     raise FieldError(message.problem)
 
     def _add_function(self, channel: Channel, function: UseFunction) -> None:
-        channel.function, channel.name = function.key, function.name
+        channel.function = function.key
+        channel.name = function.name
         channel.surroundings = pickle.loads(function.surroundings)
         with self._inbox.lock:
             self._functions.add(function.key, function.code, function.name, function.class_key, channel.lease)
@@ -499,7 +506,9 @@ class Worker:
         self._hooks.on_exit_actor = host.on_exit_actor
         self._hooks.placement_group = spec.get("group")
         with self._inbox.lock:
-            self._actor, self._find, self._inbox.creates_actor = host, host.find, True
+            self._actor = host
+            self._find = host.find
+            self._inbox.creates_actor = True
         self._inbox.wake()
 
     def _on_terminate(self) -> None:

@@ -39,7 +39,9 @@ def clean_up(actor: ActorHost | None) -> bool:
 
 def exit_process(code: int, finished: bool) -> NoReturn:
     """End the process. `finished` is the result of `clean_up`."""
-    sys.stdout, sys.stderr = sys.__stdout__, sys.__stderr__  # the connections are closed
+    # The connections are closed.
+    sys.stdout = sys.__stdout__
+    sys.stderr = sys.__stderr__
     if not finished:
         _flush_files()
         import ctypes

@@ -36,7 +36,8 @@ class ProcessState:
 
     def __init__(self, start: Surroundings, env: PreparedEnv, has_gpus: bool = False) -> None:
         self._start = start
-        self._folder, self._variables = start.folder, start.variables
+        self._folder = start.folder
+        self._variables = start.variables
         self._searches_folder = False
         self._has_working_dir = bool(env.get("cwd"))
         self._fixed = {*env.get("env_vars", ()), *(["CUDA_VISIBLE_DEVICES"] if has_gpus else ())}

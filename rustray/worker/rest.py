@@ -39,16 +39,16 @@ class Rest:
     _others_s: float = 0.0  # the processor time that other threads had used by then
 
     def tick(self, now: float) -> None:
-        reactor, others_s, quiet_s = (
-            self._reactor,
-            time.process_time() - time.thread_time(),
-            now - self._quiet_since,
-        )
-        is_active, reactor.had_events = reactor.had_events or abs(others_s - self._others_s) > NOISE_S, False
+        reactor = self._reactor
+        others_s = time.process_time() - time.thread_time()
+        quiet_s = now - self._quiet_since
+        is_active = reactor.had_events or abs(others_s - self._others_s) > NOISE_S
+        reactor.had_events = False
         if not is_active and quiet_s < QUIET_S:
             return
         if is_active or self._has_work() or descendants(os.getpid()):  # the ticks send the output of children
-            self._quiet_since, self._others_s = now, others_s
+            self._quiet_since = now
+            self._others_s = others_s
             reactor.end_rest()
             return
         if not self._is_resting:

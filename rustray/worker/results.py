@@ -48,7 +48,8 @@ class Results:
 
     def of_value(self, value: object) -> Outcome:
         """Return the outcome of a task that has a fixed number of results and is not a generator."""
-        name, returns = self._task.name, self._returns
+        name = self._task.name
+        returns = self._returns
         if returns == 1:
             return self._pack(value, f"the result of {name}()", None)
         if returns == 0:
@@ -70,7 +71,9 @@ class Results:
 
     def add(self, value: object) -> bool:
         """Take the next value of a generator, and store or send it at once. Return whether no further one is needed."""
-        position, returns, task = self.count, self._returns, self._task
+        position = self.count
+        returns = self._returns
+        task = self._task
         self.count += 1
         if isinstance(returns, Streamed):
             if position >= returns.skip:
@@ -96,7 +99,8 @@ class Results:
 
     def end(self) -> Outcome:
         """Return the outcome of a generator that has ended. Raise an error if it has not yielded enough values."""
-        name, returns = self._task.name, self._returns
+        name = self._task.name
+        returns = self._returns
         if isinstance(returns, Streamed):
             return StreamEnd()
         if len(self.packed) == len(self._needed()):

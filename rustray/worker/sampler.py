@@ -70,7 +70,8 @@ class Sampler:
             self._tasks[id(task)] = _Sampled(
                 sys._getframe(1), threading.get_ident(), threading.get_native_id(), now, seen
             )
-            must_start, self._is_running = not self._is_running, True
+            must_start = not self._is_running
+            self._is_running = True
         if must_start:
             threading.Thread(target=self._run, name="rustray-sampler", daemon=True).start()
 
@@ -82,7 +83,8 @@ class Sampler:
                 sampled.samples[()] += unseen
             else:
                 self._unseen[task.observer, task.name] = unseen
-        top, spy = Frame(sampled.top.f_code.co_filename, 0, sampled.top.f_code.co_qualname), sampled.recording
+        top = Frame(sampled.top.f_code.co_filename, 0, sampled.top.f_code.co_qualname)
+        spy = sampled.recording
         samples = sampled.samples if spy is None else spy.replace(sampled.samples, top)
         if samples:
             with as_imported(frame.file for stack in samples for frame in stack):
@@ -90,7 +92,8 @@ class Sampler:
             task.channel.log(f"{PROFILE}{task.observer}", json.dumps(rows), task.number)
 
     def _run(self) -> None:
-        interval, busy_at = sys.getswitchinterval(), time.perf_counter()
+        interval = sys.getswitchinterval()
+        busy_at = time.perf_counter()
         sys.setswitchinterval(SWITCH_S)
         while True:
             time.sleep(EVERY_S)
@@ -101,7 +104,8 @@ class Sampler:
                     self._sample(sampled, now)
                 if now > busy_at + IDLE_S:
                     sys.setswitchinterval(interval)
-                    self._is_running, self._unseen = False, {}
+                    self._is_running = False
+                    self._unseen = {}
                     return
 
     def _sample(self, sampled: _Sampled, now: float) -> None:

@@ -80,7 +80,10 @@ class Clock:
     """
 
     def __init__(self, clocks: Clocks, task: Running, timeout: float) -> None:
-        self._clocks, self._file, self._task, self._timeout = clocks, clocks.file, task, timeout
+        self._clocks = clocks
+        self._file = clocks.file
+        self._task = task
+        self._timeout = timeout
         self._thread = threading.get_ident()
         self._owner = task.channel.client, task.number, self._thread, os.getpid()
         self._is_alone = clocks.interruption.current is task
@@ -102,7 +105,8 @@ class Clock:
         """
         if self._used > START_S and self._is_alone:
             self._clocks.interruption.programs.mark()
-        self._element, self._used = index, 0.0
+        self._element = index
+        self._used = 0.0
         return self.run(function, *args)
 
     def run(self, function: Callable[..., T], *args: object) -> T:
@@ -129,7 +133,8 @@ class Clock:
             self._publish()
 
     def stop(self) -> None:
-        clocks, now = self._clocks, self._file.now()
+        clocks = self._clocks
+        now = self._file.now()
         with clocks.lock:
             if self._is_alone:
                 clocks.interruption.overdue = False
@@ -200,7 +205,8 @@ class Clock:
             code = next(frame.f_code for frame in stack if not is_standard_file(frame.f_code.co_filename))
             if is_rustray_file(code.co_filename) and code is not Clock.run.__code__:
                 return False
-            thread, kind = ctypes.c_ulong(self._thread), ctypes.py_object(KeyboardInterrupt)
+            thread = ctypes.c_ulong(self._thread)
+            kind = ctypes.py_object(KeyboardInterrupt)
             ctypes.pythonapi.PyThreadState_SetAsyncExc(thread, kind)
         return True
 

@@ -178,7 +178,8 @@ def install_files(archive: str, script: str, environment: "Environment") -> None
     import zipfile
 
     zipfile.ZipFile(io.BytesIO(base64.b64decode(archive))).extractall(folder)
-    modules, programs = f"{folder}:{environment.folder}/additions", os.path.dirname(environment.python)
+    modules = f"{folder}:{environment.folder}/additions"
+    programs = os.path.dirname(environment.python)
     lines = [
         "#!/bin/sh",
         f"export PYTHONPATH={shlex.quote(modules)}${{PYTHONPATH:+:$PYTHONPATH}} PATH={shlex.quote(programs)}:$PATH",
@@ -200,7 +201,9 @@ class Environment:
         self.folder = os.path.join(ROOT, f"env-{request['environment']}")
         self.python = os.path.join(self.folder, "bin", "python")
         self.versions: Dict[str, str] = {}
-        self._request, self._stamp, self._uv = request, request["stamp"], ""
+        self._request = request
+        self._stamp = request["stamp"]
+        self._uv = ""
         self._state = os.path.join(self.folder, "state.json")
         if request["python"]:
             version = f"{sys.version_info[0]}.{sys.version_info[1]}"
@@ -227,7 +230,8 @@ class Environment:
 
     def update(self, plan: Message) -> None:
         """Carry out a `packages.Plan`. Packages are never removed, so the user can add some by hand."""
-        state, pins = self._read_state(), plan["pins"]
+        state = self._read_state()
+        pins = plan["pins"]
         new = [name for name in pins if state["pins"].get(name) != pins[name]]
         if not os.path.exists(self.python):
             self._create()

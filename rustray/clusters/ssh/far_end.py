@@ -57,7 +57,9 @@ def find_again(request: Message) -> Process | None:
 
 
 def find_or_start(request: Message) -> Process:
-    name, on, address = request["cluster"], request["on"], request["address"]
+    name = request["cluster"]
+    on = request["on"]
+    address = request["address"]
     num_cpus = 0 if on and request["num_cpus"] is None else request["num_cpus"]  # a login node runs no tasks
     with registry.locked(
         f"start-{name}", registry.CHANGE_TIMEOUT_S, "Another program is starting the cluster"
@@ -128,7 +130,8 @@ async def serve(head: Process, request: Message) -> None:
 
 
 async def _standard_streams() -> Connection:
-    loop, reader = asyncio.get_running_loop(), asyncio.StreamReader()
+    loop = asyncio.get_running_loop()
+    reader = asyncio.StreamReader()
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), open(os.dup(0), "rb"))
     output = open(os.dup(1), "wb")
     transport, protocol = await loop.connect_write_pipe(lambda: asyncio.StreamReaderProtocol(reader), output)

@@ -151,7 +151,8 @@ class Login:
 
 def failure(target: SshTarget, status: int | None, output: str) -> RustRayError:
     """Return the error for an ssh that has ended without a result. Its `status` is None if it still runs."""
-    lines, login = output.strip().splitlines() or ["no output"], target.login_command
+    lines = output.strip().splitlines() or ["no output"]
+    login = target.login_command
     if status == 255 and "Host key verification failed" in output:
         return AuthenticationError(
             f"ssh does not know the key of {target.destination}, or the key has changed. Run '{login}' in a terminal, "
@@ -206,7 +207,8 @@ class SshCluster:
     """A driver's use of the cluster at an address "ssh://...". Raises OptionError if the address is not valid."""
 
     def __init__(self, address: str) -> None:
-        self._address, self.target = address, SshTarget.parse(address)
+        self._address = address
+        self.target = SshTarget.parse(address)
         self._packages = {} if self.target.python else packages.installed()
         self._updates = 0
 
@@ -221,5 +223,6 @@ class SshCluster:
         if not (installed := packages.installed()).items() <= self._packages.items():
             with contextlib.closing(Login(self.target)) as login:
                 login.ask("install", installed, processes.show_progress)
-            self._packages, self._updates = installed, self._updates + 1
+            self._packages = installed
+            self._updates = self._updates + 1
         return self._updates

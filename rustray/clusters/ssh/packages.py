@@ -67,11 +67,14 @@ def plan(
     from packaging.utils import canonicalize_name
 
     found = {name: Distribution.at(path) for name, path in packages.items()}
-    needed_here, needed_there, additions = set[str](), set[str](), list(REQUIREMENTS)
+    needed_here = set[str]()
+    needed_there = set[str]()
+    additions = list(REQUIREMENTS)
     for text in [text for package in found.values() for text in package.requires or ()]:
         with contextlib.suppress(InvalidRequirement):  # old packages have some, and pip ignores them too
             requirement = Requirement(text)
-            name, marker = str(canonicalize_name(requirement.name)), requirement.marker
+            name = str(canonicalize_name(requirement.name))
+            marker = requirement.marker
             is_here, is_there = (
                 not marker or marker.evaluate({**(one or {}), "extra": ""}) for one in (here, there)
             )

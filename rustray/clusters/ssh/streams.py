@@ -20,7 +20,8 @@ from dataclasses import dataclass, field
 OPEN, DATA, ACK, CLOSE, BEAT = range(5)
 HEADER = struct.Struct("!IBI")  # stream, kind, bytes of payload
 FRAME_BYTES = 32 << 10
-MIN_WINDOW, MAX_WINDOW = 2 * FRAME_BYTES, 4 << 20
+MIN_WINDOW = 2 * FRAME_BYTES
+MAX_WINDOW = 4 << 20
 QUEUE_S = 0.5
 BEAT_S = 2.0
 SILENCE_S = 10.0

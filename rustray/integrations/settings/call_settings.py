@@ -33,7 +33,8 @@ def _decimal(decimal: ModuleType) -> Access:
     get = decimal.getcontext
 
     def apply(prec: int, rounding: str) -> None:
-        get().prec, get().rounding = prec, rounding
+        get().prec = prec
+        get().rounding = rounding
 
     return Access(
         {"prec": 28, "rounding": decimal.ROUND_HALF_EVEN},

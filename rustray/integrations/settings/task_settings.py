@@ -32,7 +32,8 @@ class TaskSettings:
         """Use the settings of a call. `text` is the result of `current` in the caller."""
         count, mark, seen = self.watch
         if text != self._text or count != len(sys.modules) or mark() != seen:
-            self._text, self._of_program = text, json.loads(text or "{}")
+            self._text = text
+            self._of_program = json.loads(text or "{}")
             self.restore()
 
     def restore(self) -> None:
@@ -43,11 +44,13 @@ class TaskSettings:
                 wanted = library.defaults | self._of_imports.get(name, {}) | self._of_program.get(name, {})
                 if wanted != library.defaults | library.read():
                     library.apply(**wanted)
-        self._expected, self.watch = current(), watch()
+        self._expected = current()
+        self.watch = watch()
 
     def forget_imports(self) -> None:
         """Drop the settings that earlier imports have made. The program has made these imports too, so it decides."""
-        self._of_imports, self.watch = {}, EXPIRED
+        self._of_imports = {}
+        self.watch = EXPIRED
 
     def on_import(self, name: str) -> None:
         """Set up a library that a task or an actor has just imported, and leave the other libraries as they are."""
@@ -64,13 +67,15 @@ class TaskSettings:
         fresh = modules_after(self._module_count)
         if not fresh or not fresh.isdisjoint(self._modules):
             names = set(sys.modules.copy())
-            fresh, self._modules = names - self._modules, names
+            fresh = names - self._modules
+            self._modules = names
         added = {name for name in fresh if name.partition(".")[0] not in _HARMLESS}
         self._modules |= fresh
         self._modules -= {name for name in added if is_importing(name)}
         self._module_count = len(self._modules)
         if added:
-            old, new = json.loads(self._expected or "{}"), json.loads(current() or "{}")
+            old = json.loads(self._expected or "{}")
+            new = json.loads(current() or "{}")
             for name in old.keys() | new.keys():
                 if library := access(name):
                     was, now = (library.defaults | one.get(name, {}) for one in (old, new))

@@ -509,7 +509,8 @@ if TYPE_CHECKING:
     AnyAcknowledged = Acknowledged
     AnyToClient = NodeToClient
 else:
-    AnyAcknowledged, AnyToClient = union_of(Acknowledged), union_of(NodeToClient)
+    AnyAcknowledged = union_of(Acknowledged)
+    AnyToClient = union_of(NodeToClient)
 
 
 class ToClient(HeadToNode, NodeToNode):

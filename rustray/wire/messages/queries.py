@@ -193,7 +193,8 @@ class KvQuery(HeadQuery[T_co]):
 class KvPut(KvQuery[bool]):
     """Store a value. True for a new key."""
 
-    call, changes = "kv.put()", True
+    call = "kv.put()"
+    changes = True
     value: bytes
     overwrite: bool
 
@@ -207,7 +208,8 @@ class KvGet(KvQuery[bytes | None]):
 class KvDelete(KvQuery[bool]):
     """Delete a key. True if it existed."""
 
-    call, changes = "kv.delete()", True
+    call = "kv.delete()"
+    changes = True
 
 
 class KvExists(KvQuery[bool]):
@@ -320,7 +322,8 @@ class NameQuery(VersionQuery[T_co]):
 class CommitVersions(NameQuery[Committed]):
     """Change named values, unless a value that was read has changed. For the fields see `head.versions.Change`."""
 
-    call, changes = "The change of a named value", True
+    call = "The change of a named value"
+    changes = True
     client: ClientNumber
     snapshot: Count = 0
     reads: Sequence[Read] = ()
@@ -429,7 +432,8 @@ class AbandonVersions(VersionQuery[None]):
 class CreateGroup(HeadQuery[None]):
     """Create a placement group. It gets its nodes later."""
 
-    call, changes = "placement_group()", True
+    call = "placement_group()"
+    changes = True
     group: Id
     job: JobNumber
     spec: GroupSpec
@@ -438,7 +442,8 @@ class CreateGroup(HeadQuery[None]):
 class RemoveGroup(HeadQuery[None]):
     """Remove a placement group, and kill the tasks and actors in it."""
 
-    call, changes = "remove_placement_group()", True
+    call = "remove_placement_group()"
+    changes = True
     group: Id
 
 
@@ -684,4 +689,5 @@ if TYPE_CHECKING:
     AnyQuery = Query[object]
     AnyDriverQuery = DriverQuery[object]
 else:
-    AnyQuery, AnyDriverQuery = union_of(NodeQuery, HeadQuery), union_of(DriverQuery)
+    AnyQuery = union_of(NodeQuery, HeadQuery)
+    AnyDriverQuery = union_of(DriverQuery)
