@@ -79,8 +79,8 @@ class ProjectLink:
                 proofs=old.proofs | new.proofs,
             )
             if state != self.state:
-                self.state = state
                 self.packed = pickle.dumps(state)
+                self.state = state
 
     def receive(self, packed: bytes | None) -> None:
         if packed and packed != self._received:

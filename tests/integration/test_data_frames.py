@@ -17,6 +17,7 @@ pa = pytest.importorskip("pyarrow")
 ROWS = 200_000
 
 
+@pytest.mark.slow
 def test_frames_that_arrive_can_be_changed_and_the_sender_keeps_its_own():
     frame = pd.DataFrame(
         {

@@ -224,6 +224,7 @@ print("result", rustray.get(work.remote()))
 """
 
 
+@pytest.mark.slow
 def test_breakpoint_opens_a_debugger_in_the_terminal(tmp_path):
     (tmp_path / "program.py").write_text(DEBUGGER)
     pid, terminal = start_in_terminal(tmp_path / "program.py")

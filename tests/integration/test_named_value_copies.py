@@ -228,6 +228,7 @@ def test_a_draining_node_passes_its_values_on(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("stop", [pytest.param(signal.SIGTERM, marks=pytest.mark.slow), signal.SIGKILL])
+@pytest.mark.slow
 def test_durable_values_survive_the_cluster(
     stop: signal.Signals, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -32,6 +32,7 @@ def alive() -> set[str]:
     return {node["NodeID"] for node in rustray.nodes() if node["Alive"]}
 
 
+@pytest.mark.slow
 def test_tasks_of_a_dead_node_run_again_on_another_node(cluster, tmp_path):
     killed, gate = cluster.nodes[1], Gate(tmp_path / "gate")
 

@@ -85,6 +85,7 @@ def test_a_result_is_copied_only_when_it_is_read(driver: None) -> None:
     assert_stores_become_empty()
 
 
+@pytest.mark.slow
 def test_refs_in_arguments_and_results(driver: None) -> None:
     def box(refs: list[Any]) -> dict[str, Any]:
         return {"old": refs[0], "new": rustray.put(full(2 * MIB, 2)), "small": rustray.put("text")}

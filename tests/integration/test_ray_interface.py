@@ -165,6 +165,7 @@ def test_packages_are_installed_once_per_node(tmp_path: Path, capsys: pytest.Cap
         rustray.get(use.options(runtime_env={"pip": [str(tmp_path / "missing.whl")]}).remote())
 
 
+@pytest.mark.slow
 def test_a_worker_ends_after_max_calls() -> None:
     @rustray.remote(max_calls=2)
     def pid(fails: bool = False) -> int:

@@ -36,6 +36,7 @@ class TestCommandLine:
     def environment(self, runtime_folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setenv("COLUMNS", "120")
 
+    @pytest.mark.slow
     def test_start_status_stop(self, tmp_path: Path) -> None:
         assert "No cluster" in rustray_command("status", status=1)
         assert "No cluster" in rustray_command("stop")

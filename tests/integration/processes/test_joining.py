@@ -72,6 +72,7 @@ class TestJoining:
             with pytest.raises(ClusterStartError, match=head):
                 processes.start(node_settings(cluster, heads=[head], join_timeout=1.5))
 
+    @pytest.mark.slow
     def test_a_cluster_with_tls(self, cluster: Cluster, tmp_path: Path) -> None:
         certificates.make(str(tmp_path / "tls"), [])
         certificates.make(str(tmp_path / "other"), [])

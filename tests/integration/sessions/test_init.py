@@ -17,6 +17,7 @@ from tests.integration.sessions.functions import double
 from tests.support import WAIT_S, run_program
 
 
+@pytest.mark.slow
 def test_first_calls_in_several_threads_share_one_session():
     program = """
         from concurrent.futures import ThreadPoolExecutor
@@ -74,6 +75,7 @@ class TestInit:
         assert rustray.get(actor.is_here.remote())
         rustray.kill(actor)
 
+    @pytest.mark.slow
     def test_init_after_shutdown_and_refs_of_the_previous_session(self, tmp_path):
         output = run_program(
             """

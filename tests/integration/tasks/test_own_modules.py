@@ -197,6 +197,7 @@ def test_generators_of_a_module_are_split_and_move_only_after_a_draw(load: Load,
     assert len(set(numbers)) == 16
 
 
+@pytest.mark.slow
 def test_a_generator_in_an_estimator_is_a_parameter() -> None:
     np = pytest.importorskip("numpy")
     tree = pytest.importorskip("sklearn.tree").DecisionTreeRegressor(random_state=np.random.RandomState(0))
