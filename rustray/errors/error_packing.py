@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import marshal
 import pickle
+import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from inspect import CO_ASYNC_GENERATOR, CO_GENERATOR
@@ -38,6 +39,7 @@ from rustray.errors.task_error import (
     plain_error,
 )
 
+MAX_STDERR = 2000
 MAX_CAUSE_BYTES = 95 << 20  # The largest pickled exception that is sent. Functions have the same limit.
 MAX_TEXT = 1 << 20
 """The longest message in an `ErrorSummary`, in characters. The exception itself has the whole message."""
@@ -114,7 +116,9 @@ def pack_error(
         isinstance(error, RustRayError) and isinstance(cause, TaskError) and str(cause) in str(error)
     )
     if not arguments and frames and frames[0].f_code.co_flags & (CO_GENERATOR | CO_ASYNC_GENERATOR):
-        code, values = frames[0].f_code, frames[0].f_locals  # only the frame of a generator has its arguments
+        # Only the frame of a generator has its arguments.
+        code = frames[0].f_code
+        values = frames[0].f_locals
         names = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
         arguments = ", ".join(
             named((name, values[name]) for name in names if name in values and name != "self")
@@ -123,15 +127,25 @@ def pack_error(
     if includes_cause and isinstance(cause, TaskError):  # such as the error of an actor's constructor
         own = sections[0]._replace(message=sections[0].message.partition(str(cause))[0].rstrip())
         sections = own, *plain_error(cause)._trace.sections
+    trace = Trace(sections, arguments, keep(frames))
+    # The message of a failed program leaves out the output that its caller has captured.
+    subprocess = sys.modules.get("subprocess")
+    if subprocess and isinstance(error, subprocess.CalledProcessError) and error.stderr:
+        printed = error.stderr[-MAX_STDERR:]
+        printed = printed.decode(errors="replace") if isinstance(printed, bytes) else printed
+        text, trace = _with_note(
+            text, trace, f"The error output of the program ends with:\n{printed.rstrip()}"
+        )
     failed = TaskError(function_name, text, error, pid=pid, task_id=task_id)
-    failed._trace = Trace(sections, arguments, keep(frames))
+    failed._trace = trace
     return pack_task_error(failed)
 
 
 def pack_task_error(error: TaskError, callers: tuple[Caller, ...] | None = None) -> bytes:
     """Pack a plain TaskError. `callers` replaces its own callers."""
     cause = b"" if error.cause is None else _pack_cause(error.cause)
-    text, trace = error.traceback_str, error._trace
+    text = error.traceback_str
+    trace = error._trace
     if len(cause) > MAX_CAUSE_BYTES:
         text, trace = _with_note(
             text,
@@ -261,7 +275,8 @@ def _pack(
 
 def _task_error(task: _FailedTask, packed_cause: bytes) -> TaskError:
     sections = tuple(Section(_lines(frames), message, after) for frames, message, after in task["sections"])
-    text, trace = task["text"], Trace(sections, task["arguments"], task["kept"] and Kept(*task["kept"]))
+    text = task["text"]
+    trace = Trace(sections, task["arguments"], task["kept"] and Kept(*task["kept"]))
     try:
         cause = pickle.loads(packed_cause) if packed_cause else None
     except Exception as error:

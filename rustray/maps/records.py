@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from rustray.maps.random_numbers import Seeded
     from rustray.maps.saved import Recorder
     from rustray.model.options import TaskOptions
+    from rustray.workspaces.job import Ranks
 
 MAX_TEXT = 1000
 """Longer texts are pickled, so that their size counts."""
@@ -224,6 +225,7 @@ class MapRequest:
     host: str
     observer: int = 0
     recipes: Sequence[bytes] = ()
+    ranks: Ranks | None = None  # only for a run in a workspace
 
 
 @dataclass

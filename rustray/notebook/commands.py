@@ -27,7 +27,7 @@ from rustray.client.streams import ObjectRefGenerator
 from rustray.clusters import Cluster
 from rustray.console.output import TaskLog
 from rustray.console.tracebacks import running_shell
-from rustray.errors import OptionError, RustRayError, UnsupportedError
+from rustray.errors import OptionError, PlacementGroupNotFoundError, RustRayError, UnsupportedError
 from rustray.integrations.ipykernel import kernel_shell
 from rustray.maps.records import Status
 from rustray.model.ids import is_internal_code, is_internal_name, make_object_id, task_of
@@ -39,6 +39,7 @@ from rustray.text import counted
 from rustray.text.table import Table
 from rustray.util import state
 from rustray.wire.messages.queries import ListActorNames
+from rustray.workspaces import workspace
 
 LOG_LINES = 50
 
@@ -103,6 +104,16 @@ def _cluster_with_logs() -> Cluster:
             f"%rustray logs: this notebook's cluster has no name. Its logs are in {current().info['folder']}/logs"
         )
     return cluster or clusters.find()
+
+
+def close(name: str, namespace: str = "") -> None:
+    try:
+        workspace.close(name, namespace)
+    except PlacementGroupNotFoundError:
+        raise OptionError(
+            f"%rustray close: found no workspace {name!r}. %rustray status lists them."
+        ) from None
+    print(f"Closed the workspace {name!r}.")
 
 
 def timeline(file: str = TIMELINE_FILE) -> None:
@@ -171,7 +182,8 @@ def _restore(variables: dict[str, object], names: Sequence[str]) -> None:
     stored = {row.name: row for row in list_names()}
     own = {name: row.origins[notebook] for name, row in stored.items() if notebook in row.origins}
     names = names or [name for name in own if name.isidentifier()]
-    restored, failed = [], []
+    restored = []
+    failed = []
     for name in names:
         try:
             variables[name] = core.get(name, version=own.get(name))
@@ -244,7 +256,11 @@ def _refs(value: object, what: str) -> list[ObjectRef | ObjectRefGenerator | str
 
 # -- completion --------------------------------------------------------------------------------------------
 
-CLUSTERS, PANELS, LOGS, TASKS, VALUES = "clusters", "panels", "logs", "tasks", "values"
+CLUSTERS = "clusters"
+PANELS = "panels"
+LOGS = "logs"
+TASKS = "tasks"
+VALUES = "values"
 QUERY_TIMEOUT_S = 0.3
 """Maximum number of seconds that a query waits for the head."""
 MAX_NAMES = 20

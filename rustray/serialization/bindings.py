@@ -91,9 +91,11 @@ class Variable:
         old = self.reader()()
         if old is value or self.key in ("__bases__", "__code__") and old == value:
             return
-        owner, key = self.owner, self.key
+        owner = self.owner
+        key = self.key
         if isinstance(key, int):
-            owner, key = owner.__closure__[key], "cell_contents"
+            owner = owner.__closure__[key]
+            key = "cell_contents"
         if isinstance(owner, dict | ModuleType):
             namespace_of(owner)[key] = value
             if value is ABSENT:
@@ -167,6 +169,10 @@ class Bindings:
                     self._waiting += [
                         one for one in subclasses if id(one) not in self.code and modules.home_of(one)
                     ]
+
+    def hide(self, variables: dict[str, object], names: Iterable[str]) -> None:
+        """Let the search ignore these global variables."""
+        self._found |= {(id(variables), name): Variable(variables, name) for name in names}
 
     def add_cell(self, code: CodeType, variables: dict[str, object]) -> None:
         """Add the variables of a cell, and all that its code uses."""

@@ -16,6 +16,7 @@ from rustray.errors.frames import FailedFrame
 from rustray.errors.sources import as_imported
 from rustray.errors.task_error import is_rustray_file, is_standard_file
 from rustray.model.ids import NO_CLIENT, ClientNumber
+from rustray.text.code import place_of
 from rustray.worker.channel import running
 from rustray.worker.output import TaskOutput
 from rustray.worker.time_limits import current_frames
@@ -41,20 +42,25 @@ class _Collector:
 class Debugger(pdb.Pdb):
     def __init__(self, frames: list[FailedFrame], output: TaskOutput) -> None:
         super().__init__(stdin=io.StringIO(), stdout=output.stdout, nosigint=True, readrc=False)  # type: ignore[arg-type]
-        self._frames, self._output = frames, output
+        self._frames = frames
+        self._output = output
         self._threads: set[int] = set()  # they run a command
         self.reset()
         self.setup(None, None)
 
     def get_stack(self, *_start: object) -> tuple[list[Any], int]:
-        return [(frame, frame.f_lineno) for frame in self._frames], len(self._frames) - 1
+        """Return the frames, and the position of the first one to show: the innermost one of the user's code."""
+        files = [frame.f_code.co_filename for frame in self._frames]
+        own = (at for at, file in enumerate(files) if place_of([(file, 0, "")]))
+        return [(frame, frame.f_lineno) for frame in self._frames], max(own, default=len(files) - 1)
 
     def canonic(self, filename: str) -> str:
         return filename  # the name of a cell is not a path
 
     def run_command(self, command: str | None) -> tuple[list[tuple[str, str]], bool]:
         """Return the output, and whether the debugger has ended. Without a command, show the present frame."""
-        collector, has_ended = _Collector(), False
+        collector = _Collector()
+        has_ended = False
         running.set(task := Running(collector, 0, "debugger"))
         with as_imported(frame.f_code.co_filename for frame in self._frames):
             if command is None:

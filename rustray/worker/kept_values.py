@@ -29,6 +29,7 @@ from typing import Any
 from rustray.errors.short_values import short
 from rustray.errors.task_error import is_own_file
 from rustray.serialization.hooks import with_bases
+from rustray.serialization.snapshot import lasting
 from rustray.store.copy_on_write import has_views
 from rustray.system.limits import memory
 
@@ -79,7 +80,8 @@ class Keeper:
         self._kept: dict[int, object] = {}
         self._incomplete: set[int] = set()
         self._copied = 0
-        self._is_array, self._must_be_closed = cache(_is_array), cache(_must_be_closed)
+        self._is_array = cache(_is_array)
+        self._must_be_closed = cache(_must_be_closed)
         self._pickle_files = cache(_pickle_files)
         self.lost: dict[str, None] = {}
 
@@ -159,7 +161,8 @@ class Keeper:
                 return None
             self._check_time()
             kind: type = type(part)
-            files, is_function = self._pickle_files(kind), kind is FunctionType
+            files = self._pickle_files(kind)
+            is_function = kind is FunctionType
             if self._stays(part) or (is_function or files) and not self._needs_copy(part):
                 others.append(part)
             elif (
@@ -176,7 +179,8 @@ class Keeper:
                 return None
             return len(others) - 1
 
-        file, buffers = io.BytesIO(), list[pickle.PickleBuffer]()
+        file = io.BytesIO()
+        buffers = list[pickle.PickleBuffer]()
         writer = _Writer(file, 5, buffer_callback=buffers.append)
         writer.replace = replace
         writer.dump(value)
@@ -190,10 +194,10 @@ class Keeper:
 
 
 def is_of_module(space: Any) -> bool:
-    """Return whether this is the dict of an imported module. Functions of a program have their own global variables."""
+    """Return whether this is the dict of a module or a workspace. Functions of a program have their own globals."""
     name = space.get("__name__") if type(space) is dict else None
     module = sys.modules.get(name) if type(name) is str else None
-    return type(module) is ModuleType and vars(module) is space
+    return space is lasting or type(module) is ModuleType and vars(module) is space
 
 
 def _must_be_closed(kind: type) -> bool:
