@@ -69,7 +69,7 @@ finally:
 _refuse_changed_modules()
 _modules.install()
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
 ObjectID = ObjectRef
 
 __all__ = [

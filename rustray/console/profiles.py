@@ -143,7 +143,9 @@ class Profile:
 def short_file(file: str) -> str:
     """Return the name of a file without its folder, or the name of a cell."""
     shell = ipython_shell()
-    cell = shell.compile.format_code_name(file) if hasattr(shell, "compile") and shell else None
+    # The shell of a worker has no compiler, and the compiler of IPython 7 has no names for cells.
+    name_of = getattr(getattr(shell, "compile", None), "format_code_name", None)
+    cell = name_of and name_of(file)
     return " ".join(cell) if cell else os.path.basename(file)
 
 

@@ -6,6 +6,7 @@ import os
 import subprocess
 from typing import Any
 
+from IPython import version_info
 from IPython.core import page
 from IPython.core.displaypub import DisplayPublisher
 from IPython.core.events import EventManager, available_events
@@ -25,6 +26,17 @@ def set_up_worker() -> None:
     shell: Any = TaskShell()
     for kind in (TaskShell, InteractiveShell):
         kind._instance = shell
+
+
+def show_notes(formatter: Any) -> None:
+    """Add the notes of exceptions to tracebacks, as IPython does since 8.14. The result of a stop is such a note."""
+    plain = formatter.structured_traceback
+
+    def with_notes(kind: type, error: object, *rest: Any, **options: Any) -> list[str]:
+        return [*plain(kind, error, *rest, **options), *getattr(error, "__notes__", ())]
+
+    if version_info < (8, 14):
+        formatter.structured_traceback = with_notes
 
 
 class TaskPublisher(DisplayPublisher):

@@ -447,7 +447,9 @@ _finder = _Finder()
 def install() -> None:
     """Record the own modules of this process from now on."""
     finders: list[Any] = sys.meta_path
-    finders.insert(finders.index(PathFinder) if PathFinder in finders else 0, _finder)
+    # `%reload_ext rustray` calls this again. With two entries, the finder would ask itself without end.
+    if _finder not in finders:
+        finders.insert(finders.index(PathFinder) if PathFinder in finders else 0, _finder)
     all_own()
 
 

@@ -22,6 +22,7 @@ from rustray.notebook.cell_magics import REMOTE, CellMagics
 from rustray.notebook.extension import complete, magic_at
 from rustray.notebook.line_magic import RUSTRAY, ConsoleMagics, evaluator
 from rustray.text.command_line import parse_line
+from tests.support import run_program
 from tests.support.registry import register
 
 
@@ -277,6 +278,11 @@ def test_the_extension_is_unloaded_and_loaded_again() -> None:
         assert shell.find_line_magic("rustray") and shell.find_cell_magic("remote")
         shell.run_line_magic("unload_ext", "rustray")
         assert not shell.find_line_magic("rustray") and not shell.find_cell_magic("remote")
+
+
+def test_imports_work_after_a_reload() -> None:
+    """`%reload_ext rustray` reloads the package."""
+    run_program("import importlib, rustray\nimportlib.reload(rustray)\nimport colorsys")
 
 
 def test_logs_are_shown_line_by_line() -> None:

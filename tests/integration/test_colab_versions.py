@@ -1,24 +1,26 @@
-"""Output, cards, the stop button and restarts with the oldest supported version of ipykernel."""
+"""Notebooks with the oldest supported versions of IPython, ipykernel and ipywidgets, which Google Colab has."""
 
 from __future__ import annotations
 
 import os
 import re
 import sys
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
 
+from tests.support import ROOT, eventually
 from tests.support.notebook import OPEN, STOPPED, Notebook
 
-FOLDER = Path(sys.prefix) / "ipykernel-6.29"
-"""`./install.sh test all` installs it."""
+FOLDER = Path(sys.prefix) / "colab"
+"""`./install.sh test all` installs the packages there."""
+PINS = dict(re.findall(r"^(\w+)==(.*)", (ROOT / "tests/colab-versions.txt").read_text(), re.MULTILINE))
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(
-        not (FOLDER / "ipykernel").is_dir(), reason=f"ipykernel 6.29 is not installed in {FOLDER}"
-    ),
+    pytest.mark.skipif(not FOLDER.is_dir(), reason=f"the versions of Colab are not installed in {FOLDER}"),
 ]
 
 
@@ -29,10 +31,18 @@ def notebook() -> Iterator[Notebook]:
     )
     try:
         assert "4 CPUs" in opened.run(OPEN).text["stdout"]
-        assert opened.run("import ipykernel\nipykernel.__version__[:5]").value == "'6.29.'"
+        for module in ("IPython", "ipykernel", "ipywidgets", "traitlets"):
+            assert opened.run(f"__import__({module!r}).__version__").value == repr(PINS[module.lower()])
         yield opened
     finally:
         opened.close()
+
+
+def test_the_bounds_allow_these_versions() -> None:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    for line in project["dependencies"] + project["optional-dependencies"]["notebook"]:
+        wanted = Requirement(line)
+        assert wanted.name not in PINS or PINS[wanted.name] in wanted.specifier, line
 
 
 def test_output_of_overlapping_cells(notebook: Notebook, tmp_path: Path) -> None:
@@ -54,11 +64,58 @@ def test_displays_and_errors(notebook: Notebook) -> None:
     shown = notebook.run("%%remote\nfrom IPython.display import HTML\ndisplay(HTML('<b>rich</b>'))")
     assert shown.displays[0]["text/html"] == "<b>rich</b>"
     shown = notebook.run("%%remote\nx = 0\n1 / x")
-    assert re.search(r"line 3\n-*>?\s+.*1 / x", shown.error), shown.error
+    assert re.search(r"line 3.*\n\s+1 / x", shown.error), shown.error
     assert notebook.run("%%remote\ndef f(:").kind == "SyntaxError"
     assert "rustray/" not in notebook.run("rustray.get(5)").error
     assert (
         notebook.run("%%remote --map 'n in missing'\nn").error == "NameError: name 'missing' is not defined"
+    )
+
+
+def test_a_semicolon_hides_the_value(notebook: Notebook) -> None:
+    assert notebook.run("%%remote\n1 + 1;").value is None
+
+
+def test_a_map_names_its_failed_input(notebook: Notebook) -> None:
+    shown = notebook.run("%%remote --map 'n in range(3)' -o inverses\nprint('element', n)\n2 // n")
+    assert "2 of 3 done, 1 failed" in shown.card and "ZeroDivisionError" in shown.error
+    assert "element 2" in shown.text["stdout"]
+    assert notebook.run("rustray.map(abs, [-1, -2], progress=False)[1]").value == "2"
+
+
+def test_a_stopped_map_says_once_what_was_stopped(notebook: Notebook) -> None:
+    assert not notebook.run("%reload_ext rustray").error
+    cell = notebook.start("rustray.map(lambda n: print('begins') or time.sleep(60), [1])")
+    notebook.read_text("begins")
+    notebook.interrupt()
+    assert len(STOPPED.findall(notebook.finish(cell).error)) == 1
+
+
+def test_a_profile(notebook: Notebook) -> None:
+    def has_a_sample() -> bool:
+        shown = notebook.run("%%remote --profile\ntime.sleep(0.2)")
+        assert not shown.error
+        return any("time.sleep" in data["text/plain"] for data in shown.displays)
+
+    eventually(has_a_sample)
+
+
+def test_widgets_travel(notebook: Notebook) -> None:
+    notebook.run("import ipywidgets\nbox = ipywidgets.VBox([ipywidgets.IntSlider(7)])")
+    assert notebook.run("%%remote\nbox.children[0].value").value == "7"
+    notebook.run("%%remote -o text\ntext = ipywidgets.Text('back')")
+    assert notebook.run("text.value").value == "'back'"
+
+
+def test_the_dashboard_sends_updates(notebook: Notebook) -> None:
+    shown = notebook.run("%rustray dashboard")
+    assert not shown.error
+    model = shown.displays[0]["application/vnd.jupyter.widget-view+json"]["model_id"]
+    notebook.run("rustray.get(rustray.remote(lambda: 1).remote())")
+    notebook.read(
+        lambda message: (
+            message["content"].get("comm_id") == model and "tables" in message["content"]["data"]["state"]
+        )
     )
 
 
@@ -73,7 +130,8 @@ def test_the_stop_button(notebook: Notebook) -> None:
         notebook.interrupt()
         shown = notebook.finish(cell)
         assert shown.kind == "KeyboardInterrupt" and message.search(shown.error)
-        assert ".py" not in shown.error
+        # IPython 7 shows the temporary file of a cell, whose name is a number.
+        assert not re.search(r"\D\.py", shown.error)
 
 
 def test_a_restarted_kernel_finds_its_cells(notebook: Notebook, tmp_path: Path) -> None:
