@@ -77,7 +77,7 @@ class CellShell(TaskShell):
 
     def _checked_system(self, cmd: str) -> None:
         command = self.var_expand(cmd, depth=1)  # type: ignore[no-untyped-call]
-        if status := process.system(command):
+        if status := process.system(command):  # type: ignore[attr-defined]
             raise subprocess.CalledProcessError(status, command)
 
     def enable_matplotlib(self, gui: str | None = None) -> tuple[str | None, str]:

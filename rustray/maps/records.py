@@ -275,7 +275,7 @@ class Elements(NamedTuple):
     added: Seeded | None
     seconds: float
     is_trial: bool
-    batch_size: int | None
+    batch_size: int | None = None
 
 
 class Stall(NamedTuple):
