@@ -423,7 +423,7 @@ class CellMagics(Magics):
     shell: InteractiveShell
 
     # A ";" at the end hides the value. IPython 7 lacks this decorator, so there it hides only the value of the code.
-    @getattr(magic, "output_can_be_silenced", lambda method: method)
+    @getattr(magic, "output_can_be_silenced", lambda method: method)  # type: ignore[untyped-decorator]
     @cell_magic
     @documented(REMOTE)
     def remote(self, line: str, cell: str) -> object:
