@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import io
+import operator
 from typing import Any
 
 import cloudpickle
@@ -26,11 +27,18 @@ from rustray.serialization.hooks import collecting, is_common, reduce_common, re
 
 
 def find_reducer(kind: type) -> Reducer | None:
+    if kind in (np.void, np.record):
+        return _reduce_row
     if not issubclass(kind, np.ndarray) or kind is np.ndarray:
         return None
     if class_name(kind) in ("numpy.ma.MaskedArray", "numpy.ma.core.MaskedArray"):
         return _reduce_masked
     return reduce_subclass if pickles_like(kind, np.ndarray) else _reduce_with_own_methods
+
+
+def _reduce_row(row: np.void) -> Reduced:
+    """NumPy's own copy of a row with fields silently ignores all assignments."""
+    return operator.getitem, (np.array([row], row.dtype), 0)
 
 
 def _reduce_with_own_methods(array: np.ndarray) -> Reduced:

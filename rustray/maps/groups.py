@@ -50,5 +50,7 @@ def wrong_result(name: str, result: Any, count: int) -> Exception | None:
 
 def rows_of(result: Any, count: int) -> list[object]:
     """Return the values of a result. The pickle of a row of a tensor could contain the whole tensor."""
+    if hasattr(result, "iloc") and result.ndim == 2 and result.dtypes.nunique() > 1:
+        result = result.astype(object)  # a row has one dtype, so its integers would become floats
     rows = map(getattr(result, "iloc", result).__getitem__, range(count))
     return [row.clone() if class_name(type(row)) == "torch.Tensor" else row for row in rows]

@@ -103,7 +103,10 @@ def _index_of(iterable: Any) -> Any:
 def _has_rows(iterable: Any) -> bool:
     """Return whether this is an array of numbers or texts with several dimensions."""
     is_array = class_name(type(iterable)) == "numpy.ndarray"
-    return is_array and iterable.ndim > 1 and iterable.size and not iterable.dtype.hasobject
+    if not (is_array and iterable.ndim > 1 and iterable.size) or iterable.dtype.hasobject:
+        return False
+    # The copy of another array could have its rows in another order of axes, and sums would be rounded differently.
+    return bool(iterable.ndim == 2 or iterable.flags.c_contiguous)
 
 
 class _Groups(list[tuple[object, object]]):
@@ -146,6 +149,7 @@ class Inputs:
     total: their number, or None if they are read one by one. shown: what the results have for all, if `total` is known.
     expected: the length that the iterable claims to have. A loop does not rely on it, so it never limits the inputs.
     index: the index of a Series of pandas, or None.
+    hides_column: whether the inputs are groups with a column "name".
     count: how many were read. is_exhausted: whether these are all.
     repeats: finds a random generator that is in several inputs.
     describe: if it is set, it gets each input that may change, before the next one is read.
@@ -161,6 +165,8 @@ class Inputs:
         self.shown: Sequence[object] = ()
         self._array = iterable if _has_rows(iterable) else None
         self._are_groups = type(iterable) is _Groups
+            self._are_groups and bool(iterable) and "name" in getattr(iterable[0][1].table, "columns", ())
+        )  # type: ignore[index]
         if _is_stored(iterable):
             rows: Sequence[Any] = iterable if isinstance(iterable, range) else list(iterable)
             self.shown = [key for key, _value in rows] if has_keys else rows
@@ -168,6 +174,8 @@ class Inputs:
         else:
             self._iterator = iter(iterable)
         self.total = len(self._values) if self._iterator is None else None
+        first_groups = self._values[:1] if self._are_groups else ()
+        self.hides_column = any("name" in getattr(group.table, "columns", ()) for group in first_groups)
         self.count = 0
         self.group = 1
         self.repeats = Repeats()

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property, partial
 from html import escape
 from itertools import chain
+from numbers import Integral
 from operator import is_, itemgetter
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, overload
 
@@ -150,7 +151,13 @@ class MapResults(Sequence[T]):
         import pandas
 
         self._check_unchanged()
-        table = pandas.DataFrame(self._table(self._indices, time, error))
+        columns = self._table(self._indices, time, error)
+        table = pandas.DataFrame(columns)
+        for at, column in enumerate(columns.values()):
+            # Beside a missing value, integers become floats. Those have only 53 bits.
+            if table.dtypes.iloc[at].kind == "f" and table.iloc[:, at].abs().max() >= 2**53:
+                if any(isinstance(one, Integral) for one in column):
+                    table.isetitem(at, pandas.array(column, dtype=object))
         if self._state.index is not None:
             table.index = self._state.index.take(self._indices)
         return table
@@ -398,7 +405,9 @@ def _columns(rows: Sequence[Any]) -> dict[object, list[object]]:
 def _fields(value: Any, name: str) -> Mapping[object, object]:
     """Return the columns of one value. `name` is for a value without named parts."""
     if isinstance(value, Mapping) or type(value).__name__ == "Series" and hasattr(value, "items"):
-        return dict(value.items())
+        fields = dict(value.items())
+        # A Series may have a label twice.
+        return fields if len(fields) == len(value) else {name: value}
     if isinstance(value, tuple) and hasattr(value, "_fields"):
         return dict(zip(value._fields, value, strict=True))
     if dataclasses.is_dataclass(type(value)):

@@ -58,6 +58,7 @@ AHEAD_BYTES = 256 << 20
 CACHED_CHUNK = 2000
 """Looking for this many inputs in the cache takes about 50 ms."""
 NO_INPUTS = "The map has no inputs. If they are files of another machine, list them in a task."
+HIDDEN_COLUMN = 'As in `apply`, `group.name` is the key of the group. For the column, write group["name"].'
 TERMINATE_S = 10.0
 """After SIGTERM, a map has this long to save its run."""
 SAME_NUMBERS = (
@@ -207,6 +208,8 @@ class MapRun(Follower):
         state = self.state = card.state if card else MapState(layout, time.time())
         state.keeps_stored = not block
         state.index = inputs.index
+        if inputs.hides_column:
+            state.notes[HIDDEN_COLUMN] = None
         state.add_inputs(inputs.shown)
         # The unfinished inputs for which the results have only a description.
         self._large: dict[int, object] = {}

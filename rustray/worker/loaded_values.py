@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import gc
+import os
 import threading
 import uuid
 from collections.abc import Callable
@@ -51,11 +52,12 @@ class _Content(NamedTuple):
 
 @dataclass(eq=False)
 class _Loaded:
-    """A value. `task` has used it last."""
+    """A value. `task` has used it last. `variables` are the results of `_environment` before and after the loading."""
 
     value: Any
     content: _Content
     files: Stamps
+    variables: list[dict[str, str]]
     task: Running | None = None
 
 
@@ -153,6 +155,7 @@ class PerWorker(Generic[T]):
         wanted = {*_wanted, *(recipe._label for recipe in _existing())}
         kept = {label for label, one in _loaded.items() if label in wanted or task and one.task is task}
         free_values(_loaded.keys() - (kept - {self._label}))
+        before = _environment(content)
         try:
             # The random numbers of an element must not depend on whether its worker had the value.
             with keeping_global_numbers() if task else contextlib.nullcontext():
@@ -161,7 +164,7 @@ class PerWorker(Generic[T]):
             # See `maps.batch`. Some errors allow no attribute, but all have a dict.
             vars(error)["_has_failed_to_load"] = True
             raise
-        _loaded[self._label] = _Loaded(value, content, files)
+        _loaded[self._label] = _Loaded(value, content, files, [before, _environment(content)])
         if self._watch is not None:
             # Changes that the factory has made are no reason to run it again.
             self._watch = Watch(self.recipe)
@@ -193,7 +196,14 @@ def _existing() -> list[PerWorker[Any]]:
 
 
 def _is_valid(loaded: _Loaded | None, content: _Content) -> bool:
-    return loaded is not None and loaded.content[:2] == content[:2] and are_unchanged(loaded.files)
+    if loaded is None or loaded.content[:2] != content[:2]:
+        return False
+    return _environment(content) in loaded.variables and are_unchanged(loaded.files)
+
+
+def _environment(content: _Content) -> dict[str, str]:
+    """Return the environment variables that the recipe names. Imports set many others, which are no reason to load."""
+    return {name: value for name, value in os.environ.items() if name in content.texts}
 
 
 def free_values(labels: set[bytes] | None = None) -> None:

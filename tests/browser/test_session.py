@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+import pytest
 from playwright.sync_api import Frame, Page, expect
 
 from rustray import clusters
@@ -35,6 +36,8 @@ NOTE_START = """sidebar => new MutationObserver(() => {
 }).observe(sidebar, {subtree: true, childList: true, characterData: true})"""
 
 
+@pytest.mark.slow
+@pytest.mark.timeout(600)
 def test_start_connect_run_watch_scale_and_stop(lab: Lab, page: Page) -> None:
     write_notebook(lab.notebooks / "session.ipynb", REMOTE, HERE, MANY)
     page.goto(lab.page("session", "session.ipynb"))

@@ -50,6 +50,15 @@ def test_the_program_loads_once_for_each_content(tmp_path: Path, monkeypatch: py
         rustray.per_worker(model())  # type: ignore[arg-type]
 
 
+def test_a_changed_environment_variable_of_the_recipe_loads_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    size = rustray.per_worker(lambda: [os.environ.get("MODEL_SIZE")])
+    first = size()
+    monkeypatch.setenv("OTHER", "1")
+    assert size() is first
+    monkeypatch.setenv("MODEL_SIZE", "large")
+    assert size() == ["large"]
+
+
 def test_a_recipe_without_a_hash_shares_no_value() -> None:
     first, second = (rustray.per_worker(list, (x for x in "ab")) for _n in range(2))
     assert first() is first() and first() is not second()

@@ -37,6 +37,31 @@ def test_rows_arrive_as_in_a_loop() -> None:
         assert described == [(row.dtype, row.shape, row.tolist(), row.flags.writeable) for row in array]
 
 
+def test_rows_keep_the_order_of_their_axes_and_take_assignments() -> None:
+    turned = np.arange(12).reshape(2, 2, 3).transpose(0, 2, 1)
+    assert rustray.map(lambda row: list(row.ravel("K")), turned) == [list(row.ravel("K")) for row in turned]
+
+    def assign(row: Any) -> object:
+        row["a"] = 5
+        return type(row), row["a"]
+
+    records = np.zeros(2, [("a", "i8"), ("b", "f8")])
+    assert rustray.map(assign, [records[0], records.view(np.recarray)[0]]) == [(np.void, 5), (np.record, 5)]
+
+
+def test_tables_keep_large_integers_and_repeated_labels() -> None:
+    large = 2**60 + 1
+    assert rustray.map(lambda x: large // x, [1, 0], errors="keep").to_pandas()["value"][0] == large
+    rows = rustray.map(lambda xs: pd.DataFrame({"id": xs, "p": 0.5}), [large, 2], batch_size=2)
+    assert rows.to_pandas()["id"].tolist() == [large, 2]
+    assert list(rustray.map(lambda x: pd.Series([1, 2], ["p", "p"]), [0]).to_pandas()["value"][0]) == [1, 2]
+
+
+def test_a_note_names_the_column_that_the_key_hides(capsys: pytest.CaptureFixture[str]) -> None:
+    assert rustray.map(lambda group: group.name, pd.DataFrame({"k": [1], "name": ["a"]}).groupby("k")) == [1]
+    assert 'group["name"]' in capsys.readouterr().err
+
+
 def test_a_row_is_private_to_each_attempt_and_a_failure_names_it(tmp_path: Path) -> None:
     def add_one(row: Any) -> float:
         row += 1
