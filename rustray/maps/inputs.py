@@ -165,8 +165,6 @@ class Inputs:
         self.shown: Sequence[object] = ()
         self._array = iterable if _has_rows(iterable) else None
         self._are_groups = type(iterable) is _Groups
-            self._are_groups and bool(iterable) and "name" in getattr(iterable[0][1].table, "columns", ())
-        )  # type: ignore[index]
         if _is_stored(iterable):
             rows: Sequence[Any] = iterable if isinstance(iterable, range) else list(iterable)
             self.shown = [key for key, _value in rows] if has_keys else rows
