@@ -45,6 +45,9 @@ def install() -> None:
     # A handler of the user has precedence.
     if shell is not None and getattr(shell, "custom_exceptions", None) == ():
         shell.set_custom_exc((KeyboardInterrupt, *_RAISED), _show)
+        from rustray.integrations.ipython import show_notes
+
+        show_notes(shell.InteractiveTB)
 
 
 def running_shell() -> InteractiveShell:
@@ -190,7 +193,9 @@ def _message(text: str, shell: InteractiveShell) -> Iterable[str]:
         return text.splitlines()
     name, colon, message = text.partition(": ")
     if "\n" in name:
-        name, colon, message = text, "", ""
+        name = text
+        colon = ""
+        message = ""
     kind = type(name, (Exception,), {"__module__": "builtins"})
     shown = format_frames(shell, kind, kind(message) if colon else kind(), [], 0)
     return [shown[-1].rstrip("\n")]

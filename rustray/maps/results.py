@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property, partial
 from html import escape
 from itertools import chain
+from numbers import Integral
 from operator import is_, itemgetter
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, overload
 
@@ -79,7 +80,8 @@ class MapResults(Sequence[T]):
 
     def as_completed(self) -> Iterator[tuple[Any, T]]:
         """Yield the pairs of input and value as the elements finish. At the end, raise an error as `wait` does."""
-        state, count = self._state, 0
+        state = self._state
+        count = 0
         while True:
             with state.changed:
                 while count == len(state.order) and not state.has_ended:
@@ -114,7 +116,8 @@ class MapResults(Sequence[T]):
 
     def _explain(self, explainer: Explainer) -> Explanation:
         """`rustray.explain` calls this."""
-        state, tasks = self._state, dict(self._state.report.tasks)
+        state = self._state
+        tasks = dict(self._state.report.tasks)
         related = explainer.of_ids(list(tasks))
         for task in related:
             if (element := tasks[task.task]) is not None:
@@ -148,7 +151,13 @@ class MapResults(Sequence[T]):
         import pandas
 
         self._check_unchanged()
-        table = pandas.DataFrame(self._table(self._indices, time, error))
+        columns = self._table(self._indices, time, error)
+        table = pandas.DataFrame(columns)
+        for at, column in enumerate(columns.values()):
+            # Beside a missing value, integers become floats. Those have only 53 bits.
+            if table.dtypes.iloc[at].kind == "f" and table.iloc[:, at].abs().max() >= 2**53:
+                if any(isinstance(one, Integral) for one in column):
+                    table.isetitem(at, pandas.array(column, dtype=object))
         if self._state.index is not None:
             table.index = self._state.index.take(self._indices)
         return table
@@ -308,7 +317,8 @@ class MapResults(Sequence[T]):
 
     def _input(self, index: int) -> dict[str, object]:
         state = self._state
-        names, given = state.layout.inputs, state.inputs[index]
+        names = state.layout.inputs
+        given = state.inputs[index]
         is_split = len(names) > 1 and isinstance(given, tuple | list) and len(given) == len(names)
         row: dict[str, object] = {}
         for name, part in zip(names, given, strict=True) if is_split else [(", ".join(names), given)]:
@@ -395,7 +405,9 @@ def _columns(rows: Sequence[Any]) -> dict[object, list[object]]:
 def _fields(value: Any, name: str) -> Mapping[object, object]:
     """Return the columns of one value. `name` is for a value without named parts."""
     if isinstance(value, Mapping) or type(value).__name__ == "Series" and hasattr(value, "items"):
-        return dict(value.items())
+        fields = dict(value.items())
+        # A Series may have a label twice.
+        return fields if len(fields) == len(value) else {name: value}
     if isinstance(value, tuple) and hasattr(value, "_fields"):
         return dict(zip(value._fields, value, strict=True))
     if dataclasses.is_dataclass(type(value)):
@@ -416,7 +428,9 @@ def _restored(
     state.add_inputs(inputs)
     state.index = index
     state.values = [values.get(at, MISSING) for at in range(len(inputs))]
-    state.errors, state.order, state.counts[Origin.COMPUTED] = errors, [[*values, *errors]], len(values)
+    state.errors = errors
+    state.order = [[*values, *errors]]
+    state.counts[Origin.COMPUTED] = len(values)
     state.report = Report(Status.DONE if len(values) + len(errors) == len(inputs) else Status.STOPPED)
     state.end()
     results = MapResults[Any](state, column)

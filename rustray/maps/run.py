@@ -58,6 +58,7 @@ AHEAD_BYTES = 256 << 20
 CACHED_CHUNK = 2000
 """Looking for this many inputs in the cache takes about 50 ms."""
 NO_INPUTS = "The map has no inputs. If they are files of another machine, list them in a task."
+HIDDEN_COLUMN = 'As in `apply`, `group.name` is the key of the group. For the column, write group["name"].'
 TERMINATE_S = 10.0
 """After SIGTERM, a map has this long to save its run."""
 SAME_NUMBERS = (
@@ -207,6 +208,8 @@ class MapRun(Follower):
         state = self.state = card.state if card else MapState(layout, time.time())
         state.keeps_stored = not block
         state.index = inputs.index
+        if inputs.hides_column:
+            state.notes[HIDDEN_COLUMN] = None
         state.add_inputs(inputs.shown)
         # The unfinished inputs for which the results have only a description.
         self._large: dict[int, object] = {}
@@ -333,12 +336,14 @@ class MapRun(Follower):
             signal.raise_signal(signal.SIGTERM)
 
     def _feed(self) -> bool:
-        inputs, state = self._inputs, self.state
+        inputs = self._inputs
+        state = self.state
         if inputs is None:
             return False
         count = CACHED_CHUNK if self._reuse and self._reuse.cache else MAX_CHUNK
         if inputs.expected is None or inputs.total is None and self._block:
-            report, unfinished = state.report, inputs.count - state.done - len(state.errors)
+            report = state.report
+            unfinished = inputs.count - state.done - len(state.errors)
             # Inputs with a length are sent early, so that the map survives a restart of the kernel.
             room = report.room if inputs.expected is None else max(report.room, inputs.expected + 1)
             most = max(
@@ -425,7 +430,8 @@ class MapRun(Follower):
 
     def _add_resume_hint(self, can_resume: bool) -> None:
         state = self.state
-        where, option = "The attribute `results` of this error has", "resume=True"
+        where = "The attribute `results` of this error has"
+        option = "resume=True"
         if names := state.layout.outputs[1:]:
             where = f"{', '.join(names)} {'have' if len(names) > 1 else 'has'}"
         elif state.layout.outputs:
