@@ -166,7 +166,8 @@ class LogsHandler(ClusterAPIHandler):
     @web.authenticated
     @authorized
     async def get(self, name: str) -> None:
-        process, lines = self.get_argument("process", None), self.number("lines", LOG_LINES)
+        process = self.get_argument("process", None)
+        lines = self.number("lines", LOG_LINES)
         text = await self.clusters.logs(name, process, lines)
         self.finish({"text": text})
 

@@ -163,7 +163,8 @@ class LiveHandler(WebSocketMixin, WebSocketHandler, JupyterHandler):
             raise web.HTTPError(
                 400, "This URL needs a WebSocket connection: the request has no Upgrade header."
             )
-        self._name, self.panels = name, panels
+        self._name = name
+        self.panels = panels
         await super().get(name)
 
     def open(self, name: str) -> None:

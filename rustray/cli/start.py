@@ -338,7 +338,8 @@ def _node_settings(options: argparse.Namespace) -> registry.NodeTemplate:
 def _add_node(
     options: argparse.Namespace, started: list[processes.StartedProcess], settings: processes.NodeSettings
 ) -> None:
-    settings.tls_folder, settings.lifeline = options.tls_dir, options.block
+    settings.tls_folder = options.tls_dir
+    settings.lifeline = options.block
     started.append(processes.start(settings))
     node = started[-1].registered()
     resources = ", ".join(

@@ -226,7 +226,8 @@ def _print(status: Status, tasks: list[TaskCountRow]) -> None:
 
 
 def _node_row(node: NodeRow, resources: dict[str, None]) -> dict[str, object]:
-    total, free = node["resources"], node["available"]
+    total = node["resources"]
+    free = node["available"]
     return {
         "node": node["name"],
         "no.": node["number"],

@@ -39,7 +39,8 @@ def run(options: argparse.Namespace) -> int:
     from rich.console import Console
     from rich.live import Live
 
-    feed, console = Feed(time.time), Console()
+    feed = Feed(time.time)
+    console = Console()
     with connected(options.address) as (query, _node):
         first = render(feed.fetch(query, SHOWN))
         if not console.is_terminal:
@@ -68,10 +69,13 @@ def render(tables: Mapping[str, Mapping[str, Any]]) -> RenderableType:
     for name, table in tables.items():
         if name == "gpus" and table["note"]["text"]:
             continue
-        header, values = Text.assemble((PANELS[name].title, "bold underline")), table["values"]
+        header = Text.assemble((PANELS[name].title, "bold underline"))
+        values = table["values"]
         for label, text, details in zip(values["label"], values["text"], values["details"], strict=True):
             header.append(f"  {label} ").append(text, "bold").append(details and f" {details}", "dim")
-        grid, rows, parts = Table.grid(padding=(0, 2)), table.get("rows", {"y": ()}), table.get("parts", {})
+        grid = Table.grid(padding=(0, 2))
+        rows = table.get("rows", {"y": ()})
+        parts = table.get("parts", {})
         for y in rows["y"]:
             bar = Text(no_wrap=True)
             for row, right, colour in zip(parts["y"], parts["right"], parts["color"], strict=True):

@@ -142,7 +142,8 @@ class ActorChannel:
             self.keep_alive.switch(bool(self.in_flight or self.queue or self._interrupted or self.incomplete))
 
     def _send_queue(self, connection: Connection) -> None:
-        queue, in_flight = self.queue, self.in_flight
+        queue = self.queue
+        in_flight = self.in_flight
         batch: list[Call] = []
         size = 0
         while queue and len(in_flight) < MAX_IN_FLIGHT:
@@ -160,7 +161,8 @@ class ActorChannel:
             size += task.weight
             if size >= MAX_FRAME_BYTES:
                 connection.send([RunTasks(batch, self._actors.tasks.project.packed)])
-                batch, size = [], 0
+                batch = []
+                size = 0
         if batch:
             connection.send([RunTasks(batch, self._actors.tasks.project.packed)])
 
@@ -258,7 +260,8 @@ class ActorChannel:
             if self._connection is not None and first.state is WAITING:
                 details["blocked_by"] = [entry.id.hex() for _position, entry in first.deps if not entry.ready]
             return details
-        started, pid = self._page.started, self._page.pid
+        started = self._page.started
+        pid = self._page.pid
         numbers = list(self.in_flight)
         behind = numbers.index(task.number) - (numbers.index(started) if started in self.in_flight else 0)
         has_started = started in self.in_flight and behind <= 0
@@ -284,7 +287,9 @@ class ActorChannel:
                     return
             self._state = OPEN
             self._fail_interrupted("")
-            self._connection, self._page, self.worker = connection, page, worker
+            self._connection = connection
+            self._page = page
+            self.worker = worker
             self._actors.reactor.add(connection, self._on_messages, lambda: self._on_closed(connection))
             self.dispatch()
             self._retried.clear()
@@ -331,7 +336,8 @@ class ActorChannel:
     # -- messages from the actor -----------------------------------------------------------------------
 
     def _on_messages(self, messages: Sequence[object]) -> None:
-        actors, in_flight = self._actors, self.in_flight
+        actors = self._actors
+        in_flight = self.in_flight
         with self._lock:
             for message in messages:
                 match message:
@@ -349,7 +355,8 @@ class ActorChannel:
 
     def _on_done(self, done: TasksDone) -> None:
         """Publish the results of some calls. The caller has the lock."""
-        in_flight, tasks = self.in_flight, self._actors.tasks
+        in_flight = self.in_flight
+        tasks = self._actors.tasks
         first = in_flight.get(done.answers[0].number)
         if first is not None and not self.concurrent:  # the start of concurrent calls is unknown
             self.metrics_of(first).answered(first, len(done.answers), done.seconds, clock.now())
@@ -382,7 +389,8 @@ class ActorChannel:
     def _take_back(self) -> None:
         """Take back the unanswered calls of a process that has ended. The caller has the lock."""
         after_kill = [*self.queue] if self._state is KILLED else []
-        self._state, self._connection = CLOSED, None
+        self._state = CLOSED
+        self._connection = None
         assert self._page is not None
         started = self._page.started
         self._retried = {task.number for task in self.in_flight.values() if task.retries}
@@ -528,7 +536,8 @@ class Actors:
             channel.on_overdue(message.position)
 
     def on_dead(self, message: ActorDead) -> None:
-        actor, cause = message.actor, message.error
+        actor = message.actor
+        cause = message.error
         with self.lock:
             if actor in self._owned:
                 self.sharing.release_contents(actor)  # the arguments of its constructor

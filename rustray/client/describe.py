@@ -58,7 +58,9 @@ from rustray.text.code import Kind, kind_of, place_of
 from rustray.wire.messages.client_node import TaskDescribed, TasksOwned
 from rustray.wire.messages.queries import CompleteDescription, InspectWorker, ReportErrors
 
-ERROR_CHARACTERS, OUTPUT_CHARACTERS, TRACEBACK_CHARACTERS = 1000, 1000, 4000
+ERROR_CHARACTERS = 1000
+OUTPUT_CHARACTERS = 1000
+TRACEBACK_CHARACTERS = 4000
 EXAMPLES = 5
 """Maximum number of failed tasks of one group that are described in a report."""
 PLACE_EVERY_S = 3.0
@@ -159,7 +161,9 @@ class TaskDescriber:
         for task in [task for task in list(self._places) if task.ended] if self._places else ():
             self._places.pop(task, None)
         groups: dict[tuple[str, str, str], ErrorGroup] = {}
-        failures, last, kind = self._tasks.failures, b"", Kind("", "")
+        failures = self._tasks.failures
+        last = b""
+        kind = Kind("", "")
         while failures:
             try:
                 task, error, element = failures.popleft()

@@ -105,7 +105,8 @@ class ClientLease:
 
     def send(self, tasks: Sequence[Task]) -> None:
         """Send tasks to the worker. The code of the function is sent before the first tasks."""
-        in_flight, target = self.in_flight, self.target
+        in_flight = self.in_flight
+        target = self.target
         if not in_flight:
             target.idle -= 1
         batch = []
@@ -116,7 +117,8 @@ class ClientLease:
         if self.has_function:
             self.connection.send([RunTasks(batch, self.project.packed)])
         else:
-            self.has_function, code = True, target.code
+            self.has_function = True
+            code = target.code
             function = UseFunction(
                 code.key, code.pickle, code.name, target.key, pickle.dumps(code.surroundings)
             )
@@ -174,14 +176,16 @@ class ClientLease:
         """
         first = next(iter(self.in_flight))
         if first != self.oldest:
-            self.oldest, self.oldest_since = first, now
+            self.oldest = first
+            self.oldest_since = now
         elif len(self.in_flight) > 1 and self.state is OPEN:
             self.state = STALLED
             self.connection.send([ReturnTasks()])
         elif len(self.in_flight) > 1 and now - self.oldest_since > WITHDRAW_AFTER_S and not self.is_withdrawn:
             # The task holds the lock of the interpreter, or it is suspended.
             if self.state is not CLOSED and self.page.started in self.in_flight:
-                self.state, self.is_withdrawn = REVOKED, True
+                self.state = REVOKED
+                self.is_withdrawn = True
                 self.to_node(WithdrawTasks(self.id, self.worker))
 
     def running_s(self) -> float:
@@ -404,7 +408,8 @@ class LeaseManager:
         answered = lease.answered(done.answers, now)
         if not answered:
             return
-        target, tasks = lease.target, self.tasks
+        target = lease.target
+        tasks = self.tasks
         first, _answer = answered[0]
         if target.is_counted:
             target.metrics.answered(first, len(done.answers), done.seconds, now)
@@ -452,7 +457,9 @@ class LeaseManager:
 
     def _on_worker_died(self, lease: ClientLease, kind: str, text: str, position: Position | None) -> None:
         """Retry or fail the tasks of a dead worker, after all its results were read. The caller has the lock."""
-        target, in_flight, started = lease.target, lease.in_flight, lease.page.started
+        target = lease.target
+        in_flight = lease.in_flight
+        started = lease.page.started
         self._remove(lease)
         self.tasks.retract(in_flight.values())
         if kind == losses.TIMEOUT and position and (late := in_flight.pop(position.number, None)):
@@ -474,7 +481,8 @@ class LeaseManager:
             target.demand = min(target.demand, len(target.leases))
         if kind == losses.SETUP:
             # Do not count a failure that may be older than the tasks, because its cause may no longer exist.
-            limit, is_false_start = MAX_FAILED_SETUPS, any(number < lease.next_number for number in in_flight)
+            limit = MAX_FAILED_SETUPS
+            is_false_start = any(number < lease.next_number for number in in_flight)
         else:
             limit = MAX_FALSE_STARTS
             is_false_start = bool(in_flight) and not started and kind in losses.BY_ITSELF

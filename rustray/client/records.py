@@ -36,7 +36,10 @@ from rustray.wire.messages.tasks import (
 
 T = TypeVar("T")
 
-PENDING, VALUE, BLOCK, ERROR = 0, 1, 2, ERROR_STATUS
+PENDING = 0
+VALUE = 1
+BLOCK = 2
+ERROR = ERROR_STATUS
 """The states of an `Entry`. Messages contain them as numbers."""
 
 _waiters_lock = threading.Lock()

@@ -123,7 +123,8 @@ class SchedulingClass:
         return removed
 
     def _remove(self, tasks: Container[Task]) -> list[Task]:
-        queue, removed = self.queue, []
+        queue = self.queue
+        removed = []
         for _ in range(len(queue)):  # reuse the deque, because another thread may be appending to it
             task = queue.popleft()
             if task in tasks:
@@ -147,7 +148,8 @@ class SchedulingClass:
 
     def raise_demand(self) -> None:
         """Ask the node for more leases if there are more tasks than leases. The caller has the lock."""
-        needed, manager = self._needed(), self._manager
+        needed = self._needed()
+        manager = self._manager
         if needed > self.demand and self.demand < MAX_DEMAND:
             self.demand = min(1 << (needed - 1).bit_length(), MAX_DEMAND)
             manager.cache.add(self)
@@ -276,7 +278,8 @@ class SchedulingClass:
             if self.leases and not any(lease.page.pid for lease in self.leases):
                 details |= {"worker": self.leases[0].worker, "pid": 0}  # no worker process has started yet
             return details
-        numbers, started = list(lease.in_flight), lease.page.started
+        numbers = list(lease.in_flight)
+        started = lease.page.started
         behind = numbers.index(task.number)
         details = {"class": self.key, "state": "sent", "worker": lease.worker, "pid": lease.page.pid}
         if started in lease.in_flight:
@@ -314,7 +317,8 @@ class RunTimes:
     def add(self, count: int, elapsed: float) -> None:
         self.count += count
         self.seconds += elapsed
-        run_s, estimate = elapsed / count, self.estimate
+        run_s = elapsed / count
+        estimate = self.estimate
         # A much longer run time replaces the estimate at once, so that no worker gets too many long tasks.
         if estimate is None or run_s > estimate * 4:
             self.expect(run_s)
@@ -339,7 +343,8 @@ class RunTimes:
         report = self.count, self.seconds
         self._mean = mean
         self._reported += self.count
-        self.count, self.seconds = 0, 0.0
+        self.count = 0
+        self.seconds = 0.0
         return report
 
 

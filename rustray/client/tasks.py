@@ -211,10 +211,8 @@ class Tasks:
                 entry.definitions = definitions
         parent = self._running()
         if parent is not None and parent.number:
-            task.parent, task.observer = (
-                (parent.channel.lease, parent.number),
-                task.observer or parent.observer,
-            )
+            task.parent = (parent.channel.lease, parent.number)
+            task.observer = task.observer or parent.observer
             with objects.lock:
                 self.children.setdefault(task.parent, set()).add(task)
         if waits:
@@ -421,7 +419,8 @@ class Tasks:
     def count(self, now: float, at_once: bool = False) -> None:
         """Send the node the number of newly ended tasks, at most ten times a second. With `at_once`, send it now."""
         finished, failed, counted_at = self._counted
-        more, more_failed = self.finished - finished, self.failed - failed
+        more = self.finished - finished
+        more_failed = self.failed - failed
         if (more or more_failed) and (at_once or now - counted_at >= COUNT_EVERY_S):
             self._counted = (finished + more, failed + more_failed, now)
             self._link.send(TaskCounts(more, more_failed))

@@ -108,7 +108,8 @@ def _connection(row: LinkRow) -> str:
 
 def _log_bar(y: int, row: HeadRow, leader: HeadRow | None) -> list[tuple[object, ...]]:
     """Show how much of the leader's log a head has."""
-    label, color = row["state"], HEAD_COLOURS[row["state"]]
+    label = row["state"]
+    color = HEAD_COLOURS[row["state"]]
     total = leader["committed"] if leader else 0
     share = 1.0 if row is leader else min(1.0, (row["committed"] or 0) / max(1, total))
     return stacked_bar(y, 1.0, [(share, color, label), (1.0 - share, TRACK, label)])
@@ -129,11 +130,16 @@ SILENT_S = 6.0
 FULL = 0.9
 """A node counts as nearly full if this part of its memory or of its object store is in use."""
 
-HEALTHY, BUSY, NEARLY_FULL = "healthy", "busy", "nearly full"
-SILENT, LOST, STOPPED = "not responding", "lost", "stopped"
+HEALTHY = "healthy"
+BUSY = "busy"
+NEARLY_FULL = "nearly full"
+SILENT = "not responding"
+LOST = "lost"
+STOPPED = "stopped"
 NODE_COLOURS = {HEALTHY: GREEN, BUSY: BLUE, NEARLY_FULL: ORANGE, SILENT: PURPLE, LOST: FAILED, STOPPED: GREY}
 
-METER_LEFT, METER_RIGHT = 0.3, 0.76
+METER_LEFT = 0.3
+METER_RIGHT = 0.76
 """Ends of a meter. A tile is one unit wide."""
 
 
@@ -242,7 +248,8 @@ RESOURCES = (
 
 def resources_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "metrics" and "node_metrics"."""
-    samples, nodes = answers["metrics"], answers["node_metrics"]
+    samples = answers["metrics"]
+    nodes = answers["node_metrics"]
     cluster = cluster_columns(samples, now, RESOURCES)
     lines = node_columns(nodes, now, answers["node_colours"])
     return {
@@ -289,7 +296,8 @@ def _resource_values(sample: Sample | None) -> Columns:
     machine = f", whole machine {sample['machine_cpu']:.0f} %" if sample["machine_cpu"] else ""
     network = sample["net_in_per_s"] + sample["net_out_per_s"]
     disk = sample["disk_read_per_s"] + sample["disk_write_per_s"]
-    memory, store = sample["memory"], sample["store"]
+    memory = sample["memory"]
+    store = sample["store"]
     return values(
         ("cpu", "CPU", f"{sample['cpu']:.0f} %", f"of {sample['cpus']:.0f} cores{machine}", sample["cpu"]),
         ("memory", "Memory", byte_size(memory), f"of {byte_size(sample['memory_total'])}", memory),
@@ -313,7 +321,8 @@ def gpus_table(answers: Answers, now: float) -> PanelTable:
     gpus = [(short_node(node, 18), gpu) for node, samples in nodes for gpu in samples[-1]["gpus"]]
     rows = []
     for node, gpu in gpus[:GPUS_SHOWN]:
-        name, share = f"{node} GPU {gpu['index']}", gpu["memory"] / max(1, gpu["memory_total"])
+        name = f"{node} GPU {gpu['index']}"
+        share = gpu["memory"] / max(1, gpu["memory_total"])
         memory = f"{byte_size(gpu['memory'])} of {byte_size(gpu['memory_total'])}"
         rows.append((gpu["utilisation"] / 100, BLUE, name, f"{gpu['utilisation']:.0f} % busy", ""))
         rows.append((share, ORANGE if share > FULL else GREEN, f"{name} memory", memory, ""))
@@ -329,7 +338,9 @@ GPUS_SHOWN = 16
 STORES_SHOWN = 12
 OBJECTS_SHOWN = 8
 
-IN_MEMORY, SPILLED, FREE = ("in memory", BLUE), ("spilled to disk", ORANGE), ("free", TRACK)
+IN_MEMORY = ("in memory", BLUE)
+SPILLED = ("spilled to disk", ORANGE)
+FREE = ("free", TRACK)
 
 
 def store_table(answers: Answers, now: float) -> PanelTable:
@@ -431,6 +442,7 @@ def _store_bar(y: int, row: StoreRow) -> list[tuple[object, ...]]:
 
 def _store_details(row: StoreRow) -> str:
     spilled = f" · {byte_size(row['spilled'])} spilled" if row["spilled"] else ""
-    used, capacity = byte_size(row["used"]), byte_size(row["capacity"])
+    used = byte_size(row["used"])
+    capacity = byte_size(row["capacity"])
     unit = f" {capacity.split()[-1]}"  # not repeated, because there is little room
     return f"{used.removesuffix(unit)} of {capacity}{spilled}"

@@ -65,7 +65,8 @@ def stacked_bar(
 
     Each part is (amount, ...), and `total` fills the bar. The other items of a part are copied to the result.
     """
-    left, bar = 0.0, []
+    left = 0.0
+    bar = []
     for amount, *details in parts:
         if amount > 0:
             right = left + amount / total

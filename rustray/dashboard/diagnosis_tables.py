@@ -31,7 +31,8 @@ from rustray.text.colours import FAILED, GREEN, ORANGE, RUNNING, SUSPENDED, WAIT
 from rustray.wire.messages.queries import ListErrors, Querier
 
 ROWS = 12
-TITLE_PX, FLAME_PX = 22, 20
+TITLE_PX = 22
+FLAME_PX = 20
 COMPUTES_PERCENT = 20
 
 
@@ -93,7 +94,9 @@ def workers_table(answers: Answers, now: float) -> PanelTable:
 
 
 def _worker_row(worker: WorkerLoad, has_nodes: bool) -> tuple[float, str, str, str, str]:
-    cpu, name, target = worker["cpu"], worker["function"] or "idle", worker["actor"]
+    cpu = worker["cpu"]
+    name = worker["function"] or "idle"
+    target = worker["actor"]
     if worker["running"]:
         target, function, seconds = worker["running"][0]
         name = f"{short_function(function)} for {short_duration(seconds)}"
@@ -113,7 +116,8 @@ def profile_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "profile"."""
     last = answers["profile"]
     profile = last or ProfileRow(time=now, seconds=0.0, boxes=[], lines=[])
-    total, boxes = profile["seconds"], profile["boxes"]
+    total = profile["seconds"]
+    boxes = profile["boxes"]
     depth = 1 + max((box[0] for box in boxes), default=0)
     lines = [
         (seconds, ORANGE, f"{place}  {source}", f"{seconds / total:.0%} · {duration(seconds)}", "")

@@ -97,7 +97,8 @@ class Feed:
         self._lock = Lock()
         self._readers = new_readers()
         self._queried: dict[str, float] = {}
-        self._colours, self._node_colours = Colours(), Colours()
+        self._colours = Colours()
+        self._node_colours = Colours()
 
     def fetch(self, query: Querier, panels: Iterable[str]) -> dict[str, PanelTable]:
         """Query the cluster and return the current tables: {panel: {source: columns}}. Errors of `query` propagate."""
@@ -105,7 +106,8 @@ class Feed:
         with self._lock:
             names = dict.fromkeys(name for panel in selected.values() for name in panel.queries)
             answers = cast(Answers, {name: self._current(query, name) for name in names})
-            answers["colours"], answers["node_colours"] = self._colours, self._node_colours
+            answers["colours"] = self._colours
+            answers["node_colours"] = self._node_colours
             now = self._clock()
             return {name: panel.table(answers, now) for name, panel in selected.items()}
 

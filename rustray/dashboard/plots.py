@@ -239,7 +239,8 @@ def nodes_plot(sources: Sources) -> LayoutDOM:
         y_range=Range1d(start=1, end=0),
         tags=[{"tile": TILE_PX}],
     )
-    top, bottom = dodge("y", 0.03), dodge("y", 0.95)
+    top = dodge("y", 0.03)
+    bottom = dodge("y", 0.95)
     background = plot.quad(
         left=dodge("x", 0.01),
         right=dodge("x", 0.985),
@@ -288,7 +289,8 @@ def queues_plot(sources: Sources) -> LayoutDOM:
 
 def resources_plot(sources: Sources) -> LayoutDOM:
     """Draw CPU, memory, tasks, object store, network and disk, with a thin line per node if there are several."""
-    samples, nodes = sources["samples"], sources["nodes"]
+    samples = sources["samples"]
+    nodes = sources["nodes"]
     cpu = over_time("CPU, %", "cpu", "0", 100.0)
     _add_nodes(cpu, nodes, "cpu")
     _add_total(cpu, samples, "cpu", BLUE, "@cpu{0} %")

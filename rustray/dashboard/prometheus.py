@@ -79,7 +79,8 @@ def _lines(metric: ExportedMetric, rows: Iterable[Row]) -> list[str]:
 
 
 def _histogram(name: str, labels: Mapping[str, object], histogram: HistogramRow) -> list[str]:
-    lines, seen = [], 0
+    lines = []
+    seen = 0
     bounds = (*histogram["bounds"], float("inf"))
     for index, (bound, count) in enumerate(zip(bounds, histogram["counts"], strict=True)):
         seen += count
@@ -123,7 +124,8 @@ def _is(state: str) -> Callable[[Row], float]:
 
 
 def _success(row: Row) -> float | None:
-    finished, failed = cast(float, row["tasks_per_s"]), cast(float, row["failed_per_s"])
+    finished = cast(float, row["tasks_per_s"])
+    failed = cast(float, row["failed_per_s"])
     return finished / (finished + failed) if finished + failed else None
 
 

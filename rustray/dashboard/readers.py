@@ -124,7 +124,8 @@ class SmoothedHistory(SampleHistory):
 
     def _shown(self, sample: Sample) -> Sample:
         """Average the rates of tasks with weights that rise and fall again, so that single tasks cause no steps."""
-        measured, now = self._measured, sample["time"]
+        measured = self._measured
+        now = sample["time"]
         measured.append(sample)
         while len(measured) > 2 and measured[1]["time"] <= now - SMOOTH_S:
             measured.popleft()
@@ -250,7 +251,8 @@ class TaskTimeline(AnswerReader[EventPage]):
             last = bars[-1]
             last.start, last.end = min(last.start, start), max(last.end, start + seconds)
             last.busy += seconds
-            last.tasks, last.task = last.tasks + 1, task
+            last.tasks = last.tasks + 1
+            last.task = task
         else:
             bars.append(TaskBar(start, start + seconds, seconds, function, outcome, 1, task))
 
@@ -340,7 +342,8 @@ class _FunctionProgress:
         Workers report finished tasks, and owners report running and waiting ones. The two reports of one task arrive at
         different times. "ahead" is the number of runs that only workers have reported. With it, each task counts once.
         """
-        running, waiting = int(self.counters["running"]), int(self.counters["waiting"])
+        running = int(self.counters["running"])
+        waiting = int(self.counters["waiting"])
         earlier = next(
             (ended for time, ended in reversed(self.points) if time < now - REPORT_S), self.points[0][1]
         )

@@ -210,7 +210,8 @@ LEVEL_NAMES = tuple(f"level{level}" for level in range(len(LEVELS)))
 
 def queues_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "metrics" and "levels"."""
-    samples, levels = answers["metrics"], answers["levels"]
+    samples = answers["metrics"]
+    levels = answers["levels"]
     largest = max([1, *(sum(numbers(row)[state] for state in SLOT_STATES) for row in levels)])
     return {
         "samples": {

@@ -213,7 +213,8 @@ class _Updater:
 
     def _update(self) -> bool:
         """Update the visible dashboards. Return whether there are any."""
-        now, dashboards = self._cell_began or time.monotonic(), list(self._dashboards)
+        now = self._cell_began or time.monotonic()
+        dashboards = list(self._dashboards)
         # marimo has no events for cells. So assume that a cell has been running since the last message of a page.
         now = max((dashboard.seen for dashboard in dashboards if dashboard.in_marimo), default=now)
         visible = [dashboard for dashboard in dashboards if now - dashboard.seen < VISIBLE_S]

@@ -95,7 +95,8 @@ class EngineBackend:
 
     def wait(self, awaited: Awaited, timeout: float | None) -> bool:
         """In the main thread of a worker, also wait in the engine. Then other tasks can use its CPUs."""
-        wait, in_main = self._session.reactor.wait, threading.current_thread() is threading.main_thread()
+        wait = self._session.reactor.wait
+        in_main = threading.current_thread() is threading.main_thread()
         if not (self._session.is_worker and self.engine.runs_one_task and in_main):
             return wait(awaited, timeout)
         deadline = None if timeout is None else time.monotonic() + timeout
@@ -260,7 +261,8 @@ class EngineBackend:
                     for number, node in enumerate(self.engine.nodes(), 1)
                 ]
             case queries.GetResources():
-                total, available = Counter[str](), Counter[str]()
+                total = Counter[str]()
+                available = Counter[str]()
                 for node in self.engine.nodes():
                     if node["alive"]:
                         total.update(node["resources"])

@@ -60,7 +60,8 @@ SENT_ALONE = 100
 SHORT_S = 0.01
 """Tasks that run longer are always sent alone."""
 SENT_TOGETHER = 1000
-PARTS, PART_S = 8, 0.02
+PARTS = 8
+PART_S = 0.02
 """Short tasks are divided into up to `PARTS` batches of at least `PART_S` seconds. Batches of more than `SENT_TOGETHER`
 tasks are divided further."""
 
@@ -114,7 +115,8 @@ class Calls:
         """Return the request for a call that refers to `entries`."""
         if call.timeout:
             self._listen()
-        session, origin = self.session, Origin(self.engine.event_address, call.number)
+        session = self.session
+        origin = Origin(self.engine.event_address, call.number)
         parent = session.hooks.running()
         if origin.address is None and parent is not None and isinstance(parent.channel, EngineChannel):
             # A worker receives events only after it has submitted a generator. Until then, they go to the program.
@@ -162,14 +164,16 @@ class Calls:
             )
             self._activity.add(event, target.is_counted)
         target.on_run(outcome.seconds)
-        submission.status, submission.due = outcome, clock.now() + EVENTS_S
+        submission.status = outcome
+        submission.due = clock.now() + EVENTS_S
         if outcome.sent > submission.received:
             self._early.add(submission)
         else:
             self._finish(submission)
 
     def _finish(self, submission: Submission) -> None:
-        task, status = submission.task, submission.status
+        task = submission.task
+        status = submission.status
         assert status is not None
         self._take_events(task, status.events)
         for result, value in zip(results_of(status.answer.outcome), submission.job.values, strict=False):
@@ -181,7 +185,8 @@ class Calls:
             submission.target.dispatch()
 
     def _on_lost(self, submission: Submission, outcome: BaseException) -> None:
-        task, target = submission.task, submission.target
+        task = submission.task
+        target = submission.target
         if not self._close(submission):
             return
         error = self.engine.error(outcome, target.name_of(task))
@@ -222,7 +227,9 @@ class Calls:
             self._checks[submission] = clock.now() + (outcome if isinstance(outcome, float) else GRACE_S)
 
     def _give_up(self, submission: Submission, position: Position) -> None:
-        task, target, kills = submission.task, submission.target, submission.timed is not None
+        task = submission.task
+        target = submission.target
+        kills = submission.timed is not None
         self.engine.cancel(submission.job, not task.target.is_actor, True)
         if kills and isinstance(target, EngineActor):
             target.kill(no_restart=False)
@@ -412,7 +419,8 @@ class EngineFunction(EngineTarget):
 
         All short tasks are sent. At most `SENT_ALONE` longer tasks wait for a worker at the same time.
         """
-        calls, count = self._calls, len(self.queue)
+        calls = self._calls
+        count = len(self.queue)
         if self._run_s is None or not count:
             return
         if self._run_s >= SHORT_S or count == 1:
@@ -421,7 +429,8 @@ class EngineFunction(EngineTarget):
             return
         parts = max(1, min(PARTS, int(count * self._run_s / PART_S)))
         together = min(SENT_TOGETHER, math.ceil(count / parts))
-        tasks, self.queue = [task for task in self.queue.values() if not task.ended], {}
+        tasks = [task for task in self.queue.values() if not task.ended]
+        self.queue = {}
         for first in range(0, len(tasks), together):
             batch = tasks[first : first + together]
             requests = [calls.request(self.name, task.call(), ()) for task in batch]

@@ -171,7 +171,9 @@ class NodeMetrics(Part):
     def __init__(self, shared: Shared, history: History, epoch: int) -> None:
         super().__init__(shared)
         history.become_leader(epoch)
-        self.samples, self.functions, self.events = history.samples, history.functions, history.events
+        self.samples = history.samples
+        self.functions = history.functions
+        self.events = history.events
         self._received: dict[str, float] = {}
         """When the latest sample of each node was received, by the clock of this machine."""
         self.running: dict[str, list[RunningTask]] = {}

@@ -304,7 +304,8 @@ class _Run:
 
     def _record_time(self, since: float) -> float:
         """Divide the time among the elements that have ended since then. Return the present time."""
-        now, seconds = perf_counter(), self.outcome.seconds
+        now = perf_counter()
+        seconds = self.outcome.seconds
         count = len(self.outcome.values) - len(seconds)
         if count == 1:
             seconds.append(now - since)
@@ -329,10 +330,12 @@ class _Run:
             if now > self._deadline:
                 self._deadline = 0.0  # it also ends a group
             if count != self._seen and self._due != float("inf"):
-                self._seen, self._due = count, now + STALL_S
+                self._seen = count
+                self._due = now + STALL_S
             if now < self._due:
                 return
-            self._deadline, self._due = 0.0, now + REPORT_EVERY_S
+            self._deadline = 0.0
+            self._due = now + REPORT_EVERY_S
             count = len(self.outcome.values)  # read after the deadline was set, so no later element starts
             frames = reversed(list(traceback.walk_stack(frame_of(self._thread))))
             place = place_of(

@@ -437,14 +437,16 @@ class MapJob:
     def _on_stall(self, batch: Batch[Chunk], text: str) -> None:
         if batch in self._sent:
             stall: Stall = pickle.loads(base64.b64decode(text))
-            self._sent[batch].place, self._sent[batch].placed = stall.place, time.monotonic()
+            self._sent[batch].place = stall.place
+            self._sent[batch].placed = time.monotonic()
             positions = self._plan.on_stall(batch, stall.position, stall.before is not None)
             if stall.before is not None:
                 self._finish(batch, positions, stall.before)
 
     def _on_ended(self, batch: Batch[Chunk]) -> None:
         sent = self._sent.pop(batch)
-        ref, error = sent.refs[0], sent.refs[1]._entry.payload if sent.refs[1]._entry.state == ERROR else None
+        ref = sent.refs[0]
+        error = sent.refs[1]._entry.payload if sent.refs[1]._entry.state == ERROR else None
         if is_cancelled := error is not None and read_summary(error).cancelled:
             self._must_stop = True  # for example by `cancel_all`
         outcome: Outcome | None = None
@@ -490,11 +492,9 @@ class MapJob:
         """Publish final results. A large outcome is passed on as its `ref`."""
         if not positions:
             return
-        chunk, part, offset = (
-            batch.chunk,
-            slice(positions.start, positions.stop),
-            positions.start - batch.first,
-        )
+        chunk = batch.chunk
+        part = slice(positions.start, positions.stop)
+        offset = positions.start - batch.first
         errors = {
             chunk.indices[batch.first + at]: error
             for at, error in outcome.errors.items()

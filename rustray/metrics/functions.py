@@ -116,7 +116,8 @@ class Functions:
         metrics = self._metrics.pop(name, None)
         if metrics is None:
             if name == OTHER or len(self._metrics) >= FUNCTIONS and not self._forget_quiet(now):
-                name, metrics = OTHER, self._other
+                name = OTHER
+                metrics = self._other
             else:
                 metrics = FunctionMetrics()
         if name != OTHER:
@@ -272,7 +273,8 @@ class FunctionMetrics:
     def row(self, name: str, present: list[Owned], histograms: bool) -> FunctionRow:
         """`present` has the unfinished tasks of this function."""
         maps = [one.map for one in present] or [self.map]
-        run, wait = self.run, self.wait
+        run = self.run
+        wait = self.wait
         longest = self.longest or None
 
         def limited(seconds: float | None) -> float | None:
@@ -299,6 +301,7 @@ class FunctionMetrics:
             "peak_memory": self.peak,
         }
         if histograms:
-            row["run_histogram"], row["wait_histogram"] = run.row(), wait.row()
+            row["run_histogram"] = run.row()
+            row["wait_histogram"] = wait.row()
             row["memory_histogram"] = self.memory.row()
         return row

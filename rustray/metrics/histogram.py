@@ -58,7 +58,8 @@ class Histogram:
         """Return (counts, sum) and reset the histogram."""
         taken = self.sparse(), self.sum
         self.counts = [0] * len(self.counts)
-        self.count, self.sum = 0, 0.0
+        self.count = 0
+        self.sum = 0.0
         return taken
 
     @property

@@ -19,7 +19,9 @@ ANSWERED = 5_000
 NOT_OK_S = 1.0
 """When the longest tasks are selected, failed and cancelled tasks are treated as if they took at least this time."""
 
-OK, FAILED, CANCELLED = "ok", "failed", "cancelled"
+OK = "ok"
+FAILED = "failed"
+CANCELLED = "cancelled"
 
 
 class Event(NamedTuple):

@@ -77,7 +77,8 @@ class MetricsCollector:
 
     def running_on(self, client: int) -> list[RunningTask]:
         """Return the long tasks of a worker."""
-        reported, task = self._running.get(client, []), self._started.get(client)
+        reported = self._running.get(client, [])
+        task = self._started.get(client)
         is_silent = (
             task is not None and self._now > task.start and all(one.task != task.task for one in reported)
         )
@@ -129,5 +130,9 @@ class MetricsCollector:
         events = notable(self._events)
         skipped = self._skipped + len(self._events) - len(events)
         message = TaskReport(self._ran, owned, events, skipped, running[:BUDGET])
-        self._ran, self._owned, self._events, self._skipped, self._changed = [], [], [], 0, False
+        self._ran = []
+        self._owned = []
+        self._events = []
+        self._skipped = 0
+        self._changed = False
         return message

@@ -41,7 +41,8 @@ class Rates:
             f"{name}_per_s": max(0.0, count - self._counters.get(name, count)) / passed if passed > 0 else 0.0
             for name, count in counters.items()
         }
-        self._time, self._counters = now, dict(counters)
+        self._time = now
+        self._counters = dict(counters)
         return self.latest
 
 

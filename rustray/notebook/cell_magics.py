@@ -410,7 +410,8 @@ def _nothing() -> None:
 
 def captured(reads: Iterable[str], shell: InteractiveShell) -> dict[str, object]:
     """Return the notebook variables among `reads`, without the variables of IPython."""
-    space, hidden = shell.user_ns, shell.user_ns_hidden
+    space = shell.user_ns
+    hidden = shell.user_ns_hidden
     return {
         name: space[name]
         for name in reads

@@ -77,7 +77,8 @@ MAX_ARGUMENTS = 10
 CONGESTED_PAUSE_S = 0.001
 """Seconds between two checks of whether the submitter of a stream has received enough."""
 _PICKLED_NONE = pickle.dumps(None, 5)
-_INT_PICKLE, _INT_START = struct.Struct("<3sic"), pickle.PROTO + b"\5" + pickle.BININT
+_INT_PICKLE = struct.Struct("<3sic")
+_INT_START = pickle.PROTO + b"\5" + pickle.BININT
 
 
 class ArgumentLost(BaseException):
@@ -150,7 +151,8 @@ class Executor:
     def run(self, channel: Submitter, call: Call, task: Running, find: Find) -> tuple[TaskAnswer, float]:
         """Run a task. Return its answer, and its run time in seconds. Raise `Exit` if the task ends this process."""
         lent: list[Entry] = []
-        interruption, cancelled = self.interruption, False
+        interruption = self.interruption
+        cancelled = False
         token = running.set(task)
         start = self.begin(task)
         try:
@@ -282,7 +284,8 @@ class Executor:
 
     def check_not_cancelled(self, task: Running) -> None:
         """Raise TaskCancelledError if this call of the hosted actor was cancelled."""
-        cancelled, key = self.session.hooks.cancelled_calls, (task.channel.client, task.number)
+        cancelled = self.session.hooks.cancelled_calls
+        key = (task.channel.client, task.number)
         if key in cancelled:
             cancelled.discard(key)
             error = TaskCancelledError.of(task.name)
@@ -303,7 +306,8 @@ class Executor:
             return (), {}
         if isinstance(args, Plain) and not call.deps:
             return args.values, {}
-        objects, sharing = self.session.objects, self.session.sharing
+        objects = self.session.objects
+        sharing = self.session.sharing
         with sharing.lending(lent, call.renamed):
             positional, kwargs = (args.values, {}) if isinstance(args, Plain) else self._read(args)
             if len(call.deps) > 1 and (
@@ -336,14 +340,16 @@ class Executor:
             session.objects.unpin_argument(entry)
 
     def _wait_for_argument(self, entry: Entry) -> None:
-        timeout, keep_slot_s = CHECK_ARGUMENT_S, KEEP_SLOT_S
+        timeout = CHECK_ARGUMENT_S
+        keep_slot_s = KEEP_SLOT_S
         while True:
             try:
                 self.interruption.allowed = True
                 self.session.reader.wait_for([entry], timeout, keep_slot_s)
                 return
             except GetTimeoutError:
-                timeout, keep_slot_s = 2 * timeout, 0.0
+                timeout = 2 * timeout
+                keep_slot_s = 0.0
             finally:
                 self.interruption.allowed = False
             if not self.keeps_resources and self.session.requests.query(IsMissing(entry.id)):
@@ -356,11 +362,9 @@ class Executor:
 
     def outcome(self, value: object, channel: Submitter, call: Call, task: Running) -> Outcome:
         """Pack what the function has returned. If it is a generator, run it."""
-        results, returns, is_generator = (
-            self.results(channel, call, task),
-            call.returns,
-            type(value) is GeneratorType,
-        )
+        results = self.results(channel, call, task)
+        returns = call.returns
+        is_generator = type(value) is GeneratorType
         if isinstance(returns, int) and not (is_generator and returns):
             return results.of_value(value)
         if isinstance(returns, Selected) and returns.is_single and not is_generator:
@@ -407,7 +411,8 @@ class Executor:
 
     def _wait_for_submitter(self, results: Results, task: Running) -> None:
         """Wait until a generator may continue. Lend the slot, because the submitter may be waiting for other tasks."""
-        lend, lends_at = self.session.hooks.lend, time.monotonic() + KEEP_SLOT_S
+        lend = self.session.hooks.lend
+        lends_at = time.monotonic() + KEEP_SLOT_S
         with contextlib.ExitStack() as lending:
             while results.must_wait():
                 self.check_not_cancelled(task)
@@ -429,7 +434,9 @@ class Executor:
 
     def pack_failure(self, error: BaseException, task: Running) -> Failure:
         """Pack the exception of a task, with its frames. Raise `Exit` if it ends this process."""
-        name, number, pid = task.name, task.number, self.session.link.pid
+        name = task.name
+        number = task.number
+        pid = self.session.link.pid
         if self.forked:
             _exit_child(error)
         if isinstance(error, Exit):
@@ -458,7 +465,8 @@ class Executor:
         if isinstance(error, RustRayError) and (is_own_timeout or not error.__traceback__):
             return Failure(error_packing.pack_system_error(error))
         self.session.project.explain(error)
-        task_id, keep = ids.make_object_id(task.channel.client, number, 0), partial(kept_failures.add, task)
+        task_id = ids.make_object_id(task.channel.client, number, 0)
+        keep = partial(kept_failures.add, task)
         return Failure(pack_error(error, name, pid=pid, task_id=task_id, arguments=task.arguments, keep=keep))
 
 

@@ -181,7 +181,8 @@ class RunMetrics:
 
     def _note_running(self, tasks: Sequence[Running], now: float) -> None:
         # A start is only noticed here, up to REPORT_EVERY_S too late. So short tasks have no extra cost.
-        seen, first = self._seen, (now, time.time())
+        seen = self._seen
+        first = (now, time.time())
         self._seen = {
             key: seen.get(key) or (*first, task.name)
             for task in tasks
@@ -208,14 +209,16 @@ class RunMetrics:
         for _ in range(len(self._events)):
             start, spent, name, outcome, client, number, text = self._events.popleft()
             events.append(Event(start, spent, "", 0, name, outcome, _task_id(client, number), text))
-        self._room, self.quick = EVENTS, {}
+        self._room = EVENTS
+        self.quick = {}
         rows = []
         for name, function in list(self._functions.items()):
             if (row := function.report(name)) is not None:
                 rows.append(row)
             elif len(self._functions) > FUNCTIONS and name != self.name:
                 del self._functions[name]
-        previous, finished = self._reported, {event.task for event in events}
+        previous = self._reported
+        finished = {event.task for event in events}
         # The end of a running task and its event are in the same message, so that it is never shown twice.
         self._reported = [task for task in self._long if task.task not in finished]
         if rows or self._reported != previous:
@@ -224,7 +227,8 @@ class RunMetrics:
     def _charge_cpu(self) -> None:
         with self._cpu_lock:
             now = time.process_time()
-            used, self._cpu = now - self._cpu, now
+            used = now - self._cpu
+            self._cpu = now
             if self.name:
                 self._present().cpu += used
 
