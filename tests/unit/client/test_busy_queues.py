@@ -33,7 +33,7 @@ class Task(SimpleNamespace):
 @pytest.fixture
 def target() -> SchedulingClass:
     submitter: Any = SimpleNamespace(lock=threading.RLock())
-    code: Any = SimpleNamespace(name="f")
+    code: Any = SimpleNamespace(name="f", is_batch=False)
     made = SchedulingClass(submitter, b"key", code, {})
     made.queue.extend([Task(made.queue), task(2)])  # type: ignore[list-item]
     return made
