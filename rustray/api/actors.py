@@ -23,11 +23,11 @@ from typing import (
 )
 
 from rustray import serialization
-from rustray.api.functions import changed_surroundings, class_environment, placement_fields
 from rustray.client.arguments import PackedArguments
 from rustray.client.functions import OF_EVERY_ACTOR, Method
 from rustray.client.imports import import_key
 from rustray.client.records import Entry, failed_argument, returns_of, with_dependencies
+from rustray.client.scheduling_classes import changed_surroundings, class_environment, placement_fields
 from rustray.client.session import Session, auto_init, current
 from rustray.errors import OptionError, PendingCallsLimitExceeded
 from rustray.model import ids

@@ -6,34 +6,32 @@ import functools
 import hashlib
 import os
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable
 from types import CodeType
 from typing import Any, NamedTuple
 
 from rustray import runtime_env as runtime_envs
-from rustray import serialization
 from rustray.client import session as this_process
 from rustray.client import surroundings
-from rustray.client.functions import Code, signature_of
-from rustray.client.imports import import_key
+from rustray.client.functions import signature_of
 from rustray.client.objects import ObjectRef
 from rustray.client.records import ConcurrencyLimit, Target, num_returns_of, returns_of
+from rustray.client.scheduling_classes import (
+    KEY_BYTES,
+    scheduling_class,
+)
 from rustray.client.session import Session
 from rustray.client.snapshots import Watched
-from rustray.client.surroundings import UNCHANGED, Changes
 from rustray.errors import OptionError
 from rustray.integrations.settings import call_settings
-from rustray.model.options import ActorOptions, TaskOptions
-from rustray.model.strategies import PlacementGroupSchedulingStrategy, constraint_of
+from rustray.model.options import TaskOptions
 from rustray.runtime_env.variables import for_other_machines
 from rustray.serialization.changes import Watch
 from rustray.serialization.snapshot import Taken
 from rustray.system.files import module_path
 from rustray.system.processes import file_system_view, variables_at_start
-from rustray.wire.messages.specs import ClassSpec, Environment, InGroup, JobSpec, PlacingSpec
+from rustray.wire.messages.specs import Environment, JobSpec
 from rustray.wire.security import TOKEN_VARIABLE
-
-KEY_BYTES = 16
 
 
 class _PickledFunction(NamedTuple):
@@ -229,81 +227,6 @@ class _ReplicatingFunction(RemoteFunction):
         return result
 
 
-def scheduling_class(
-    session: Session,
-    code: serialization.Packed,
-    name: str,
-    options: TaskOptions,
-    content: bytes | None = None,
-    environment: ClassEnvironment | None = None,
-    place: Changes | None = None,
-    is_batch: bool = False,
-    limit: int | None = None,
-    recipes: Sequence[bytes] = (),
-) -> Target:
-    """Return the scheduling class of a function's tasks, for `Tasks.submit`.
-
-    `content` is the key under which the function's run times are kept: see `code_hash`. By default it is the hash of
-    the pickle. `environment` is a result of `class_environment`, and `place` has the changed working directory and
-    variables. By default, both come from this process. `is_batch` is described at `Code`. `limit` is the number of
-    tasks with this `content` that may run at once in the whole job. `recipes` is described at `Taken`.
-    """
-    session.backend.check_options(options)
-    key = hashlib.sha1(code.pickle, usedforsecurity=False).digest()[:KEY_BYTES]
-    if code.refs:
-        session.sharing.share(code.refs)
-    resources = options.resource_request()
-    env, env_key = environment or class_environment(session, options.runtime_env)
-    places = placement_fields(session, options)
-    place = place or changed_surroundings(session)
-    folder = surroundings.folder_number()  # a worker enters the folder only at the start of a lease
-    named = repr((session.info["job"], sorted(resources.items()), places, place, folder, limit)).encode()
-    class_key = hashlib.sha1(key + env_key + named, usedforsecurity=False).digest()[:KEY_BYTES]
-    spec: ClassSpec = {
-        "name": name,
-        "function": content or key,
-        "limit": limit,
-        "resources": resources,
-        "runtime_env": env,
-        "env_key": env_key,
-        "import_key": import_key(place),
-        "recipes": list(recipes),
-        **places,
-    }
-    return session.backend.function(
-        class_key, Code(key, code.pickle, name, tuple(code.refs), place, is_batch), spec
-    )
-
-
-def placement_fields(session: Session, options: TaskOptions | ActorOptions) -> PlacingSpec:
-    """Return the fields of a specification that describe the placement and the urgency of tasks or an actor.
-
-    Fields with default values are omitted.
-    """
-    strategy = options.scheduling_strategy
-    spec: PlacingSpec = {}
-    constraint = constraint_of(strategy, options.label_selector, options.fallback_strategy)
-    if isinstance(strategy, PlacementGroupSchedulingStrategy):
-        strategy.check_fits(options.resource_request())
-        if strategy.placement_group is not None:
-            group = strategy.placement_group.id.binary()
-            spec["group"] = InGroup(group, strategy.placement_group_capture_child_tasks)
-    elif strategy is None and not constraint:
-        if session.hooks.placement_group is not None and session.hooks.placement_group.captures_children:
-            constraint = {"group": session.hooks.placement_group.id}
-            spec["group"] = session.hooks.placement_group
-    if constraint:
-        spec["constraint"] = constraint
-    if options.priority:
-        spec["priority"] = options.priority
-    if isinstance(options, TaskOptions):
-        if not options.preemptible:
-            spec["preemptible"] = False
-        if options.max_retries:
-            spec["retriable"] = True
-    return spec
-
-
 def driver_environment() -> JobSpec:
     """Return the environment variables, working directory, module path and warning filters for the workers.
 
@@ -321,39 +244,6 @@ def driver_environment() -> JobSpec:
         "view": file_system_view(),
     }
     return {"environment": environment, "variables": variables}
-
-
-def changed_surroundings(session: Session) -> Changes:
-    """Return how the working directory, the variables and the settings differ from those of a new worker."""
-    changes = UNCHANGED if session.surroundings is None else session.surroundings.changes()
-    settings = call_settings.current()
-    return changes._replace(settings=settings) if settings else changes
-
-
-ClassEnvironment = tuple[runtime_envs.PreparedEnv | None, bytes]
-"""A prepared runtime environment and its key. (None, b"") is the environment of the job."""
-
-
-def class_environment(
-    session: Session, env: Mapping[str, object] | None, is_detached: bool = False, is_internal: bool = False
-) -> ClassEnvironment:
-    """Return the environment of a task or actor. Those that a worker submits inherit the worker's environment.
-
-    `is_detached`: the work continues without this program. `is_internal`: it needs none of the program's files.
-    """
-    info = session.info
-    folders, updates = ([], 0) if is_internal or session.is_worker else session.code.modules.for_workers()
-    key = info.get("env_key", b"")
-    merged: runtime_envs.PreparedEnv | None = info["runtime_env"] if key else None
-    if env or folders or updates:
-        prepared = runtime_envs.prepare(runtime_envs.RuntimeEnv(env), info["folder"])
-        merged = runtime_envs.merge(info.get("runtime_env") or {}, prepared)
-        merged = merged or {"env_vars": {}, "cwd": "", "sys_path": []}
-        merged = {**merged, "sys_path": [*merged["sys_path"], *folders]}
-        key = runtime_envs.key(merged, updates)
-    if session.project.program is not None and not is_internal:
-        session.project.program.prepare(merged, is_detached)
-    return merged, key
 
 
 def code_hash(function: Callable[..., object]) -> bytes | None:

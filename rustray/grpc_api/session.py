@@ -22,11 +22,12 @@ from typing import TypeVar
 from rustray import runtime_env as runtime_envs
 from rustray import serialization
 from rustray.api.actors import ActorHandle, ActorMethod, ClassFacts, create_actor
-from rustray.api.functions import driver_environment, scheduling_class
+from rustray.api.functions import driver_environment
 from rustray.client.functions import Method
 from rustray.client.node_backend import NodeBackend
 from rustray.client.objects import ObjectRef
 from rustray.client.records import BLOCK, ERROR, PENDING, Target
+from rustray.client.scheduling_classes import scheduling_class
 from rustray.client.session import Session
 from rustray.errors import ObjectLostError, OptionError
 from rustray.errors.error_packing import ErrorSummary, read_summary

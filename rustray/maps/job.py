@@ -17,11 +17,11 @@ from functools import partial
 from itertools import islice
 from typing import Any, NamedTuple
 
-from rustray.api.functions import scheduling_class
 from rustray.api.progress import Count, seconds_left
 from rustray.client.cancellation import Stop, Stopped, finish_stop
 from rustray.client.objects import ObjectRef
 from rustray.client.records import ERROR, INLINE_LIMIT, VALUE, Sink, Task
+from rustray.client.scheduling_classes import scheduling_class
 from rustray.client.session import Session
 from rustray.errors import RustRayError, TaskTimeoutError
 from rustray.errors.error_packing import pack_system_error, read_summary, unpack_error

@@ -20,10 +20,10 @@ from rustray.integrations import class_name
 from rustray.serialization.hooks import reducers
 
 if TYPE_CHECKING:
-    from rustray.api.functions import ClassEnvironment
     from rustray.cache.fingerprints import Key
     from rustray.cache.observer import Reads
     from rustray.client.cancellation import Stopped
+    from rustray.client.scheduling_classes import ClassEnvironment
     from rustray.client.surroundings import Changes
     from rustray.maps.random_numbers import Seeded
     from rustray.maps.saved import Recorder
@@ -210,7 +210,7 @@ class MapRequest:
     Attributes
     ----------
     code: the pickled `batch.BatchRunner`.
-    content: the key of its run times. environment, surroundings, recipes: see `api.functions.scheduling_class`.
+    content: the key of its run times. environment, surroundings, recipes: see `scheduling_class`.
     cache, host: where a cell server saves results while its kernel is away, and the machine of this cache.
     """
 

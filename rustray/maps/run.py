@@ -18,12 +18,12 @@ from typing import Protocol
 from weakref import WeakSet
 
 from rustray.api.debug import unraised
-from rustray.api.functions import changed_surroundings, class_environment
 from rustray.cache.fingerprints import Subject
 from rustray.client.cancellation import Stopped
 from rustray.client.functions import LimitedCalls
 from rustray.client.records import Task
 from rustray.client.repeated_parts import Keep
+from rustray.client.scheduling_classes import changed_surroundings, class_environment
 from rustray.client.session import Session, current_or_none
 from rustray.console.output import output_of
 from rustray.errors import RustRayError

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
 from rustray.api.debug import cell_repeats
-from rustray.api.functions import KEY_BYTES
 from rustray.cache.fingerprints import Subject
+from rustray.client.scheduling_classes import KEY_BYTES
 from rustray.client.session import Session
 from rustray.errors import OptionError
 from rustray.integrations.settings.cell_settings import read_settings
