@@ -23,8 +23,8 @@ from typing import (
 )
 
 from rustray import serialization
+from rustray.client.actor_target import OF_EVERY_ACTOR, Method
 from rustray.client.arguments import PackedArguments
-from rustray.client.functions import OF_EVERY_ACTOR, Method
 from rustray.client.imports import import_key
 from rustray.client.records import Entry, failed_argument, returns_of, with_dependencies
 from rustray.client.scheduling_classes import changed_surroundings, class_environment, placement_fields

@@ -8,9 +8,8 @@ from collections.abc import Callable, Container, Sequence
 from enum import Enum
 
 from rustray.client import clock, losses
-from rustray.client.actor_target import ActorTarget, KeepAlive
+from rustray.client.actor_target import ActorTarget, KeepAlive, Method, call_name, group_of
 from rustray.client.borrowing import Sharing
-from rustray.client.functions import Method, call_name, group_of
 from rustray.client.objects import ObjectTable
 from rustray.client.reactor import Reactor
 from rustray.client.records import (

@@ -28,8 +28,8 @@ from dataclasses import dataclass, field
 from itertools import chain, islice
 
 from rustray.client import clock
+from rustray.client.actor_target import call_name
 from rustray.client.actors import ActorChannel
-from rustray.client.functions import call_name
 from rustray.client.inputs import input_of
 from rustray.client.leases import LeaseManager
 from rustray.client.node_link import NodeLink, Requests

@@ -10,8 +10,8 @@ from functools import partial
 from itertools import islice
 
 from rustray.client import clock
-from rustray.client.actor_target import KeepAlive
-from rustray.client.functions import Code, Method, call_name
+from rustray.client.actor_target import KeepAlive, Method, call_name
+from rustray.client.functions import Code
 from rustray.client.losses import KILLED, cancelled, overdue
 from rustray.client.records import (
     QUEUED,

@@ -23,7 +23,7 @@ from rustray import runtime_env as runtime_envs
 from rustray import serialization
 from rustray.api.actors import ActorHandle, ActorMethod, ClassFacts, create_actor
 from rustray.api.functions import driver_environment
-from rustray.client.functions import Method
+from rustray.client.actor_target import Method
 from rustray.client.node_backend import NodeBackend
 from rustray.client.objects import ObjectRef
 from rustray.client.records import BLOCK, ERROR, PENDING, Target

@@ -16,7 +16,7 @@ from typing import Any, NoReturn
 
 from rustray import serialization
 from rustray.actor import ActorExit
-from rustray.client.functions import CALL, READY, TERMINATE, call_name, group_of
+from rustray.client.actor_target import CALL, READY, TERMINATE, call_name, group_of
 from rustray.client.records import Entry, OutputChannel, Running
 from rustray.client.snapshots import ReceivedCode
 from rustray.errors import ActorDiedError, error_packing

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Any, TypeVar
 
 from rustray.actor import ActorExit
-from rustray.client.functions import group_of
+from rustray.client.actor_target import group_of
 from rustray.client.records import Entry, Running
 from rustray.wire.messages.tasks import Call, Failure, Outcome, Pickled, Stored, TaskAnswer
 from rustray.worker.actor import ActorHost, ConcurrentCalls, Phase

@@ -20,8 +20,8 @@ from itertools import repeat
 from typing import Any, NoReturn
 
 from rustray.client import snapshots
+from rustray.client.actor_target import call_name
 from rustray.client.cancellation import awaits_results
-from rustray.client.functions import call_name
 from rustray.client.node_backend import NodeBackend
 from rustray.client.records import OwnActor, Running, WorkerHooks
 from rustray.client.session import Session, set_current

@@ -156,7 +156,7 @@ class ClassSpec(PlacingSpec):
 
 
 class MethodSpec(TypedDict):
-    """See `client.functions.Method`. A dict is faster to pickle, and handles are often arguments."""
+    """See `client.actor_target.Method`. A dict is faster to pickle, and handles are often arguments."""
 
     num_returns: int | str
     retries: int | None
