@@ -10,9 +10,9 @@ from collections.abc import Callable
 from rustray.client import clock
 from rustray.client.actors import ActorChannel
 from rustray.client.blocks import Blocks
-from rustray.client.describe import MetricsReporter
 from rustray.client.functions import Code
 from rustray.client.leases import LeaseManager
+from rustray.client.metrics import MetricsReporter
 from rustray.client.node_link import CHECK_EVERY_S, Reply
 from rustray.client.reactor import Awaited
 from rustray.client.records import BLOCK, Entry, Task

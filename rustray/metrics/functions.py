@@ -1,7 +1,7 @@
 """The metrics of all functions, as workers and owners report them.
 
 Workers report the runs of tasks (`Ran`, see `worker.metrics`). Owners report waiting, running, failed and cancelled
-tasks (`Owned`, see `client.describe`). A retried task has several runs. It counts as failed when its owner gives up.
+tasks (`Owned`, see `client.metrics`). A retried task has several runs. It counts as failed when its owner gives up.
 
 A map counts as one task for each element, and its batches do not count. Its owner reports all these counts
 (`maps.job`). Workers only measure the run times.

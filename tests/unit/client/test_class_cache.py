@@ -11,8 +11,8 @@ import pytest
 
 from rustray.client import class_cache, clock
 from rustray.client.class_cache import UNUSED_S
-from rustray.client.describe import MetricsReporter
 from rustray.client.functions import Code
+from rustray.client.metrics import MetricsReporter
 from rustray.metrics.functions import Owned
 from rustray.serialization import serialize_code
 from rustray.wire.messages.client_node import AddClass, ClassesUnused, NeedLeases, ReturnLease, TasksOwned
