@@ -29,6 +29,7 @@ from rustray.client.imports import import_key
 from rustray.client.records import Entry, failed_argument, returns_of, with_dependencies
 from rustray.client.scheduling_classes import changed_surroundings, class_environment, placement_fields
 from rustray.client.session import Session, auto_init, current
+from rustray.client.tasks import TaskTemplate, any_arguments
 from rustray.errors import OptionError, PendingCallsLimitExceeded
 from rustray.model import ids
 from rustray.model.generic import T_co
@@ -246,7 +247,7 @@ def create_actor(
     options: ActorOptions,
     args: tuple[object, ...],
     kwargs: dict[str, object],
-    signature: Callable[..., object],
+    signature: Callable[..., object] = any_arguments,
     taken: Taken | None = None,
 ) -> ActorHandle:
     """Create an actor from its pickled class: see `ActorClass.remote`. `Arguments.pack` describes the last two."""
@@ -370,15 +371,20 @@ def _complete_later(session: Session, actor: bytes, arguments: PackedArguments, 
 class ActorMethod:
     """A method of an actor. ``handle.add.remote(1)`` calls it."""
 
-    __slots__ = ("_function", "_handle", "_method", "_name", "_retries", "_retry_exceptions")
+    __slots__ = ("_handle", "_method", "_name", "_template")
 
     def __init__(self, handle: ActorHandle, name: str, method: Method) -> None:
         self._handle = handle
         self._name = name
         self._method = method
-        self._function = f"{name}@{method.group}" if method.group else name
-        self._retries: int = handle._handle["retries"] if method.retries is None else method.retries
-        self._retry_exceptions = bool(method.retry_exceptions) and method.retried_exceptions()
+        # Each `handle.method` creates this object, and positional arguments are faster.
+        self._template = TaskTemplate(
+            f"{name}@{method.group}" if method.group else name,
+            1 if method.num_returns == 1 else returns_of(method.num_returns, method.ahead),
+            handle._handle["retries"] if method.retries is None else method.retries,
+            bool(method.retry_exceptions) and method.retried_exceptions(),
+            method.timeout,
+        )
 
     def remote(self, *args: object, **kwargs: object) -> Any:
         """Call the method and return at once.
@@ -404,18 +410,7 @@ class ActorMethod:
             session.check_open()
         if handle._max_pending > 0:
             handle._check_pending(self._name)
-        return session.tasks.submit(
-            handle._channel,
-            self._function,
-            args,
-            kwargs,
-            1 if method.num_returns == 1 else returns_of(method.num_returns, method.ahead),
-            self._retries,
-            self._retry_exceptions,
-            _signature,
-            None,
-            method.timeout,
-        )
+        return session.tasks.submit(handle._channel, self._template, args, kwargs)
 
     def _check_arguments(self, args: tuple[object, ...], kwargs: dict[str, object]) -> None:
         try:
@@ -435,7 +430,7 @@ class ActorMethod:
         _check_group(handle["name"], self._name, method.group, [group for group in handle["limits"] if group])
         changed = ActorMethod(self._handle, self._name, method)
         if changes.get("name"):
-            changed._function = f"{self._name}@{method.group}@{changes['name']}"
+            changed._template.method = f"{self._name}@{method.group}@{changes['name']}"
         return changed
 
     if not TYPE_CHECKING:  # so type checkers also report the call
@@ -447,10 +442,6 @@ class ActorMethod:
 
     def __repr__(self) -> str:
         return f"ActorMethod({self._handle._handle['name']}.{self._name})"
-
-
-def _signature(*args: object, **kwargs: object) -> None:
-    """Stands for the method's signature. So serialization errors show the position of an argument, not its name."""
 
 
 class ActorHandle(Generic[T_co]):

@@ -15,13 +15,14 @@ from rustray.client import session as this_process
 from rustray.client import surroundings
 from rustray.client.functions import signature_of
 from rustray.client.objects import ObjectRef
-from rustray.client.records import ConcurrencyLimit, Target, num_returns_of, returns_of
+from rustray.client.records import Target, num_returns_of, returns_of
 from rustray.client.scheduling_classes import (
     KEY_BYTES,
     scheduling_class,
 )
 from rustray.client.session import Session
 from rustray.client.snapshots import Watched
+from rustray.client.tasks import TaskTemplate
 from rustray.errors import OptionError
 from rustray.integrations.settings import call_settings
 from rustray.model.options import TaskOptions
@@ -63,7 +64,13 @@ class RemoteFunction:
         qualname = str(getattr(function, "__qualname__", repr(function)))
         self._name: str = options.name or qualname.rpartition("<locals>.")[2]
         returns = num_returns_of(options.num_returns, function)
-        self._returns = returns_of(returns, options._generator_backpressure_num_objects)
+        self._template = TaskTemplate(
+            returns=returns_of(returns, options._generator_backpressure_num_objects),
+            retries=options.max_retries,
+            retry_exceptions=options.retry_exceptions,
+            timeout=options.timeout,
+            signature=function,
+        )
         if options.cache:
             raise OptionError(
                 f"{self._name}(): cache=True is an option of maps, not of single tasks. Remove it here, and use "
@@ -77,11 +84,7 @@ class RemoteFunction:
         self._pickled: _PickledFunction | None = None  # only the origin has it
         self._fixed: Taken | None = None  # see `_fix`
         self._change: Callable[[], str | None] = _no_change
-        self._code: Taken | None = (
-            None  # only if its calls need more than their arguments: see `Arguments.pack`
-        )
         self._surroundings = -1  # their revision in `_target`
-        self._limit: ConcurrencyLimit | None = None
         self._signature, self._least, self._most = signature_of(function)
 
     def __call__(self, *args: object, **kwargs: object) -> Any:
@@ -136,22 +139,7 @@ class RemoteFunction:
             or self._change() is not None
         ):
             session, target = self._prepare()
-        options = self._options
-        return session.tasks.submit(
-            target,  # type: ignore[arg-type]
-            "",
-            args,
-            kwargs,
-            self._returns,
-            options.max_retries,
-            options.retry_exceptions,
-            self._function,
-            None,
-            options.timeout,
-            self._limit,
-            0,
-            self._code,
-        )
+        return session.tasks.submit(target, self._template, args, kwargs)  # type: ignore[arg-type]
 
     def _check_arguments(self, args: tuple[object, ...], kwargs: dict[str, object]) -> None:
         if self._signature is not None:
@@ -177,9 +165,9 @@ class RemoteFunction:
         target = scheduling_class(
             session, code.packed, self._name, self._options, content, limit=limit, recipes=code.recipes
         )
-        self._limit = session.tasks.limit_of(self._function, limit)
+        self._template.limit = session.tasks.limit_of(self._function, limit)
         self._target = settings, target
-        self._code = code if code.generators or code.classes else None
+        self._template.code = code if code.generators or code.classes else None
         self._session = session
         self._placement_group = session.hooks.placement_group
         self._surroundings = revision
@@ -206,7 +194,7 @@ class RemoteFunction:
     def expire_code(self) -> None:
         self._session = None
         self._pickled = None
-        self._code = None
+        self._template.code = None
         self._change = _no_change
 
     def __reduce__(self) -> tuple[object, ...]:

@@ -50,6 +50,7 @@ from rustray.errors import ObjectLostError, error_packing
 from rustray.metrics.functions import Owned
 from rustray.model import ids
 from rustray.model.ids import ClientNumber
+from rustray.model.structs import Struct
 from rustray.serialization.snapshot import Taken
 from rustray.wire.messages.client_node import Publish, Retract, TaskCounts
 from rustray.wire.messages.queries import FindLost
@@ -75,6 +76,25 @@ VISIT_EVERY = 256
 COUNT_EVERY_S = 0.1
 """Seconds between two reports of ended tasks. `node.monitor` measures less often, so its rates are smooth."""
 DROPPED_AT_ONCE = 1000
+
+
+def any_arguments(*args: object, **kwargs: object) -> None:
+    """Stands for a signature that is not known. Errors then show the position of an argument, not its name."""
+
+
+class TaskTemplate(Struct, eq=False):
+    """What the calls of one function or method have in common. `Task` and `Arguments.pack` describe the fields."""
+
+    method: str = ""
+    returns: Returns = 1
+    retries: int = 0
+    retry_exceptions: RetryOn = False
+    timeout: float | None = None
+    output: Sink | None = None
+    limit: ConcurrencyLimit | None = None
+    observer: int = 0
+    signature: Callable[..., object] = any_arguments
+    code: Taken | None = None  # only if the calls need more than their arguments
 
 
 class Tasks:
@@ -141,26 +161,13 @@ class Tasks:
             return self._limits.setdefault((id(function), count), ConcurrencyLimit(function, count))
 
     def submit(
-        self,
-        target: Target,
-        method: str,
-        args: tuple[object, ...],
-        kwargs: dict[str, object],
-        returns: Returns,
-        retries: int,
-        retry_exceptions: RetryOn,
-        signature: Callable[..., object],
-        output: Sink | None = None,
-        timeout: float | None = None,
-        limit: ConcurrencyLimit | None = None,
-        observer: int = 0,
-        code: Taken | None = None,
+        self, target: Target, template: TaskTemplate, args: tuple[object, ...], kwargs: dict[str, object]
     ) -> Any:
-        """Submit a task. Return a reference, a list of references, None, or a generator, depending on `returns`.
-
-        The parameters are described at `Task` and `Arguments.pack`.
-        """
+        """Submit a task. Return a reference, a list of references, None, or a generator, depending on `returns`."""
         objects = self._objects
+        returns = template.returns
+        limit = template.limit
+        code = template.code
         if len(objects.dropped) > _SETTLE_DROPS_EVERY:
             objects.settle_drops()
         if self.project.before_submit is not None and not target.is_internal:
@@ -173,22 +180,24 @@ class Tasks:
         task = Task(
             number,
             target,
-            method,
+            template.method,
             returns,
-            retries,
-            retry_exceptions,
+            template.retries,
+            template.retry_exceptions,
             present.number,
-            output,
-            timeout,
+            template.output,
+            template.timeout,
             limit,
-            observer or self.observer,
+            template.observer or self.observer,
         )
         definitions: Collection[object] = ()
         if code is None and args and not kwargs and (size := plain_size(args)) >= 0:
             task.args = Plain(args)  # type: ignore[arg-type]  # `plain_size` has checked the types
             task.weight += size
         elif args or kwargs or code:
-            packed = self.arguments.pack(args, kwargs, signature, target.name, code, target.is_internal)
+            packed = self.arguments.pack(
+                args, kwargs, template.signature, target.name, code, target.is_internal
+            )
             task.args, task.deps, task.pins, size, task.context, definitions = packed
             task.weight += size
         if waits := task.deps or limit:

@@ -29,6 +29,7 @@ from rustray.client.objects import ObjectRef
 from rustray.client.records import BLOCK, ERROR, PENDING, Target
 from rustray.client.scheduling_classes import scheduling_class
 from rustray.client.session import Session
+from rustray.client.tasks import TaskTemplate
 from rustray.errors import ObjectLostError, OptionError
 from rustray.errors.error_packing import ErrorSummary, read_summary
 from rustray.model.options import ActorOptions, TaskOptions
@@ -168,22 +169,16 @@ class DriverSession:
             pickled = serialization.serialize_code(code, "function")
             self._functions[digest] = scheduling_class(self._session, pickled, name, options)
         args, kwargs = arguments
-        returns = 1 if options.num_returns is None else int(options.num_returns)
-        return _as_list(
-            self._session.tasks.submit(
-                self._functions[digest],
-                "",
-                tuple(args),
-                kwargs,
-                returns,
-                options.max_retries,
-                options.retry_exceptions,
-                _no_signature,
-                None,
-                options.timeout,
-                self._session.tasks.limit_of(self._functions[digest], options.max_concurrency),
-            )
+        tasks = self._session.tasks
+        target = self._functions[digest]
+        template = TaskTemplate(
+            returns=1 if options.num_returns is None else int(options.num_returns),
+            retries=options.max_retries,
+            retry_exceptions=options.retry_exceptions,
+            timeout=options.timeout,
+            limit=tasks.limit_of(target, options.max_concurrency),
         )
+        return _as_list(tasks.submit(target, template, tuple(args), kwargs))
 
     def cancel(self, oid: bytes, force: bool, recursive: bool) -> None:
         """Cancel the task that creates this object (`rustray.cancel`)."""
@@ -227,7 +222,6 @@ class DriverSession:
             ActorOptions.build(options),
             tuple(arguments[0]),
             arguments[1],
-            _no_signature,
         )
         self._actors[handle._entry.id] = handle
         return handle
@@ -330,10 +324,6 @@ def _name_of(code: object) -> str:
         path = str(code.args[0])
         return path.rpartition(":")[2] or path
     return str(getattr(code, "__name__", "function"))
-
-
-def _no_signature(*args: object, **kwargs: object) -> None:
-    """Accepts any arguments, because the server does not know the parameters of the function."""
 
 
 DEFAULT_LEASE_S = 60.0

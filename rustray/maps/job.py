@@ -23,6 +23,7 @@ from rustray.client.objects import ObjectRef
 from rustray.client.records import ERROR, INLINE_LIMIT, VALUE, Sink, Task
 from rustray.client.scheduling_classes import scheduling_class
 from rustray.client.session import Session
+from rustray.client.tasks import TaskTemplate
 from rustray.errors import RustRayError, TaskTimeoutError
 from rustray.errors.error_packing import pack_system_error, read_summary, unpack_error
 from rustray.maps.plan import Batch, Plan
@@ -380,21 +381,16 @@ class MapJob:
             else:
                 self._output(kind, text, name, pid, task)
 
-        retries = options.max_retries if batch.is_alone else 0
-        refs = self._session.tasks.submit(
-            self._target,
-            "",
-            (packed, chunk.source),
-            {},
-            1 + len(self.layout.outputs) if self.layout.is_plain_cell else 2,
-            retries,
-            options.retry_exceptions,
-            self._submit,
-            output,
-            options.timeout,
-            self._limit,
-            self._observer,
+        template = TaskTemplate(
+            returns=1 + len(self.layout.outputs) if self.layout.is_plain_cell else 2,
+            retries=options.max_retries if batch.is_alone else 0,
+            retry_exceptions=options.retry_exceptions,
+            timeout=options.timeout,
+            output=output,
+            limit=self._limit,
+            observer=self._observer,
         )
+        refs = self._session.tasks.submit(self._target, template, (packed, chunk.source), {})
         sent = self._sent[batch] = _Sent(refs[1]._entry.task, refs)
         if self.layout.is_plain_cell:
             self.refs = refs[1:]

@@ -267,5 +267,5 @@ class KeeperClient:
             )
             facts = ActorClass(ProjectKeeper, options).facts()
             code = serialize_code(ProjectKeeper, "the keeper")
-            self._handle = create_actor(session, facts, code, options, (self._project,), {}, ProjectKeeper)
+            self._handle = create_actor(session, facts, code, options, (self._project,), {})
         return session.reader.get([getattr(self._handle, method).remote(*args)], None)[0]

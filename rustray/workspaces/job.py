@@ -19,6 +19,7 @@ from rustray.client.losses import error_line
 from rustray.client.objects import ObjectRef
 from rustray.client.records import ERROR, INTERRUPTED, VALUE, Entry, Sink, Task, inline
 from rustray.client.session import Session
+from rustray.client.tasks import TaskTemplate
 from rustray.errors import ActorDiedError, TaskCancelledError
 from rustray.errors.error_packing import pack_system_error, read_summary
 from rustray.maps.records import (
@@ -122,18 +123,13 @@ class RanksJob:
             session.reactor.shield
         ):  # after Ctrl-C, all ranks must have the call, and the thread must stop them
             for rank, actor in enumerate(self._ranks.actors):
-                refs = session.tasks.submit(
-                    actor._channel,
-                    f"run@@{self.layout.name}",
-                    (request.code, elements, None),
-                    {},
+                template = TaskTemplate(
+                    method=f"run@@{self.layout.name}",
                     returns=count,
-                    retries=0,
-                    retry_exceptions=False,
-                    signature=self.add,
                     output=partial(self._on_output, rank),
                     observer=request.observer,
                 )
+                refs = session.tasks.submit(actor._channel, template, (request.code, elements, None), {})
                 self._results.append(refs)
                 self._tasks.append(refs[1]._entry.task)
                 session.objects.when_ready(refs[1]._entry, partial(self._on_ended, rank))

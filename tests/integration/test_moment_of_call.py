@@ -15,6 +15,7 @@ import numpy as np
 import pytest
 
 import rustray
+from rustray.client.tasks import TaskTemplate
 from rustray.errors import RuntimeEnvSetupError
 from tests.support import Gate, run_program
 
@@ -134,7 +135,7 @@ def test_tasks_keep_their_settings_in_any_order() -> None:
         calls.append((task._target[1], names["f"](3)))
     session = task._session
     for target, expected in [*reversed(calls), *calls[::2]]:  # like tasks that have waited in a queue
-        assert rustray.get(session.tasks.submit(target, "", (3,), {}, 1, 0, False, abs)) == expected
+        assert rustray.get(session.tasks.submit(target, TaskTemplate(), (3,), {})) == expected
 
 
 @pytest.mark.slow

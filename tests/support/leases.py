@@ -13,6 +13,7 @@ from rustray.client.reactor import NEVER
 from rustray.client.records import ERROR
 from rustray.client.session import Session
 from rustray.client.task_queue import SchedulingClass
+from rustray.client.tasks import TaskTemplate
 from rustray.errors import error_packing
 from rustray.wire.frames import Connection
 from rustray.wire.messages.client_node import NeedLeases
@@ -89,7 +90,7 @@ class Bench:
 
     def submit(self, count: int = 1, retries: int = 0) -> list[Any]:
         submit = self.session.tasks.submit
-        refs = [submit(self.target, "", (), {}, 1, retries, None, nothing) for _ in range(count)]
+        refs = [submit(self.target, TaskTemplate(retries=retries), (), {}) for _ in range(count)]
         self.refs += refs
         return [ref._entry for ref in refs]
 

@@ -13,6 +13,7 @@ from rustray.client.functions import Code
 from rustray.client.leases import OFFER_AFTER_S, RETURN_AFTER_S
 from rustray.client.records import ERROR, PENDING, VALUE
 from rustray.client.task_queue import BUSY_TASKS
+from rustray.client.tasks import TaskTemplate
 from rustray.errors import (
     InfeasibleError,
     TaskCancelledError,
@@ -28,7 +29,7 @@ from rustray.wire.messages.tasks import (
     TasksReturned,
     TaskWaits,
 )
-from tests.support.leases import KEY, Bench, Worker, error_of, nothing, numbers, prefetched
+from tests.support.leases import KEY, Bench, Worker, error_of, numbers, prefetched
 
 
 @pytest.fixture
@@ -277,7 +278,7 @@ class TestIdleLeases:
         entries = bench.submit()
         bench.worker().answer(*numbers(entries))
         other = bench.leases.scheduling_class(b"other", Code(b"g", b"", "g"), {})
-        bench.session.tasks.submit(other, "", (), {}, 1, 0, None, nothing)
+        bench.session.tasks.submit(other, TaskTemplate(), (), {})
         asked = [
             (message.key, message.count)
             for message in bench.to_node.receive()
@@ -286,11 +287,11 @@ class TestIdleLeases:
         assert asked == [(KEY, 1), (KEY, 0), (b"other", 1)]
 
     def test_are_counted_if_a_result_starts_another_task(self, bench: Bench) -> None:
-        ref = bench.session.tasks.submit(bench.target, "", (), {}, 1, 0, None, nothing)
+        ref = bench.session.tasks.submit(bench.target, TaskTemplate(), (), {})
         worker = bench.worker()
         submit = bench.session.tasks.submit
         for _step in range(5):
-            ref = submit(bench.target, "", (ref,), {}, 1, 0, None, nothing)
+            ref = submit(bench.target, TaskTemplate(), (ref,), {})
         for _step in range(6):
             worker.answer(*worker.received())
         assert ref._entry.state == VALUE and bench.target.idle == 1

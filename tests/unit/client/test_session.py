@@ -17,6 +17,7 @@ from rustray.client.node_link import Reply, Requests
 from rustray.client.reactor import Awaited
 from rustray.client.records import BLOCK, ERROR, VALUE, Entry
 from rustray.client.session import Session
+from rustray.client.tasks import TaskTemplate
 from rustray.errors import SessionError
 from rustray.wire.frames import Connection
 from rustray.wire.messages.client_node import Abandon, Allocate, Allocated, ObjectInBlock, Want
@@ -108,7 +109,7 @@ def test_scheduling_class_is_closed_if_the_session_has_ended(bench: Bench) -> No
     bench.node.close()
     eventually(lambda: session.ended is not None)
     target = session.backend.leases.scheduling_class(b"key", Code(b"f", b"", "f"), {})
-    ref = session.tasks.submit(target, "", (), {}, 1, 0, None, len)
+    ref = session.tasks.submit(target, TaskTemplate(), (), {})
     assert ref._entry.state == ERROR
 
 

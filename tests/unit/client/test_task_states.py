@@ -21,9 +21,10 @@ from rustray.client.records import (
     Task,
     TaskState,
 )
+from rustray.client.tasks import TaskTemplate
 from rustray.errors.error_packing import pack_error
 from rustray.wire.messages.tasks import Failure, TaskAnswer, TasksDone, TasksReturned
-from tests.support.leases import Bench, nothing, scheduling_class
+from tests.support.leases import Bench, scheduling_class
 from tests.support.task_invariants import check_session
 
 ERROR = Failure(pack_error(ValueError("no"), "f"))
@@ -49,9 +50,7 @@ def test_only_the_states_without_a_successor_have_ended() -> None:
 
 def test_a_task_whose_argument_fails_is_not_cancelled(bench: Bench) -> None:
     (first,) = bench.submit()
-    second = bench.session.tasks.submit(
-        bench.target, "", (bench.refs[0],), {}, 1, 0, False, nothing
-    )._entry.task
+    second = bench.session.tasks.submit(bench.target, TaskTemplate(), (bench.refs[0],), {})._entry.task
     worker = bench.worker()
     assert (first.task.state, second.state) == (SENT, WAITING)
     worker.send(TasksDone([TaskAnswer(first.task.number, ERROR)], 0.0))
@@ -59,7 +58,7 @@ def test_a_task_whose_argument_fails_is_not_cancelled(bench: Bench) -> None:
 
 
 def test_a_task_without_results_is_unfinished_until_its_answer(bench: Bench) -> None:
-    bench.session.tasks.submit(bench.target, "", (), {}, 0, 0, False, nothing)
+    bench.session.tasks.submit(bench.target, TaskTemplate(returns=0), (), {})
     (task,) = unfinished_tasks(bench.session)
     bench.session.tasks.cancel(task, False, True)
     assert task.state is CANCELLED and not unfinished_tasks(bench.session)
@@ -79,7 +78,10 @@ def test_the_invariants_hold_after_random_events(bench: Bench, seed: int) -> Non
     def submit() -> None:
         args = tuple(rng.sample(bench.refs[-5:], rng.randint(0, min(2, len(bench.refs)))))
         ref = session.tasks.submit(
-            bench.target, "", args, {}, 1, rng.choice((0, 1, -1)), rng.random() < 0.3, nothing
+            bench.target,
+            TaskTemplate(retries=rng.choice((0, 1, -1)), retry_exceptions=rng.random() < 0.3),
+            args,
+            {},
         )
         bench.refs.append(ref)
         tasks.extend(filter(None, [ref._entry.task]))
@@ -114,9 +116,7 @@ def test_the_invariants_hold_after_random_events(bench: Bench, seed: int) -> Non
 
 def test_a_failed_task_is_reported_after_its_argument_was_freed(bench: Bench) -> None:
     session = bench.session
-    task = session.tasks.submit(
-        bench.target, "", (session.writer.put(1),), {}, 1, 0, False, nothing
-    )._entry.task
+    task = session.tasks.submit(bench.target, TaskTemplate(), (session.writer.put(1),), {})._entry.task
     bench.worker().send(TasksDone([TaskAnswer(task.number, ERROR)], 0.0))
     session.objects.settle_drops()
     assert task.deps[0][1].payload is None and "ObjectRef" in input_of(task)
