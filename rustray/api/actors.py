@@ -365,7 +365,7 @@ def _complete_later(session: Session, actor: bytes, arguments: PackedArguments, 
                 session.send(ActorArguments(actor, _constructor_call(arguments)))
 
     for entry in missing:
-        session.objects.when_ready(entry, on_ready)
+        session.objects.when_settled(entry, on_ready)
 
 
 class ActorMethod:

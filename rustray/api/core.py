@@ -17,7 +17,7 @@ from rustray.api import named_values
 from rustray.api.actors import ActorClass, ActorHandle, ActorProxy
 from rustray.api.functions import RemoteFunction
 from rustray.client.cancellation import Stop, Stopped, finish_stop, unfinished_tasks
-from rustray.client.objects import ObjectRef
+from rustray.client.objects import ObjectRef, task_of
 from rustray.client.records import BLOCK, VALUE, Task
 from rustray.client.session import Session, auto_init, current
 from rustray.client.streams import ObjectRefGenerator
@@ -397,7 +397,7 @@ def cancel(ref: Any, *, force: bool = False, recursive: bool = True) -> None:
         task = ref.task
     else:
         _check_refs((ref,), session, "cancel")
-        task = ref._entry.task
+        task = task_of(ref)
         if not ref._entry.owned:
             if (other := session.objects.submitter_of(ref)) is not None:
                 return other.cancel(ref, force, recursive)

@@ -11,8 +11,8 @@ from typing import NamedTuple, TypeVar
 
 from rustray.api.core import wait
 from rustray.client.inputs import input_of
-from rustray.client.objects import ObjectRef
-from rustray.client.records import ERROR, Task
+from rustray.client.objects import ObjectRef, error_of, is_ready, task_of
+from rustray.client.records import Task
 from rustray.client.session import Session, current
 from rustray.console import bars, cells, output
 from rustray.console.bars import Bar
@@ -203,16 +203,16 @@ class TaskCounter:
     def count(self) -> Count:
         pending = []
         for ref in self.pending:
-            if not ref._entry.ready:
+            if not is_ready(ref):
                 pending.append(ref)
-            elif ref._entry.state == ERROR:
-                if read_summary(ref._entry.payload).cancelled:
+            elif error := error_of(ref):
+                if read_summary(error).cancelled:
                     self._cancelled += 1
                 else:
                     self._failed += 1
         self.pending = pending
         with self._lock:
-            sent = {task: task.sent_to for ref in pending if (task := ref._entry.task) and task.sent_to}
+            sent = {task: task.sent_to for ref in pending if (task := task_of(ref)) and task.sent_to}
             running = [
                 (seconds, task)
                 for task, runner in sent.items()

@@ -48,7 +48,7 @@ class Futures:
             except RuntimeError:  # the interpreter is exiting and cannot start threads
                 future.cancel()
 
-        self._table.when_ready(ref._entry, settled)
+        self._table.when_settled(ref._entry, settled)
         return future
 
     def asyncio_future_of(self, ref: ObjectRef, loop: asyncio.AbstractEventLoop) -> asyncio.Future[Any]:
@@ -92,7 +92,7 @@ class Futures:
                 ref._entry.remove_waiter(settled)
 
         future.add_done_callback(on_done)
-        self._table.when_ready(ref._entry, settled)
+        self._table.when_settled(ref._entry, settled)
         return future
 
     def close(self) -> None:

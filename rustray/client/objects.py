@@ -404,7 +404,7 @@ class ObjectTable:
         if self._unread:
             self.flush_releases()
 
-    def when_ready(self, entry: Entry, call: Callable[[], object]) -> None:
+    def when_settled(self, entry: Entry, call: Callable[[], object]) -> None:
         """Run `call()` once when `entry` is settled. It may run in any thread."""
         with self.lock:
             if entry.state == PENDING:
@@ -422,7 +422,7 @@ class ObjectTable:
             if entry.state == BLOCK:
                 self._link.send(KeepReplicas(entry.id, replicas))
 
-        self.when_ready(entry, send)
+        self.when_settled(entry, send)
 
     def fail_all(self, error: bytes) -> None:
         """Let all pending objects fail with `error`, because the session has ended."""
@@ -520,6 +520,39 @@ class ObjectRef(Generic[T_co]):
         else:
             state = ", failed" if entry.state == ERROR else ", ready"
         return f"ObjectRef({self.hex()}{state})"
+
+
+# Other packages use these functions instead of `ObjectRef._entry`. They are not methods, because users see those.
+
+
+def is_ready(ref: ObjectRef) -> bool:
+    """Return whether this process knows that the object has a value or an error."""
+    return ref._entry.ready
+
+
+def when_ready(ref: ObjectRef, call: Callable[[], object]) -> None:
+    """Run `call()` once, in any thread, when the object has a value or an error."""
+    ref._table.when_settled(ref._entry, call)
+
+
+def is_inline(ref: ObjectRef) -> bool:
+    """Return whether the object has a small value that is in this process."""
+    return ref._entry.state == VALUE
+
+
+def error_of(ref: ObjectRef) -> bytes | None:
+    """Return the packed error if the object has failed."""
+    return ref._entry.payload if ref._entry.state == ERROR else None
+
+
+def value_of(ref: ObjectRef) -> Any:
+    """Return the value, or raise the error. Unlike `get`, this does not wait for files that the task has written."""
+    return ref._table.read(ref._entry)
+
+
+def task_of(ref: ObjectRef) -> Task | None:
+    """Return the task of this process that creates the object, or None if it has ended."""
+    return ref._entry.task
 
 
 _ref_loader: Callable[[bytes], ObjectRef]

@@ -153,6 +153,15 @@ class Reader:
                 raise error_packing.unpack_error(no_room)
             self.wait_for([entry], None)
 
+    def packed(self, ref: ObjectRef) -> tuple[bytes | memoryview, Sequence[Any]] | None:
+        """Wait for an object, and return (pickle, buffers). None if it has failed, or if the store has no room."""
+        entry = ref._entry
+        if entry.state != VALUE:
+            self.wait_for([entry], None)
+        if entry.state == VALUE:
+            return entry.payload if type(entry.payload) is tuple else (entry.payload, ())
+        return self.block_parts(entry)
+
     def parts_of(self, entry: Entry) -> tuple[bytes | memoryview, list[memoryview]]:
         """Return (pickle, buffers) of a large value that exists, without unpickling it. Raises the errors of `get`."""
         while (parts := self.block_parts(entry)) is None:

@@ -28,7 +28,7 @@ import grpc.aio
 
 from rustray import errors
 from rustray.api.actors import ActorHandle
-from rustray.client.objects import ObjectRef
+from rustray.client.objects import ObjectRef, is_ready, when_ready
 from rustray.errors import OptionError
 from rustray.errors.error_packing import ErrorSummary
 from rustray.grpc_api.session import (
@@ -175,7 +175,7 @@ class GrpcServer:
 
         def watch() -> None:
             for ref in refs:
-                driver.when_ready(ref, on_ready)
+                when_ready(ref, on_ready)
 
         try:
             await self._in_thread(watch)
@@ -369,7 +369,7 @@ class GrpcServer:
                     await self._wait(driver, refs, count)
             reply = pb.WaitObjectsReply()
             for ref in refs:
-                ready = len(reply.ready) < count and driver.is_ready(ref)
+                ready = len(reply.ready) < count and is_ready(ref)
                 (reply.ready if ready else reply.pending).append(ref.binary())
         return reply
 
@@ -395,7 +395,7 @@ class GrpcServer:
 
 def _actor_reply(handle: ActorHandle) -> pb.ActorReply:
     return pb.ActorReply(
-        actor=handle._entry.id, class_name=handle._handle["name"], methods=public_methods(handle)
+        actor=handle._actor_id.binary(), class_name=handle._handle["name"], methods=public_methods(handle)
     )
 
 

@@ -25,8 +25,8 @@ from rustray.api.actors import ActorHandle, ActorMethod, ClassFacts, create_acto
 from rustray.api.functions import driver_environment
 from rustray.client.actor_target import Method
 from rustray.client.node_backend import NodeBackend
-from rustray.client.objects import ObjectRef
-from rustray.client.records import BLOCK, ERROR, PENDING, Target
+from rustray.client.objects import ObjectRef, error_of, task_of
+from rustray.client.records import Target
 from rustray.client.scheduling_classes import scheduling_class
 from rustray.client.session import Session
 from rustray.client.tasks import TaskTemplate
@@ -182,7 +182,7 @@ class DriverSession:
 
     def cancel(self, oid: bytes, force: bool, recursive: bool) -> None:
         """Cancel the task that creates this object (`rustray.cancel`)."""
-        task = self.ref(oid)._entry.task
+        task = task_of(self.ref(oid))
         if task is not None:
             if force and task.target.is_actor:
                 raise OptionError("Calls of actors cannot be cancelled with force. Use KillActor.")
@@ -223,7 +223,7 @@ class DriverSession:
             tuple(arguments[0]),
             arguments[1],
         )
-        self._actors[handle._entry.id] = handle
+        self._actors[handle._actor_id.binary()] = handle
         return handle
 
     def find_actor(self, name: str, namespace: str) -> ActorHandle:
@@ -271,37 +271,23 @@ class DriverSession:
         """Convert a value to JSON in a worker. The text is the only buffer of the result (`parts`)."""
         return self._run_helper(plain_call.write_json, self.ref(oid))
 
-    def when_ready(self, ref: ObjectRef, call: Callable[[], object]) -> None:
-        """Run `call()` once, in any thread, when the object has a value or an error."""
-        self._session.objects.when_ready(ref._entry, call)
-
     def forget(self, refs: Sequence[ObjectRef], call: Callable[[], object]) -> None:
         """Undo `when_ready`."""
         with self._session.objects.lock:
             for ref in refs:
                 ref._entry.remove_waiter(call)
 
-    def is_ready(self, ref: ObjectRef) -> bool:
-        return ref._entry.state != PENDING
-
     def error_of(self, ref: ObjectRef) -> ErrorSummary | None:
         """Return the error of a ready object, or None if it has a value."""
-        entry = ref._entry
-        return read_summary(entry.payload) if entry.state == ERROR else None
+        error = error_of(ref)
+        return read_summary(error) if error else None
 
     def parts(self, ref: ObjectRef) -> Parts:
         """Return the pickle and the buffers of a ready value. Buffers of a large value are views of shared memory."""
-        reader = self._session.reader
-        entry = ref._entry
-        while entry.state == BLOCK:
-            parts = reader.block_parts(entry)
-            if parts is not None:
-                return parts
-            reader.wait_for([entry], None)
-        if entry.state == ERROR:  # the value was lost a moment ago
-            raise ObjectLostError(read_summary(entry.payload).message, object_id=entry.id)
-        payload = entry.payload
-        return payload if type(payload) is tuple else (payload, ())
+        while (parts := self._session.reader.packed(ref)) is None:
+            if error := self.error_of(ref):  # the value was lost a moment ago
+                raise ObjectLostError(error.message, object_id=ref.binary())
+        return parts
 
 
 def public_methods(handle: ActorHandle) -> list[str]:

@@ -19,8 +19,8 @@ from typing import Any, NamedTuple
 
 from rustray.api.progress import Count, seconds_left
 from rustray.client.cancellation import Stop, Stopped, finish_stop
-from rustray.client.objects import ObjectRef
-from rustray.client.records import ERROR, INLINE_LIMIT, VALUE, Sink, Task
+from rustray.client.objects import ObjectRef, error_of, is_inline, task_of, value_of, when_ready
+from rustray.client.records import INLINE_LIMIT, Sink, Task
 from rustray.client.scheduling_classes import scheduling_class
 from rustray.client.session import Session
 from rustray.client.tasks import TaskTemplate
@@ -391,16 +391,14 @@ class MapJob:
             observer=self._observer,
         )
         refs = self._session.tasks.submit(self._target, template, (packed, chunk.source), {})
-        sent = self._sent[batch] = _Sent(refs[1]._entry.task, refs)
+        sent = self._sent[batch] = _Sent(task_of(refs[1]), refs)
         if self.layout.is_plain_cell:
             self.refs = refs[1:]
             self.has_started.set()
         if sent.task is not None:
             # Only the worker of a cell can read its variables.
             sent.task.input = "" if self.layout.is_plain_cell else _text(chunk, batch.start, batch.stop)
-        self._session.objects.when_ready(
-            refs[1]._entry, lambda: self._events.put(partial(self._on_ended, batch))
-        )
+        when_ready(refs[1], lambda: self._events.put(partial(self._on_ended, batch)))
 
     def _stop_tasks(self) -> Stopped:
         self._must_stop = True
@@ -442,13 +440,13 @@ class MapJob:
     def _on_ended(self, batch: Batch[Chunk]) -> None:
         sent = self._sent.pop(batch)
         ref = sent.refs[0]
-        error = sent.refs[1]._entry.payload if sent.refs[1]._entry.state == ERROR else None
+        error = error_of(sent.refs[1])
         if is_cancelled := error is not None and read_summary(error).cancelled:
             self._must_stop = True  # for example by `cancel_all`
         outcome: Outcome | None = None
-        if ref._entry.state != ERROR:
+        if error_of(ref) is None:
             try:
-                outcome = self._session.reader.value_of(ref._entry)
+                outcome = value_of(ref)
             except RustRayError as lost:
                 error = pack_system_error(lost)
         if outcome is not None:
@@ -468,12 +466,13 @@ class MapJob:
             if count > len(outcome.errors):
                 self._plan.on_success()
             positions = self._plan.on_outcome(batch, count, sum(outcome.seconds), outcome.failed_group)
-            is_passed_on = ref._entry.state != VALUE and (self._keeps or outcome.size >= INLINE_LIMIT)
+            is_passed_on = not is_inline(ref) and (self._keeps or outcome.size >= INLINE_LIMIT)
             self._finish(batch, positions, outcome, ref if is_passed_on else None)
             if outcome.changed:
                 self._notes[changed_note(outcome.changed)] = None
         elif not is_cancelled:
-            error = error or ref._entry.payload
+            error = error or error_of(ref)
+            assert error is not None
             lost_with = None if read_summary(error).function_name else unpack_error(error)
             index = lost_with.element if isinstance(lost_with, TaskTimeoutError) else None
             if positions := self._plan.on_lost(

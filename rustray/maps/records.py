@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rustray import serialization
 from rustray.client.inputs import outline
-from rustray.client.objects import ObjectRef
+from rustray.client.objects import ObjectRef, value_of
 from rustray.client.records import INLINE_LIMIT, NUMBERS
 from rustray.errors.short_values import short
 from rustray.integrations import class_name
@@ -144,7 +144,7 @@ def decode(item: Any) -> Any:
         return _scalar_type(item[0])(item[1])
     if kind is Item:
         return serialization.deserialize(item.pickle, item.buffers)
-    return item._table.read(item._entry) if kind is ObjectRef else item
+    return value_of(item) if kind is ObjectRef else item
 
 
 @functools.cache

@@ -27,7 +27,7 @@ from rustray.api.progress import RunTimeQuery
 from rustray.cache import Uncacheable
 from rustray.client import clock
 from rustray.client.cancellation import Stopped
-from rustray.client.objects import ObjectRef
+from rustray.client.objects import ObjectRef, is_ready, task_of
 from rustray.client.session import current
 from rustray.console.output import TaskLog, output_of
 from rustray.console.wait_warnings import WaitWarnings
@@ -97,7 +97,7 @@ class CellServer:
         with record.followed():
             await record.ended.wait()
         # Dask cannot stop a running task, and the kernel must not wait for its results.
-        results: list[object] = [item_or_ref(ref) for ref in record.job.refs if ref._entry.ready]
+        results: list[object] = [item_or_ref(ref) for ref in record.job.refs if is_ready(ref)]
         return CellEnd(record.job.report(0, 0.0), results)
 
     async def submit(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> list[ObjectRef]:
@@ -180,7 +180,7 @@ class CellServer:
         self._last_query = time.monotonic()
         job = self._job(cell)
         report = await self._loop.run_in_executor(self._threads, job.report, received, timeout)
-        if job.refs and (task := job.refs[0]._entry.task) is not None:
+        if job.refs and (task := task_of(job.refs[0])) is not None:
             key = task.target.key
             return dataclasses.replace(
                 report, expected_s=self._run_times.get(time.monotonic(), [key]).get(key)
@@ -210,7 +210,7 @@ class CellServer:
     async def cancel(self, oid: bytes, force: bool, recursive: bool) -> None:
         """Cancel the task that creates this object, as `rustray.cancel` does."""
         cell = self._cell_of(oid)
-        if cell is not None and cell.job.refs and (task := cell.job.refs[0]._entry.task) is not None:
+        if cell is not None and cell.job.refs and (task := task_of(cell.job.refs[0])) is not None:
             if isinstance(cell.job, RanksJob):  # its first rank may have ended
                 await self.stop(cell.id)
             self._session.tasks.cancel(task, force, recursive)

@@ -15,8 +15,7 @@ from typing import NamedTuple, cast
 
 from rustray.api import named_values
 from rustray.cache import LIVE_VALUES, Uncacheable
-from rustray.client.objects import ObjectRef
-from rustray.client.records import ERROR, VALUE
+from rustray.client.objects import ObjectRef, error_of
 from rustray.client.session import Session
 from rustray.console.output import TaskLog
 from rustray.errors import ObjectNotFoundError
@@ -88,12 +87,9 @@ def _saved(session: Session, record: Record) -> SavedCell:
 
 
 def _raw(session: Session, ref: ObjectRef) -> Item | bytes:
-    entry = ref._entry
-    session.reader.wait_for([entry], None)
-    if entry.state == ERROR:
-        return bytes(entry.payload)
-    inline = entry.payload if type(entry.payload) is tuple else (entry.payload, [])
-    if (parts := inline if entry.state == VALUE else session.reader.block_parts(entry)) is None:
+    if (parts := session.reader.packed(ref)) is None:
+        if error := error_of(ref):
+            return bytes(error)
         raise Uncacheable("the object store has no room for a result")
     data, buffers = parts
     return _check(Item(bytes(data), buffers, []))

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from types import FrameType
 
-from rustray.client.objects import ObjectRef
+from rustray.client.objects import ObjectRef, is_ready
 from rustray.client.records import Running
 from rustray.client.session import current
 from rustray.client.streams import ObjectRefGenerator
@@ -78,7 +78,7 @@ def _view_of(frames: list[FrameType], lines: list[StackLine]) -> TaskView | None
                 break
             if isinstance(ref, ObjectRefGenerator):
                 awaits.append(ids.task_id(current().client, ref.task.number))
-            elif isinstance(ref, ObjectRef) and not ref._entry.ready:
+            elif isinstance(ref, ObjectRef) and not is_ready(ref):
                 awaits.append(ref.hex())
     needs_all = call is None or call.f_code.co_name != "wait"
     task_id = ids.task_id(task.channel.client, task.number)

@@ -16,7 +16,7 @@ from rustray import serialization
 from rustray.api.actors import ActorHandle
 from rustray.client.cancellation import Stopped
 from rustray.client.losses import error_line
-from rustray.client.objects import ObjectRef
+from rustray.client.objects import ObjectRef, error_of, is_inline, is_ready, task_of, when_ready
 from rustray.client.records import ERROR, INTERRUPTED, VALUE, Entry, Sink, Task, inline
 from rustray.client.session import Session
 from rustray.client.tasks import TaskTemplate
@@ -131,8 +131,8 @@ class RanksJob:
                 )
                 refs = session.tasks.submit(actor._channel, template, (request.code, elements, None), {})
                 self._results.append(refs)
-                self._tasks.append(refs[1]._entry.task)
-                session.objects.when_ready(refs[1]._entry, partial(self._on_ended, rank))
+                self._tasks.append(task_of(refs[1]))  # type: ignore[arg-type]
+                when_ready(refs[1], partial(self._on_ended, rank))
             # These are further results of the first rank's call. So `explain` and `cancel` find a task for them.
             number = number_of(self._results[0][0].binary())
             ids = (make_object_id(session.client, number, at) for at in range(count, 2 * count - 1))
@@ -182,8 +182,7 @@ class RanksJob:
         return {rank: task for rank, task in enumerate(self._tasks) if rank not in self._ended}
 
     def _errors(self) -> dict[int, bytes]:
-        entries = {rank: self._results[rank][1]._entry for rank in self._ended.copy()}
-        return {rank: entry.payload for rank, entry in entries.items() if entry.state == ERROR}
+        return {rank: error for rank in self._ended.copy() if (error := error_of(self._results[rank][1]))}
 
     def _run(self) -> None:
         began = time.monotonic()
@@ -262,7 +261,7 @@ class RanksJob:
         return Stopped(interrupted=len(running) - len(stuck), killed=len(stuck))
 
     def _piece(self, error: bytes | None, seconds: float) -> Piece:
-        outcomes = (decode(refs[0]) for refs in self._results if refs[0]._entry.state == VALUE)
+        outcomes = (decode(refs[0]) for refs in self._results if is_inline(refs[0]))
         drawn = [number for outcome in outcomes for number in outcome.drawn.get(0, ())]
         errors = {0: error} if error else {}
         value = tuple(range(len(self.layout.outputs)))  # see `PlainCell.__call__`
@@ -271,7 +270,7 @@ class RanksJob:
     def _settle(self, entry: Entry, refs: list[ObjectRef], error: bytes | None) -> None:
         """Give one result the values of all ranks. They are not unpickled here, and large ones are not copied."""
         objects = self._session.objects
-        if any(ref._entry.state == ERROR or not ref._entry.ready for ref in refs):
+        if any(error_of(ref) or not is_ready(ref) for ref in refs):
             return objects.settle(entry, ERROR, error)
         values = [OnArrival(decode, item_or_ref(ref)) for ref in refs]
         packed = serialization.serialize(values if self._ranks.gives_lists else values[0], "the result")
