@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from rustray.api import core
 from rustray.client.objects import ObjectRef
 from rustray.client.records import DEBUGGER
-from rustray.client.session import Session, current
+from rustray.client.session import Session, current, current_or_none
 from rustray.console import cells
 from rustray.console.transcript import UNENDED
 from rustray.errors import ObjectLostError, OptionError, RustRayError, SessionError, UnsupportedError
@@ -26,10 +25,6 @@ if TYPE_CHECKING:
     from rustray.maps.results import MapResults
 
 PROMPT = "(Pdb) "
-cell_repeats: dict[str, Callable[..., object]] = {}
-"""For the name of each `%%remote` cell, a function that runs it again."""
-unraised: list[Callable[[], object]] = []
-"""Returns the argument of `debug` for a cell or map that has failed in the background since the last traceback."""
 
 
 def debug(error: BaseException | ObjectRef | MapResults[object]) -> None:
@@ -64,7 +59,7 @@ def debug(error: BaseException | ObjectRef | MapResults[object]) -> None:
     if not session.backend.is_native:
         raise UnsupportedError("Workers of Ray and Dask keep no frames for a debugger. Use %xmode Verbose.")
     name = (failed.callers[-1] if failed.callers else failed).function_name
-    repeat = failed._repeat or cell_repeats.get(name)
+    repeat = failed._repeat or session.cell_repeats.get(name)
     while True:
         try:
             if failed._trace.kept is None:
@@ -151,8 +146,8 @@ def install() -> None:
         if not (force or shell.call_pdb):
             return
         try:
-            is_in_background = unraised and sys.exception() is None
-            failed = _task_error(unraised[0]()) if is_in_background else None
+            session = current_or_none()
+            failed = _task_error(session.unraised) if session and sys.exception() is None else None
             if (failed := failed or _task_error(getattr(sys, "last_value", None))) is not None:
                 return debug(failed)
         except RustRayError as error:
@@ -160,8 +155,8 @@ def install() -> None:
         local(force)
 
     def on_cell_end(result: ExecutionResult | None) -> None:
-        if result is not None and not result.success:
-            unraised.clear()
+        if result is not None and not result.success and (session := current_or_none()):
+            session.unraised = None
 
     vars(shell)["debugger"] = debugger
     shell.events.register("post_run_cell", on_cell_end)

@@ -67,6 +67,10 @@ class Session:
         self.on_end: list[Callable[[], None]] = []  # the session has ended for any reason
         self.on_leave: list[Callable[[], None]] = []  # this process leaves a cluster that continues to run
         self._reported: set[object] = set()  # the functions of these lists that have raised an exception
+        self.cell_repeats: dict[str, Callable[..., object]] = {}
+        """For `%debug`: by the name of each `%%remote` cell without `--map`, a function that runs it again."""
+        self.unraised: RustRayError | None = None
+        """For `%debug`: the error of a cell or map that has failed in the background since the last traceback."""
         self.questions = Dispatcher[[Callable[[object], None]]]()
         """Functions that answer other processes of the job (`Requests.ask_driver`). Each call has its own thread."""
         self.questions.on(MainValue, lambda query, answer: answer(self._pack_main_value(query.name)))

@@ -17,7 +17,6 @@ from types import CodeType
 from typing import Protocol
 from weakref import WeakSet
 
-from rustray.api.debug import unraised
 from rustray.cache.fingerprints import Subject
 from rustray.client.cancellation import Stopped
 from rustray.client.functions import LimitedCalls
@@ -167,9 +166,8 @@ class Follower:
             state.report = dataclasses.replace(state.report, status=Status.STOPPED, batches=0)
         if not state.errors:
             state.repeat = None
-        elif kernel_shell() is not None:
-            error = MapResults(state)._first_error()
-            unraised[:] = [lambda: error]
+        elif kernel_shell() is not None and (session := current_or_none()):
+            session.unraised = MapResults(state)._first_error()
         with state.changed:  # the last line appears before a waiting thread continues
             state.end()
             self._show()

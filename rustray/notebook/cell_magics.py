@@ -18,7 +18,6 @@ from IPython.core import magic
 from IPython.core.magic import Magics, cell_magic, magics_class
 
 from rustray.api import core
-from rustray.api.debug import cell_repeats
 from rustray.api.profile import profile
 from rustray.errors import ActorAlreadyExistsError, ActorDiedError, OptionError, TaskError
 from rustray.model.option_checks import suggestion, unknown_name
@@ -296,7 +295,7 @@ def remote_cell_magic(shell: InteractiveShell, options: CellOptions, body: str) 
                 raise OptionError(f"%%remote -o {name}: this cell assigns no variables and has no value.")
             raise unknown_name("variable that this cell assigns", name, code.binds)
     name = options.get("name", wanted[0] if loops and wanted else f"cell_{number}")
-    cell_repeats[name] = functools.partial(_repeat, shell, options.copy(), body)
+    repeat = functools.partial(_repeat, shell, options.copy(), body)
     options.pop("workspace", None)
     own: frozenset[str] = frozenset()
     if loops:
@@ -307,8 +306,9 @@ def remote_cell_magic(shell: InteractiveShell, options: CellOptions, body: str) 
         code, file, wanted, name, _overlay(shell, code, prepared) if prepared else _variables_of(shell, code)
     )
     if loops:
-        value = run_map(shell, session, cell, options, own)
+        value = run_map(shell, session, cell, options, own, repeat)
     else:
+        session.cell_repeats[name] = repeat
         value = run_cell(shell, session, cell, options.copy(), prepared.ranks if prepared else None)
     if prepared and prepared.ranks.gives_lists and type(value) is list and all(one is None for one in value):
         value = None

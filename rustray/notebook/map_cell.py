@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
-from rustray.api.debug import cell_repeats
 from rustray.cache.fingerprints import Subject
 from rustray.client.scheduling_classes import KEY_BYTES
 from rustray.client.session import Session
@@ -179,9 +178,17 @@ def _cell_id(shell: Any) -> str:
 
 
 def run_map(
-    shell: InteractiveShell, session: Session, cell: Cell, given: CellOptions, own: frozenset[str]
+    shell: InteractiveShell,
+    session: Session,
+    cell: Cell,
+    given: CellOptions,
+    own: frozenset[str],
+    repeat: Callable[[Any], object],
 ) -> object:
-    """Run the map, assign the variables of `-o`, and return the value of the cell. `own`: see `MappedCell`."""
+    """Run the map, assign the variables of `-o`, and return the value of the cell.
+
+    `own`: see `MappedCell`. `repeat` runs one input again for a debugger.
+    """
     options = given.copy()
     wanted = cell.wanted
     name = cell.name
@@ -231,7 +238,7 @@ def run_map(
         results = MapResults[Any](state, column)
         return results._as_list() if block else results
 
-    state.repeat = cell_repeats.pop(name)
+    state.repeat = repeat
     try:
         run.run()
     finally:
