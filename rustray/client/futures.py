@@ -67,9 +67,8 @@ class Futures:
                         self._table.want([entry])
                         entry.add_waiter(settled)
                     return
-                in_store = (
-                    self._table.open_view(entry) is not None
-                )  # keeps the block in memory until it is read
+                # The view keeps the block in memory until it is read.
+                in_store = self._table.open_view(entry) is not None
             try:
                 if not future.done():
                     future.set_result(self._table.read(entry))

@@ -218,9 +218,8 @@ class Lineage:
         # A value costs nothing while the program refers to it. The same holds for the newest code of a function.
         kept = self._kept_values()
         codes = [(getattr(target, "code", None), users) for target, users in self._callers.items()]
-        newest = {
-            code.name: code.key for code, _users in codes if isinstance(code, Code)
-        }  # actors have no code
+        # Actors have no code.
+        newest = {code.name: code.key for code, _users in codes if isinstance(code, Code)}
         for code, users in codes:
             if isinstance(code, Code) and code.key != newest[code.name]:
                 kept.append((len(code.pickle) + sum(_bytes(ref._entry) for ref in code.refs), users))

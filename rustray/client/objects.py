@@ -58,9 +58,8 @@ class ObjectTable:
         """Ids of the large arguments that the last tasks of this worker have read."""
         self._repeated: list[Entry] = []
         self._repeated_before: list[Entry] = []
-        self.results: dict[
-            bytes, Entry
-        ] = {}  # large results of this process's tasks, until the node frees them
+        # Large results of this process's tasks, until the node frees them.
+        self.results: dict[bytes, Entry] = {}
         self.lost: set[bytes] = set()  # pending objects that the store has lost
         # For an object's id, the function to call when the last local reference is gone.
         self.on_forgotten: dict[bytes, Callable[[], None]] = {}

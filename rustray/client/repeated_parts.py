@@ -68,9 +68,8 @@ class RepeatedParts:
         """Do the same as `Writer.put_packed`, and remember the parts for later calls."""
         entry = self._writer.put_packed(packed, contained)
         size = packed_size(packed)
-        if (
-            self._is_on and not contained
-        ):  # a later call must not keep the objects and actors of this one alive
+        # A later call must not keep the objects and actors of this one alive.
+        if self._is_on and not contained:
             parts = enumerate(_parts(packed.pickle, packed.buffers))
             places = {_sample(part): (entry, at, size) for at, part in parts if len(part) >= MIN_PART}
             with self._table.lock:

@@ -44,9 +44,8 @@ class Stream(Waiters):
         self._user_waits = waits
         self._abandoned = abandoned
         self._gathered = returns.gathered
-        self._ahead = (
-            returns.ahead
-        )  # the generator waits while this many values are not taken; 0 for no limit
+        # The generator waits while this many values are not taken; 0 for no limit.
+        self._ahead = returns.ahead
         self._taken = 0
         self._whole: Entry | None = None
         self._failure: bytes | None = None

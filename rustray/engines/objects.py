@@ -98,9 +98,8 @@ class EngineStore:
             return {entry.id: self.sources.get(entry.id) or self._own_source(entry) for entry in entries}
 
     def _own_source(self, entry: Entry) -> Source:
-        if (
-            entry.state == VALUE and entry.payload is not None
-        ):  # otherwise it is an actor that does not exist yet
+        # Otherwise it is an actor that does not exist yet.
+        if entry.state == VALUE and entry.payload is not None:
             return Known(small_value(entry.payload), self.sources_of(entry.contains))
         if entry.state in (BLOCK, ERROR):
             return Known(InStore(entry.payload) if entry.state == BLOCK else Failure(entry.payload), {})

@@ -335,9 +335,8 @@ class ActorRegistry(Part):
                     self._starts.demand(record.id)  # its process has ended, and the node will report how
             if record.state == records.DEAD:
                 if record.detached and record.job in link.jobs:
-                    link.send(
-                        node_head.ForgetActor(record.id)
-                    )  # the node may not know that the actor is dead
+                    # The node may not know that the actor is dead.
+                    link.send(node_head.ForgetActor(record.id))
             else:
                 owner = ids.owner_of(record.id)
                 if ids.node_of(owner) == link.number and owner not in clients:

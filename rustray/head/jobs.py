@@ -64,9 +64,8 @@ class Jobs(Part):
         info = message.spec
         if "environment" not in info:
             raise FieldError("Expected the environment of the driver - at `spec`")
-        options = from_plain(
-            job_options(**info.get("options", {})), JobOptions
-        )  # raises before anything is committed
+        # This raises before anything is committed.
+        options = from_plain(job_options(**info.get("options", {})), JobOptions)
         command = commands.start_job(
             client,
             info.get("name", ""),

@@ -152,9 +152,8 @@ class Queries(Part):
                     row["gateway"] = True
                     row["away"] = node.name in self._nodes.away
                 rows.append(cast(NodeRow, {**(info or {}), **row}))
-                cast("dict[str, object]", rows[-1]).pop(
-                    "versions", None
-                )  # they are long, and only for `machines`
+                # The versions are long, and only for `machines`.
+                cast("dict[str, object]", rows[-1]).pop("versions", None)
         return rows
 
     def machines(self, known: set[int]) -> list[queries.Machine]:

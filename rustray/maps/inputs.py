@@ -321,9 +321,8 @@ def arguments_of(iterables: Sequence[Any], parameters: Sequence[str]) -> Argumen
 
 def _split_keys(row: tuple[Any, ...], places: list[int]) -> tuple[object, tuple[object, ...]]:
     key = row[places[0]][0]
-    if any(
-        row[at][0] != key and repr(row[at][0]) != repr(key) for at in places[1:]
-    ):  # NaN is not equal to NaN
+    # NaN is not equal to NaN.
+    if any(row[at][0] != key and repr(row[at][0]) != repr(key) for at in places[1:]):
         raise OptionError(
             "map() got dicts or groups with different keys. Give them the same keys in the same order."
         )

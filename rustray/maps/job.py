@@ -455,9 +455,8 @@ class MapJob:
                 is_cancelled |= self._has_failed_to_load
                 self._has_failed_to_load = self._must_stop = True
             count = len(outcome.values) - (outcome.has_raised and bool(is_cancelled or outcome.failed_group))
-            if (
-                task := sent.task
-            ) is not None:  # the task has succeeded, but the dashboard must show these errors
+            # The task has succeeded, but the dashboard must show these errors.
+            if (task := sent.task) is not None:
                 for at, packed in outcome.errors.items():
                     text = _text(batch.chunk, batch.first + at, batch.first + at + 1)
                     self._session.tasks.failures.append((task, packed, text))

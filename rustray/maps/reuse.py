@@ -359,9 +359,8 @@ class Reuse:
         while self._optional and size < WRITE_BYTES:
             inputs, piece, value_bytes = self._optional.popleft()
             rows.append(functools.partial(self._of_piece, inputs, piece))
-            size += value_bytes + 4096 * len(
-                piece.indices
-            )  # so at most 2,000 elements follow the first piece
+            # So at most 2,000 elements follow the first piece.
+            size += value_bytes + 4096 * len(piece.indices)
         self._save(rows)
 
     def _of_piece(self, inputs: _Inputs, piece: Piece) -> _Row:

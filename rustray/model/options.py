@@ -104,9 +104,8 @@ class _Options:
         """Raise OptionError if two options exclude each other."""
 
 
-@dataclass(
-    frozen=True, slots=True, init=False, repr=False, eq=False
-)  # only the subclasses need these methods
+# Only the subclasses need these methods.
+@dataclass(frozen=True, slots=True, init=False, repr=False, eq=False)
 class _PlacementOptions(_Options):
     """The options that tasks and actors share.
 

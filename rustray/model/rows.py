@@ -153,9 +153,8 @@ class ProfileRow(TypedDict):
 
     time: float
     seconds: float
-    boxes: list[
-        tuple[int, float, float, str, str]
-    ]  # depth, start, seconds, name and colour in the flame graph
+    # Depth, start, seconds, name and colour in the flame graph.
+    boxes: list[tuple[int, float, float, str, str]]
     lines: list[tuple[float, str, str]]  # seconds, place and source of the slowest lines
 
 

@@ -51,9 +51,8 @@ class WorkerProcess:
     log: str  # path
     clock: str = ""  # the path of its `wire.clock_file`, which may not exist
     pid: int = 0  # 0 while there is no process
-    leases: dict[LeaseNumber, ClientNumber] = field(
-        default_factory=dict
-    )  # the leases that it serves, with their clients
+    # The leases that it serves, with their clients.
+    leases: dict[LeaseNumber, ClientNumber] = field(default_factory=dict)
     # Relays to clients of other nodes, by lease or actor channel.
     relays: dict[int, int] = field(default_factory=dict)
     actor: bytes | None = None  # the actor that it hosts
@@ -81,9 +80,8 @@ class WorkerProcess:
     had_recipes: bool = False  # in the class of its latest lease
     import_key: bytes = b""  # of its warm zygote, if it has one
     preloaded_s: float = 0.0  # the CPU time of the imports of that zygote
-    package_folders: dict[str, object] = field(
-        default_factory=dict
-    )  # their versions at its start, if it is warm
+    # The versions of these folders at its start, if it is warm.
+    package_folders: dict[str, object] = field(default_factory=dict)
     # The following fields are for `node.memory`. Sizes are in bytes.
     key: bytes = b""  # the class of its latest lease
     task_since: float = 0.0  # about when its task has started

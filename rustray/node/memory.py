@@ -111,9 +111,8 @@ class MemoryGuard:
         self._threshold = float(os.environ.get("RUSTRAY_MEMORY_THRESHOLD", DEFAULT_THRESHOLD))
         self._measured_at = self._reported_at = self._kernel_killed_at = self._freed_at = -inf
         self._pause = 0.0
-        self._kills: dict[
-            bytes, tuple[float, float]
-        ] = {}  # the time and the factor of each class's latest kill
+        # The time and the factor of each class's latest kill.
+        self._kills: dict[bytes, tuple[float, float]] = {}
         self._kernel_kills: int | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._thread: threading.Thread | None = None
@@ -169,9 +168,8 @@ class MemoryGuard:
             self._thread = threading.Thread(
                 target=_measure_families, args=(families,), name="rustray-memory", daemon=True
             )
-            with contextlib.suppress(
-                RuntimeError
-            ):  # no thread can start now, so the next measurement tries again
+            # If no thread can start now, the next measurement tries again.
+            with contextlib.suppress(RuntimeError):
                 self._thread.start()
         self.used, self.limit = memory(own=self._own_bytes)
         self._count_kernel_kills(now)

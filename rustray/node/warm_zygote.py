@@ -234,9 +234,8 @@ def _fork() -> int:
 
 def _fork_orphan() -> bool:
     """Fork a process whose parent is the main zygote. Return True in that process. The fork may fail silently."""
-    signal.signal(
-        signal.SIGCHLD, signal.SIG_IGN
-    )  # the system reaps the child, so the next fork need not wait
+    # The system reaps the child, so the next fork need not wait.
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     try:
         if _fork():
             return False

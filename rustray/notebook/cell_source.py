@@ -231,9 +231,8 @@ class _ExplicitReads(ast.NodeTransformer):
 
     def visit_ListComp(self, node: ast.ListComp | ast.SetComp | ast.DictComp) -> ast.AST:
         parts = [node.key, node.value] if isinstance(node, ast.DictComp) else [node.elt]
-        element = ast.Tuple(
-            [part for part in parts if part is not None], ast.Load()
-        )  # `{**d for d in x}` has one
+        # `{**d for d in x}` has only one part.
+        element = ast.Tuple([part for part in parts if part is not None], ast.Load())
         return self.generic_visit(ast.GeneratorExp(element, node.generators))
 
     visit_SetComp = visit_DictComp = visit_ListComp

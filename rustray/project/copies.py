@@ -98,9 +98,8 @@ class Copy:
                 record.version = version
                 if not changed:
                     return notes
-                version, changed = self._keeper.call(
-                    ProjectKeeper.changes, version
-                )  # a content may have been replaced
+                # A content may have been replaced.
+                version, changed = self._keeper.call(ProjectKeeper.changes, version)
 
     def file(self, path: str) -> File | None:
         return self.record.files.get(path, (None, None))[0]

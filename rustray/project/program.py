@@ -58,9 +58,8 @@ class ProgramFiles:
         self._watch: FolderWatch | None = None  # None until files are sent
         self._listing: Listing = {}
         self._next_scan = 0.0
-        self._number = self._scanned = (
-            0  # of the last state, and of the state that the last exchange has begun with
-        )
+        # The numbers of the last state, and of the state that the last exchange has begun with.
+        self._number = self._scanned = 0
         self._progress = threading.Condition()
         self._wanted = self._receives = self._done = 0  # numbers of exchanges
         # Only the thread changes the rest.
@@ -124,9 +123,8 @@ class ProgramFiles:
                 self._path = list(dict.fromkeys(root.folder for root in modules))
                 has_changed = has_changed or roots != self._roots or not self._number
                 self._roots = roots
-            if (
-                not has_changed and self._watch and self._scanned == self._number
-            ):  # otherwise a scan follows anyway
+            # Otherwise a scan follows anyway.
+            if not has_changed and self._watch and self._scanned == self._number:
                 if self._watch.has_changed() or must_scan:
                     # Calls in quick succession share one scan in the thread.
                     has_changed = (

@@ -98,9 +98,8 @@ class WorkerFiles:
         """Ask the program for its state. Return False if it does not answer now."""
         requests = self._session.requests
         state = self._link.state
-        job = (
-            self._session.info["job"] if state is None else state.job
-        )  # a later kernel may have sent the state
+        # A later kernel may have sent the state.
+        job = self._session.info["job"] if state is None else state.job
         try:
             self._link.receive(requests.ask_driver(WAIT_S, SendProject(needs_files)))
         except SessionError:

@@ -252,11 +252,8 @@ def _excludes(value: object) -> list[str]:
 def _packages(tool: str, value: object, folder: str) -> dict[str, list[str]]:
     """Check the packages for pip or uv. Return them in Ray's form {"packages": [...]}."""
     if isinstance(value, Mapping):
-        entries = (
-            "packages",
-            f"{tool}_check",
-            f"{tool}_version",
-        )  # the last two do not change what tasks see
+        # The last two do not change what tasks see.
+        entries = ("packages", f"{tool}_check", f"{tool}_version")
         for name in value.keys() - set(entries):
             raise unknown_name(f"entry of runtime_env[{tool!r}]", name, entries)
         value = value.get("packages", [])

@@ -37,9 +37,8 @@ class SharingPickler(ByValuePickler):
             }
             self.globals_ref[id(variables)] = OnArrival(_find_namespace, id(variables), module)
         elif issubclass(type(value), type) and travels_by_value(value):
-            return reduce_class(
-                value, complete=True
-            )  # the methods in its last pickle have their own variables
+            # The methods in its last pickle have their own variables.
+            return reduce_class(value, complete=True)
         return super().reducer_override(value)
 
 
@@ -55,9 +54,8 @@ class Receiver:
 
     def __init__(self) -> None:
         self._namespaces: Namespaces = {}
-        self._arrived: dict[
-            tuple[int, str], object
-        ] = {}  # the variables that were not owned at the last load
+        # The variables that were not owned at the last load.
+        self._arrived: dict[tuple[int, str], object] = {}
 
     def load(self, unpickle: Callable[[], T], is_initializer: bool) -> T:
         owned = {key: value for key, value in self._items() if self._arrived.get(key, self) is not value}

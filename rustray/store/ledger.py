@@ -170,9 +170,8 @@ class ObjectLedger:
         if connected_holder is not None and entry.sealed_for is None:
             entry.sealed_for = connected_holder
             table.add_holds(entry, connected_holder, 1)
-            reading = (
-                reading and connected_holder in entry.holds
-            )  # `unread` and `release` may have come first
+            # `unread` and `release` may have come first.
+            reading = reading and connected_holder in entry.holds
         if entry.state == PULLING and entry.block is None:
             lifecycle.pulls.stop(entry)
         if table.is_replaceable(entry):

@@ -43,9 +43,8 @@ class Lifecycle:
         self.pulls = Pulls(self)
         self.room = Room(self)
         self.prefetch = Prefetch(table, self.wait_for)
-        self._freed: dict[
-            ClientNumber, list[bytes]
-        ] = {}  # the objects that were freed in this call, by owner
+        # The objects that were freed in this call, by owner.
+        self._freed: dict[ClientNumber, list[bytes]] = {}
 
     def finish(self) -> list[Action]:
         """End a call: free objects without users, serve requests for room, and notify owners and other nodes."""

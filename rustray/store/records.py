@@ -83,12 +83,10 @@ class StoredObject:
     # The signed number of references of each client, never 0.
     holds: dict[ClientNumber, int] = field(default_factory=dict)
     containers: int = 0  # the number of existing values that contain the object
-    waiting: dict[ClientNumber, None] = field(
-        default_factory=dict
-    )  # the clients that wait for the value, in order
-    readers: dict[ClientNumber, int] = field(
-        default_factory=dict
-    )  # how often each client is reading the block
+    # The clients that wait for the value, in order.
+    waiting: dict[ClientNumber, None] = field(default_factory=dict)
+    # How often each client is reading the block.
+    readers: dict[ClientNumber, int] = field(default_factory=dict)
     contains: tuple[bytes, ...] = ()  # the objects in the value
     status: int = 0  # of a small value or an error, as its owner has published it
     origin: str = ""  # the code that has created the value in the block
@@ -111,20 +109,17 @@ class RemoteInfo:
     # Another node keeps a copy, so the copy here can be dropped and is never spilled.
     is_secondary: bool = False
     # On the owner node:
-    copies: dict[NodeNumber, bool] = field(
-        default_factory=dict
-    )  # the nodes with a copy, and whether it is primary
-    sends: dict[NodeNumber, int] = field(
-        default_factory=dict
-    )  # how often each node was asked to send the value
+    # The nodes with a copy, and whether it is primary.
+    copies: dict[NodeNumber, bool] = field(default_factory=dict)
+    # How often each node was asked to send the value.
+    sends: dict[NodeNumber, int] = field(default_factory=dict)
     # On other nodes:
     registered_holds: int = 0  # how many references the owner node counts for this node
     is_requested: bool = False  # the owner node was asked for the value
     is_listed: bool = False  # the owner node has this node in `copies`
     is_located: bool = False  # `untried` came from the head, because the owner node is lost
-    untried: list[NodeNumber] = field(
-        default_factory=list
-    )  # nodes with a copy that were not asked for it yet
+    # Nodes with a copy that were not asked for it yet.
+    untried: list[NodeNumber] = field(default_factory=list)
     failures: int = 0  # failed attempts in a row to copy the value
     # During a pull:
     source: NodeNumber = NO_NODE  # the node that was asked for the value
@@ -141,9 +136,8 @@ class StoreClient:
     held: dict[StoredObject, None] = field(default_factory=dict, init=False)
     awaited: dict[StoredObject, None] = field(default_factory=dict, init=False)
     reading: dict[StoredObject, None] = field(default_factory=dict, init=False)
-    without_value: dict[StoredObject, None] = field(
-        default_factory=dict, init=False
-    )  # objects of this client
+    # Objects of this client.
+    without_value: dict[StoredObject, None] = field(default_factory=dict, init=False)
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -153,12 +147,10 @@ class StoreNode(StoreClient):
     number: NodeNumber
     is_down: bool = False
     is_leaving: bool = False  # the node is leaving the cluster, and its copies will be gone
-    owned: dict[StoredObject, None] = field(
-        default_factory=dict
-    )  # objects of its clients that have an entry here
-    copies: dict[StoredObject, None] = field(
-        default_factory=dict
-    )  # objects of this node of which it has a copy
+    # Objects of its clients that have an entry here.
+    owned: dict[StoredObject, None] = field(default_factory=dict)
+    # Objects of this node of which it has a copy.
+    copies: dict[StoredObject, None] = field(default_factory=dict)
     pulls: dict[StoredObject, None] = field(default_factory=dict)  # objects that are being pulled from it
 
     @property

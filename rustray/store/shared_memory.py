@@ -94,9 +94,8 @@ class Mapping:
         self._is_exiting: Callable[[], bool] = sys.is_finalizing  # the module's globals may be gone at exit
         self._shared: tuple[SharedPages, memoryview] | None = None
         self._uses = bytearray(-(-size >> _CHUNK_BITS))
-        self._costs: dict[
-            int, int
-        ] = {}  # the time that small pages have cost, by the offset of a large range
+        # The time that small pages have cost, by the offset of a large range.
+        self._costs: dict[int, int] = {}
 
     def view(self, offset: int, size: int, on_release: OnRelease) -> memoryview:
         """Return a private view of a range: see `private_view`. Raises ValueError if it is outside the segment."""

@@ -291,10 +291,8 @@ def held_resources() -> dict[str, object]:
     """
     threads = 0
     for thread in os.listdir("/proc/self/task"):
-        with (
-            contextlib.suppress(OSError),
-            open(f"/proc/self/task/{thread}/comm") as file,
-        ):  # it may have ended
+        # The thread may have ended.
+        with contextlib.suppress(OSError), open(f"/proc/self/task/{thread}/comm") as file:
             threads += file.read() != "jemalloc_bg_thd\n"
     with open("/proc/self/maps", "rb") as maps:
         shared = maps.read().count(b" rw-s ")

@@ -103,9 +103,8 @@ class Executor(concurrent.futures.Executor):
 
     def terminate_workers(self, *, force: bool = False) -> None:
         """Shut down, and let the running and the waiting calls fail. `force` kills the processes of tasks."""
-        self._threads.shutdown(
-            wait=False
-        )  # `cancel_futures` would run callbacks with a lock that `submit` needs
+        # `cancel_futures` would run callbacks with a lock that `submit` needs.
+        self._threads.shutdown(wait=False)
         self._workers.interrupt(force)
 
     def kill_workers(self) -> None:

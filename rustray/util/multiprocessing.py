@@ -65,9 +65,8 @@ class Pool(multiprocessing.pool.ThreadPool):
                 options, processes, initializer, tuple(initargs or ()), maxtasksperchild
             )
             started = list(calls.workers.started.values())
-            get(
-                wait(started, num_returns=len(started), timeout=START_S)[0]
-            )  # raises errors of the initializer
+            # This raises errors of the initializer.
+            get(wait(started, num_returns=len(started), timeout=START_S)[0])
         except BaseException:
             self.terminate()
             raise

@@ -96,10 +96,8 @@ def read_deadline(path: str) -> tuple[Deadline, float] | None:
 
 
 def add_suspension(path: str, seconds: float) -> None:
-    with (
-        contextlib.suppress(OSError, struct.error),
-        open(path, "r+b", buffering=0) as file,
-    ):  # it has no clock
+    # The process may have no clock.
+    with contextlib.suppress(OSError, struct.error), open(path, "r+b", buffering=0) as file:
         os.pwrite(file.fileno(), _SECONDS.pack(_SECONDS.unpack(file.read(_SECONDS.size))[0] + seconds), 0)
 
 

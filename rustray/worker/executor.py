@@ -397,9 +397,8 @@ class Executor:
                 self.interruption.allowed = True
                 if results.must_wait():
                     self._wait_for_submitter(results, task)
-                if (
-                    self.interruption.cancelled is not None
-                ):  # the interrupt has come at a moment that allowed none
+                # The interrupt has come at a moment that allowed none.
+                if self.interruption.cancelled is not None:
                     self.interruption.tick()
                 value = next(iterator) if task.clock is None else task.clock.run(next, iterator)
             except StopIteration:

@@ -114,9 +114,8 @@ class Keeper:
     def _is_resource(self, part: Any) -> bool:
         kind: type = type(part)
         if self._is_array(kind) and hasattr(kind, "__dlpack_device__") and "pyarrow" not in kind.__module__:
-            return (
-                part.__dlpack_device__()[0] not in _HOST_DEVICES
-            )  # Arrow raises for texts and missing values
+            # Arrow raises for texts and missing values.
+            return part.__dlpack_device__()[0] not in _HOST_DEVICES
         return self._must_be_closed(kind)
 
     def _may_be_view(self, part: Any) -> bool:

@@ -86,9 +86,8 @@ class Results:
                 self.packed.append(self._pack(value, self._describe(position), self._id(position)))
             return position >= returns
         needed = returns.outputs
-        while (
-            len(self.packed) < len(needed) and needed[len(self.packed)].position == position
-        ):  # it can have two ids
+        # A result can have two ids.
+        while len(self.packed) < len(needed) and needed[len(self.packed)].position == position:
             self.packed.append(self._pack(value, self._describe(position), needed[len(self.packed)].id))
         return len(self.packed) == len(needed)
 
