@@ -256,7 +256,7 @@ def create_actor(
     if session.project.before_submit is not None and not ids.is_internal_code(cls.name):
         session.project.before_submit()
     handle = describe_handle(cls, options)
-    place = changed_surroundings(session)
+    surroundings = changed_surroundings(session)
     spec: ActorSpec = {
         "name": cls.name,
         "registered": options.name or "",
@@ -270,8 +270,8 @@ def create_actor(
         "resources": options.resource_request(),
         "runtime_env": env,
         "env_key": env_key,
-        "import_key": import_key(place),
-        "surroundings": place,
+        "import_key": import_key(surroundings),
+        "surroundings": surroundings,
         "project": session.project.packed,
         "code": code.pickle,
         "handle": handle,

@@ -8,7 +8,7 @@ from textwrap import indent
 from rustray.model.descriptions import Description, Holder
 from rustray.model.inspection import Inspection, StackLine, ThreadStack
 from rustray.text import amounts, byte_size, duration, holder_text, state_of, text_of
-from rustray.text.code import place_of
+from rustray.text.code import line_of
 from rustray.text.stacks import stack_text
 
 THREADS_SHOWN = 8
@@ -119,8 +119,8 @@ class Explanation:
             self.stack = view.stack
             self.waits_for = tuple(view.awaits)
             self.since_s = self.facts["since_s"] = max(self.since_s, inspection.running_s.get(self.task, 0.0))
-            place = place_of([line[:3] for line in view.stack])
-            self.text = text_of(self.facts).rstrip(".") + (place and f", at {place}") + "."
+            line = line_of(view.stack)
+            self.text = text_of(self.facts).rstrip(".") + (line and f", at {line}") + "."
 
     def details(self) -> list[tuple[str, str]]:
         estimate = self.facts.get("estimate") or {}

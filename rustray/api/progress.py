@@ -131,9 +131,9 @@ class _ProgressDisplay:
         mean = self._run_times.get(now, [task.target.key]).get(task.target.key)
         if mean is None or seconds < SLOW_FACTOR * mean:
             return []
-        place = self._session.describer.place_of(task)
+        line = self._session.describer.line_of(task)
         text = f"{task.target.name}({input_of(task)}) has run for {short_duration(seconds)} (mean {duration(mean)})"
-        return [text + (place and f", at {place}")]
+        return [text + (line and f", at {line}")]
 
 
 def bar(desc: str, count: Count, seconds: float, before: int = 0, quiet_s: float = 0.0) -> Bar:

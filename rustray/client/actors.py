@@ -198,7 +198,7 @@ class ActorChannel:
         for task in () if self.concurrent else (*self.in_flight.values(), *self.queue):
             # The actor waits for the argument of such a call, and runs no other call in the meantime.
             if task.state in (QUEUED, SENT) and any(
-                entry in lost or not entry.ready for _place, entry in task.deps
+                entry in lost or not entry.ready for _position, entry in task.deps
             ):
                 return f"this needs the actor {self.name}, whose call {self.name_of(task)}() waits for a lost object"
         return ""

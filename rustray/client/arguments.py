@@ -16,7 +16,7 @@ from rustray.client.records import (
     WAITING,
     ConcurrencyLimit,
     Entry,
-    Place,
+    Position,
     Task,
     failed_argument,
     inline,
@@ -41,7 +41,7 @@ class PackedArguments(NamedTuple):
     """The fields of a `Task` that describe its arguments."""
 
     args: Plain | Value | None = None
-    deps: tuple[tuple[Place, Entry], ...] = ()
+    deps: tuple[tuple[Position, Entry], ...] = ()
     pins: tuple[Entry, ...] = ()
     weight: int = 0
     context: bytes = b""
@@ -88,7 +88,7 @@ class Arguments:
         `code` is the snapshot of the function, if it has random generators or classes of own modules. RustRay's own
         actors, which are `is_internal`, do not run the code in their arguments.
         """
-        deps: list[tuple[Place, Entry]] = []
+        deps: list[tuple[Position, Entry]] = []
         values = list(args)
         size = -1
         for position, value in enumerate(args):
@@ -124,7 +124,7 @@ class Arguments:
             else:
                 together = Pickled(packed.pickle, tuple(map(bytes, packed.buffers)), reads_store=True)
         if deps:
-            pins += tuple([entry for _place, entry in deps])
+            pins += tuple([entry for _position, entry in deps])
         for entry in pins:
             definitions.update(entry.definitions)
         generators, classes = (code.generators, code.classes) if code else ((), frozenset())

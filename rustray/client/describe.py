@@ -46,7 +46,7 @@ from rustray.model import ids
 from rustray.model.descriptions import Description
 from rustray.model.inspection import Inspection
 from rustray.text import text_of
-from rustray.text.code import Kind, kind_of, place_of
+from rustray.text.code import Kind, kind_of, line_of
 from rustray.wire.messages.client_node import TaskDescribed
 from rustray.wire.messages.queries import CompleteDescription, InspectWorker, ReportErrors
 
@@ -55,7 +55,7 @@ OUTPUT_CHARACTERS = 1000
 TRACEBACK_CHARACTERS = 4000
 EXAMPLES = 5
 """Maximum number of failed tasks of one group that are described in a report."""
-PLACE_EVERY_S = 3.0
+LINE_EVERY_S = 3.0
 HEAD_ANSWERS_S = 0.25
 """Seconds that a `GetTimeoutError` waits for the reason from the head."""
 ASK_HEAD_FROM_S = 0.5
@@ -73,8 +73,8 @@ class TaskDescriber:
     _targets: Callable[[], Sequence[Target]]
     _without_worker: Callable[[], list[Task]]
     _output: OutputReceiver
-    _places: dict[Task, tuple[float, str]] = field(default_factory=dict)
-    """For each task of `place_of`, the time of the last query, and the last answer."""
+    _lines: dict[Task, tuple[float, str]] = field(default_factory=dict)
+    """For each task of `line_of`, the time of the last query, and the last answer."""
 
     def unfinished(self) -> list[Task]:
         """Return all tasks that have not ended. The caller has the lock."""
@@ -132,26 +132,26 @@ class TaskDescriber:
         text = self._output.text_of(number)
         return {"output": text[-OUTPUT_CHARACTERS:]} if text else {}
 
-    def place_of(self, task: Task) -> str:
+    def line_of(self, task: Task) -> str:
         """Return the line that a task was running recently, or "". Ask its worker again, without waiting."""
 
         def on_answer(inspection: Inspection | None) -> None:
             view = inspection and inspection.view_of(ids.task_id(self._link.client, task.number))
-            self._places[task] = now, place_of([line[:3] for line in view.stack]) if view else ""
+            self._lines[task] = now, line_of(view.stack) if view else ""
 
-        now, (asked, place) = clock.now(), self._places.get(task, (-math.inf, ""))
-        if now - asked >= PLACE_EVERY_S:
-            self._places[task] = now, place
+        now, (asked, line) = clock.now(), self._lines.get(task, (-math.inf, ""))
+        if now - asked >= LINE_EVERY_S:
+            self._lines[task] = now, line
             with self._objects.lock:
                 details = {} if task.ended else task.target.describe(task)
             if "worker" in details and not details.get("suspended"):
                 self._requests.query_soon(InspectWorker(details["worker"]), on_answer)
-        return place
+        return line
 
     def report_failures(self) -> None:
         """Send the new errors to the head, for the dashboard. Called in each tick."""
-        for task in [task for task in list(self._places) if task.ended] if self._places else ():
-            self._places.pop(task, None)
+        for task in [task for task in list(self._lines) if task.ended] if self._lines else ():
+            self._lines.pop(task, None)
         groups: dict[tuple[str, str, str], ErrorGroup] = {}
         failures = self._tasks.failures
         last = b""

@@ -72,7 +72,7 @@ def input_of_call(call: Call) -> str:
     args = list(both[0])
     kwargs = both[1]
     for dep in call.deps:
-        (args if isinstance(dep.place, int) else kwargs)[dep.place] = outline(dep.value)  # type: ignore[index]
+        (args if isinstance(dep.position, int) else kwargs)[dep.position] = outline(dep.value)  # type: ignore[index]
     return input_text(args, kwargs)
 
 

@@ -26,7 +26,7 @@ from rustray.client.borrowing import Sharing
 from rustray.client.functions import Code
 from rustray.client.node_link import NodeLink
 from rustray.client.objects import ObjectTable
-from rustray.client.records import BLOCK, PENDING, UNKNOWN_BYTES, WAITING, Entry, Place, Target, Task
+from rustray.client.records import BLOCK, PENDING, UNKNOWN_BYTES, WAITING, Entry, Position, Target, Task
 from rustray.wire.messages.specs import Location
 from rustray.wire.messages.tasks import NeededResult, Selected, Stored
 
@@ -59,7 +59,7 @@ class Recipe:
     name: str
     of_actor: bool
     task: Task | None  # a copy without results, and without the arguments in `inputs`; None after its removal
-    inputs: tuple[tuple[Place, Recoverable], ...]  # the arguments that it does not keep
+    inputs: tuple[tuple[Position, Recoverable], ...]  # the arguments that it does not keep
     size: int  # bytes of the description
     repeats: int  # how often lost results may still be computed again; -1 for no limit
     users: int = 0  # existing results, running repeats, and inputs of other recipes
@@ -146,14 +146,14 @@ class Lineage:
         inputs = []
         deps = []
         pins = set()
-        arguments: list[tuple[Place, Entry]] = [*task.deps, *((entry.id, entry) for entry in set(nested))]
-        for place, entry in arguments:
+        arguments: list[tuple[Position, Entry]] = [*task.deps, *((entry.id, entry) for entry in set(nested))]
+        for position, entry in arguments:
             if (result := self._input(entry)) is not None:
-                inputs.append((place, result))
+                inputs.append((position, result))
             else:
                 pins.add(entry)
-                if type(place) is not bytes:
-                    deps.append((place, entry))
+                if type(position) is not bytes:
+                    deps.append((position, entry))
         copy = _copy(task, task.number)
         copy.deps = tuple(deps)
         copy.pins = tuple(pins)
@@ -204,7 +204,7 @@ class Lineage:
             if not self._callers[task.target]:
                 del self._callers[task.target]
             inputs, recipe.inputs = recipe.inputs, ()
-            for _place, (_entry, source, _position) in inputs:
+            for _position, (_entry, source, _index) in inputs:
                 if source is not None:
                     source.users -= 1
                     if not source.users:
@@ -289,7 +289,7 @@ class Lineage:
                 )
             if reason := step.task.target.why_not_repeat(entries):
                 raise CannotRepeat(reason)
-            for _place, result in step.inputs:
+            for _position, result in step.inputs:
                 if _existing(result) is not None:
                     continue
                 if result.recipe is None:
@@ -306,13 +306,13 @@ class Lineage:
         assert recipe.task is not None
         deps = list(recipe.task.deps)
         pins = list(recipe.task.pins)
-        for place, result in recipe.inputs:
+        for position, result in recipe.inputs:
             entry = _existing(result) or (result.recipe.remade[result.position] if result.recipe else None)
             assert entry is not None
             pins.append(entry)
-            if place != entry.id:
-                deps.append((place, entry))
-                if type(place) is bytes:  # the worker creates a ref with the new id
+            if position != entry.id:
+                deps.append((position, entry))
+                if type(position) is bytes:  # the worker creates a ref with the new id
                     self._sharing.share_entries((entry,))
         task.deps = tuple(deps)
         task.pins = tuple(pins)

@@ -23,9 +23,9 @@ class ProjectState(NamedTuple):
     number: int
     """Increases with each change."""
     is_sent: bool
-    """Whether the program sends its files. Then the keeper has them, or gets them soon."""
+    """Whether the program sends its files. Then the file server has them, or gets them soon."""
     written: int
-    """The keeper's time of the last known write of a task, in nanoseconds."""
+    """The file server's time of the last known write of a task, in nanoseconds."""
     folder: str
     """The working directory of `init`."""
     path: list[str]

@@ -118,8 +118,8 @@ class Entry:
             wake_all(waiters)
 
 
-Place = int | str | bytes
-"""Where a call has a reference: the position or keyword of an argument, or the id under which it is in the pickle."""
+Position = int | str | bytes
+"""Where a call has a reference: the index or keyword of an argument, or the id under which it is in the pickle."""
 
 
 class TaskState(IntEnum):
@@ -202,7 +202,7 @@ class Task:
     state: TaskState = QUEUED
     args: Plain | Value | None = None
     context: bytes = b""  # see `Call.context`
-    deps: tuple[tuple[Place, Entry], ...] = ()
+    deps: tuple[tuple[Position, Entry], ...] = ()
     """The objects that must be ready before the task starts. They are the last of its `pins`."""
     pins: tuple[Entry, ...] = ()  # entries that the task keeps alive until it has ended
     entries: tuple[Entry, ...] = ()  # the results; none for a stream
@@ -253,27 +253,27 @@ class Task:
         return with_dependencies(call, self.deps) if self.deps else call
 
 
-def with_dependencies(call: Call, deps: Sequence[tuple[Place, Entry]]) -> Call:
+def with_dependencies(call: Call, deps: Sequence[tuple[Position, Entry]]) -> Call:
     """Add the arguments that are references to a call."""
     values = []
     renamed = {}
-    for place, entry in deps:
-        if isinstance(place, bytes):
-            renamed[place] = entry.id
+    for position, entry in deps:
+        if isinstance(position, bytes):
+            renamed[position] = entry.id
         else:
             # The worker asks the node for everything that is not a small value. A block may be moved to disk, or be
             # lost and created again, at any time.
             values.append(
-                Dependency(place, small_value(entry.payload) if entry.state == VALUE else Stored(entry.id))
+                Dependency(position, small_value(entry.payload) if entry.state == VALUE else Stored(entry.id))
             )
     call.deps = tuple(values)
     call.renamed = renamed or None
     return call
 
 
-def failed_argument(deps: Iterable[tuple[Place, Entry]]) -> bytes | None:
+def failed_argument(deps: Iterable[tuple[Position, Entry]]) -> bytes | None:
     """Return the packed error of the first argument that has failed, or None."""
-    return next((entry.payload for _place, entry in deps if entry.state == ERROR), None)
+    return next((entry.payload for _position, entry in deps if entry.state == ERROR), None)
 
 
 class LeaseState(Enum):

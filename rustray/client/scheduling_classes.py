@@ -28,7 +28,7 @@ def scheduling_class(
     options: TaskOptions,
     content: bytes | None = None,
     environment: ClassEnvironment | None = None,
-    place: Changes | None = None,
+    changes: Changes | None = None,
     is_batch: bool = False,
     limit: int | None = None,
     recipes: Sequence[bytes] = (),
@@ -36,7 +36,7 @@ def scheduling_class(
     """Return the scheduling class of a function's tasks, for `Tasks.submit`.
 
     `content` is the key under which the function's run times are kept: see `api.functions.code_hash`. By default it
-    is the hash of the pickle. `environment` is a result of `class_environment`, and `place` has the changed working
+    is the hash of the pickle. `environment` is a result of `class_environment`, and `changes` has the changed working
     directory and variables. By default, both come from this process. `is_batch` is described at `Code`. `limit` is the
     number of tasks with this `content` that may run at once in the whole job. `recipes` is described at `Taken`.
     """
@@ -46,10 +46,10 @@ def scheduling_class(
         session.sharing.share(code.refs)
     resources = options.resource_request()
     env, env_key = environment or class_environment(session, options.runtime_env)
-    places = placement_fields(session, options)
-    place = place or changed_surroundings(session)
+    placement = placement_fields(session, options)
+    changes = changes or changed_surroundings(session)
     folder = surroundings.folder_number()  # a worker enters the folder only at the start of a lease
-    named = repr((session.info["job"], sorted(resources.items()), places, place, folder, limit)).encode()
+    named = repr((session.info["job"], sorted(resources.items()), placement, changes, folder, limit)).encode()
     class_key = hashlib.sha1(key + env_key + named, usedforsecurity=False).digest()[:KEY_BYTES]
     spec: ClassSpec = {
         "name": name,
@@ -58,12 +58,12 @@ def scheduling_class(
         "resources": resources,
         "runtime_env": env,
         "env_key": env_key,
-        "import_key": import_key(place),
+        "import_key": import_key(changes),
         "recipes": list(recipes),
-        **places,
+        **placement,
     }
     return session.backend.function(
-        class_key, Code(key, code.pickle, name, tuple(code.refs), place, is_batch), spec
+        class_key, Code(key, code.pickle, name, tuple(code.refs), changes, is_batch), spec
     )
 
 

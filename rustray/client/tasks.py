@@ -262,7 +262,7 @@ class Tasks:
         """Return `Entry.repeat` for the results of a task. It keeps the function, but no object of the store."""
         if task.cancelled or task.output or task.target.is_internal or not isinstance(task.returns, int):
             return None
-        for _place, entry in task.deps:
+        for _position, entry in task.deps:
             if entry.payload is error:
                 return entry.repeat
         copy = Task(0, task.target, task.method, task.returns, timeout=task.timeout)

@@ -33,7 +33,7 @@ from rustray.model.resources import check_labels
 from rustray.system.files import is_in_memory
 from rustray.system.limits import count_gpus, gpu_type, memory, usable_cpus
 from rustray.system.memory import warn_without_memfd
-from rustray.system.processes import create_time, this_place
+from rustray.system.processes import create_time, this_machine
 from rustray.wire.builds import PYTHON
 
 STOP_TIMEOUT_S = 10.0
@@ -238,15 +238,15 @@ class StartedProcess:
                 self.process.stdin.close()
 
     def _register(self) -> None:
-        place = this_place()
+        machine = this_machine()
         pid = self.process.pid
         shared = {one.name for one in fields(self.settings)} & set(registry.Process._fields)
         registry.register(
             registry.Process(
                 pid=pid,
                 create_time=create_time(pid),
-                hostname=place.host,
-                system=place.system,
+                hostname=machine.host,
+                system=machine.system,
                 role=self.settings.role,
                 started=time.time(),
                 python=PYTHON,

@@ -25,7 +25,7 @@ from typing import Any, NamedTuple, TypedDict
 from rustray.errors import ClusterStartError, OptionError
 from rustray.model.option_checks import suggestion
 from rustray.system.files import file_lock, write_private
-from rustray.system.processes import Place, create_time, this_place
+from rustray.system.processes import Machine, create_time, this_machine
 
 CONNECTION_FILE = "cluster.json"
 TOKEN_FILE = "token"
@@ -64,7 +64,7 @@ class Process(NamedTuple):
     pid: int
     create_time: float | None  # a later process can have the same pid
     hostname: str
-    system: str  # with `hostname`, the machine and container in which the pid is valid: see `Place`
+    system: str  # with `hostname`, the machine and container in which the pid is valid: see `Machine`
     role: str  # "head", "node", or "embedded" (head and node in one process, for one driver)
     started: float  # seconds since the epoch
     token: str
@@ -96,7 +96,7 @@ class Process(NamedTuple):
     @property
     def is_running(self) -> bool:
         """Whether the process is running now."""
-        is_here = Place(self.hostname, self.system) == this_place()
+        is_here = Machine(self.hostname, self.system) == this_machine()
         return is_here and self.create_time is not None and create_time(self.pid) == self.create_time
 
     @property
@@ -139,15 +139,15 @@ def _registered() -> list[Process]:
     Machines and containers can share the folder, but not their pids. So only processes of this machine and
     container are returned.
     """
-    here = this_place()
+    here = this_machine()
     registered = []
     for entry in os.scandir(runtime_folder()):
         try:
             process = read(entry.path)
         except (OSError, ValueError):
             continue  # incomplete, or not a session folder
-        place = Place(process.hostname, process.system)
-        if place == here or place.was_rebooted(here):
+        machine = Machine(process.hostname, process.system)
+        if machine == here or machine.was_rebooted(here):
             registered.append(process)
     return sorted(registered, key=lambda process: process.started)
 

@@ -63,7 +63,7 @@ def errors_table(answers: Answers, now: float) -> PanelTable:
 def _error_name(group: ErrorGroup) -> str:
     message = group.examples[0].get("error", "").partition("\n")[0][:120].rstrip(".")
     error = ": ".join(filter(None, (short_function(group.function), group.type, message)))
-    return error + (group.place and f", at {group.place}")
+    return error + (group.line and f", at {group.line}")
 
 
 def workers_table(answers: Answers, now: float) -> PanelTable:

@@ -174,7 +174,7 @@ class RayEngine:
         self.event_address: str | None = None
         self._event_queues: dict[str, Native] = {}
         self._closed = False
-        self._follower: threading.Thread | None = None
+        self._event_reader: threading.Thread | None = None
         self._awaited: Sequence[Native] = ()
 
     @classmethod
@@ -318,8 +318,8 @@ class RayEngine:
                     if not self._closed:
                         take(message)
 
-        self._follower = threading.Thread(target=follow, name="rustray-events", daemon=True)
-        self._follower.start()
+        self._event_reader = threading.Thread(target=follow, name="rustray-events", daemon=True)
+        self._event_reader.start()
 
     # -- the cluster -----------------------------------------------------------------------------------
 
@@ -335,11 +335,11 @@ class RayEngine:
 
     def close(self) -> None:
         self._closed = True
-        if self._follower is not None and self._follower is not threading.current_thread():
+        if self._event_reader is not None and self._event_reader is not threading.current_thread():
             # Ray ends the process if a thread still waits for a result after `ray.shutdown`.
             with contextlib.suppress(Exception):  # the connection has ended
                 self.event_queue.put.remote(None)
-            self._follower.join(CLOSE_S)
+            self._event_reader.join(CLOSE_S)
         ray.shutdown()
 
 

@@ -16,7 +16,7 @@ import numpy as np
 from rustray.errors import DeserializationError
 from rustray.integrations import NotSendable
 from rustray.system.mapped_files import FileIdentity, file_identity, is_mapped_at
-from rustray.system.processes import Place, this_place
+from rustray.system.processes import Machine, this_machine
 
 FILE_ATTRIBUTES = ("_mmap", "filename", "offset", "mode")
 """The attributes of a `memmap` that describe its file."""
@@ -28,7 +28,7 @@ class _Region(NamedTuple):
     """The array that `numpy.memmap` has created. Slices and other views lie inside it."""
 
     path: str
-    place: Place
+    machine: Machine
     identity: FileIdentity
     offset: int
     dtype: np.dtype
@@ -47,7 +47,7 @@ def reduce_view(array: np.ndarray, whole: Any) -> tuple[object, ...]:
     identity = _identity(whole)
     order: Literal["C", "F"] = "C" if whole.flags.c_contiguous else "F"
     region = _Region(
-        os.fspath(whole.filename), this_place(), identity, whole.offset, whole.dtype, whole.shape, order
+        os.fspath(whole.filename), this_machine(), identity, whole.offset, whole.dtype, whole.shape, order
     )
     start = _address(array) - _address(whole)
     return _view, (region, type(array), array.shape, array.dtype, start, array.strides)
@@ -92,8 +92,8 @@ def _view(
 
 
 def _open(region: _Region) -> np.memmap:
-    if region.place.machine != this_place().machine:
-        raise _error(region, f"was opened on another machine ({region.place.host}), or before a reboot")
+    if region.machine.id != this_machine().id:
+        raise _error(region, f"was opened on another machine ({region.machine.host}), or before a reboot")
     whole = _opened.get(region)
     if whole is not None and isinstance(whole.base, mmap.mmap) and not whole.base.closed:
         return whole

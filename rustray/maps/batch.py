@@ -46,7 +46,7 @@ from rustray.maps.records import (
 )
 from rustray.maps.shared import Build, Loads, SharedCopy
 from rustray.serialization.hooks import opened_files
-from rustray.text.code import place_of
+from rustray.text.code import line_of
 from rustray.worker.channel import running
 from rustray.worker.executor import PartialFailure
 from rustray.worker.failures import kept_failures
@@ -338,16 +338,16 @@ class _Run:
             self._due = now + REPORT_EVERY_S
             count = len(self.outcome.values)  # read after the deadline was set, so no later element starts
             frames = reversed(list(traceback.walk_stack(frame_of(self._thread))))
-            place = place_of(
+            line = line_of(
                 user_stack(
-                    [Frame(one.f_code.co_filename, line or 0, one.f_code.co_name) for one, line in frames]
+                    [Frame(one.f_code.co_filename, number or 0, one.f_code.co_name) for one, number in frames]
                 )
             )
             before = None if self._has_reported or not count else self._finished(count)
             self._has_reported = True
             if len(self._items) > 1:
                 self._task.input = items_text(self._items[count : count + 1] or self._items)
-            text = base64.b64encode(pickle.dumps(Stall(count, place, before), 5)).decode()
+            text = base64.b64encode(pickle.dumps(Stall(count, line, before), 5)).decode()
             self._task.channel.log(STALL, text, self._task.number)
             self._task.channel.flush()
 

@@ -39,11 +39,12 @@ def label(value: object) -> str:
 
 def describe(error: bytes) -> str:
     """Return a line such as "ValueError: no header, at read.py:8 in load()"."""
-    line, (kind, place) = error_line(read_summary(error)).removesuffix(": "), kind_of(error)
-    if kind == "TaskTimeoutError" and (limit := re.search(r"timed out after [^,]*", line)):
-        line = limit[0]
-    line = line if len(line) <= MAX_MESSAGE else line[: MAX_MESSAGE - 1] + "…"
-    return f"{line.rstrip('.')}, at {place}" if place else line
+    text = error_line(read_summary(error)).removesuffix(": ")
+    kind, line = kind_of(error)
+    if kind == "TaskTimeoutError" and (limit := re.search(r"timed out after [^,]*", text)):
+        text = limit[0]
+    text = text if len(text) <= MAX_MESSAGE else text[: MAX_MESSAGE - 1] + "…"
+    return f"{text.rstrip('.')}, at {line}" if line else text
 
 
 class FailureGroups:
@@ -68,7 +69,7 @@ class FailureGroups:
             else:
                 rows += [(name_of(index), lines[index]) for index in named]
                 if more:
-                    rows.append((more, f"{kind.type}, at {kind.place}" if kind.place else kind.type))
+                    rows.append((more, f"{kind.type}, at {kind.line}" if kind.line else kind.type))
         if others := sum(len(lines) for _kind, lines in groups[MAX_GROUPS:]):
             rows.append((f"and {others:,} more", "with other errors"))
         return rows

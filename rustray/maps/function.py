@@ -130,10 +130,10 @@ def map(
     start_owner = own_job
     keep = None
     if kernel_shell() is not None and not session.is_worker:
-        from rustray.notebook.map_owner import keeper, start_in_server
+        from rustray.notebook.map_owner import start_in_server, uploader
 
         start_owner = start_in_server
-        keep = keeper(session)
+        keep = uploader(session)
     subject = Subject(
         name,
         function,

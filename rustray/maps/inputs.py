@@ -307,26 +307,26 @@ def arguments_of(iterables: Sequence[Any], parameters: Sequence[str]) -> Argumen
     rows: Iterable[Any] = zip(
         *(pair[0] if pair else one for pair, one in zip(keyed, iterables, strict=True)), strict=False
     )
-    if places := [at for at, pair in enumerate(keyed) if pair]:
-        rows = (_split_keys(row, places) for row in rows)
+    if positions := [at for at, pair in enumerate(keyed) if pair]:
+        rows = (_split_keys(row, positions) for row in rows)
         names = next(pair[1] for pair in keyed if pair)
     if finite and all(map(_is_stored, finite)):
         rows = list(rows)
     has_length = all(_length(one) is not None for one in finite)
     expected = min(lengths, default=None) if has_length else None
-    inputs = Inputs(rows, bool(places), expected)
+    inputs = Inputs(rows, bool(positions), expected)
     inputs.index = next((index for index in map(_index_of, iterables) if index is not None), None)
     return Arguments(inputs, names, spreads=True)
 
 
-def _split_keys(row: tuple[Any, ...], places: list[int]) -> tuple[object, tuple[object, ...]]:
-    key = row[places[0]][0]
+def _split_keys(row: tuple[Any, ...], positions: list[int]) -> tuple[object, tuple[object, ...]]:
+    key = row[positions[0]][0]
     # NaN is not equal to NaN.
-    if any(row[at][0] != key and repr(row[at][0]) != repr(key) for at in places[1:]):
+    if any(row[at][0] != key and repr(row[at][0]) != repr(key) for at in positions[1:]):
         raise OptionError(
             "map() got dicts or groups with different keys. Give them the same keys in the same order."
         )
-    return key, tuple(part[1] if at in places else part for at, part in enumerate(row))
+    return key, tuple(part[1] if at in positions else part for at, part in enumerate(row))
 
 
 def _keyed(iterable: Any) -> tuple[Iterable[tuple[object, object]], tuple[str, ...]] | None:

@@ -53,7 +53,7 @@ MANY_BATCHES = 16
 """With more batches, the thread collects their ends for a moment. Waiting batches keep the workers busy meanwhile."""
 RECENT_S = 1.0
 """A map expects the speed of the last map with the same code, if that one has ended within this time."""
-UNPLACED_S = 2.5
+LINE_OVERDUE_S = 2.5
 """If a worker does not report the line of a long element for this many seconds, its node is asked."""
 OLDEST = 3
 AWAY_S = 2.0
@@ -64,13 +64,13 @@ AWAY_S = 2.0
 class _Sent:
     """The task of a batch.
 
-    `place` is the line of its long element, as the worker has reported it at the monotonic time `placed`.
+    `line` is the line of its long element, as the worker has reported it at the monotonic time `line_at`.
     """
 
     task: Task | None
     refs: list[ObjectRef]
-    place: str = ""
-    placed: float = field(default_factory=time.monotonic)
+    line: str = ""
+    line_at: float = field(default_factory=time.monotonic)
 
 
 class _Pace(NamedTuple):
@@ -343,9 +343,9 @@ class MapJob:
                     continue
                 self._running[getattr(task.sent_to, "node", 0)] += 1  # an engine does not name the node
                 if batch.is_alone or batch.stalled is not None:
-                    if min(seconds, time.monotonic() - sent.placed) > UNPLACED_S:
-                        sent.place = self._session.describer.place_of(task) or sent.place
-                    running.append(RunningElement(batch.chunk.indices[batch.stop - 1], seconds, sent.place))
+                    if min(seconds, time.monotonic() - sent.line_at) > LINE_OVERDUE_S:
+                        sent.line = self._session.describer.line_of(task) or sent.line
+                    running.append(RunningElement(batch.chunk.indices[batch.stop - 1], seconds, sent.line))
         batches = self._running.total()
         return running, batches, max(batches, len(runners))
 
@@ -431,8 +431,8 @@ class MapJob:
     def _on_stall(self, batch: Batch[Chunk], text: str) -> None:
         if batch in self._sent:
             stall: Stall = pickle.loads(base64.b64decode(text))
-            self._sent[batch].place = stall.place
-            self._sent[batch].placed = time.monotonic()
+            self._sent[batch].line = stall.line
+            self._sent[batch].line_at = time.monotonic()
             positions = self._plan.on_stall(batch, stall.position, stall.before is not None)
             if stall.before is not None:
                 self._finish(batch, positions, stall.before)

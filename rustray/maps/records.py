@@ -281,11 +281,11 @@ class Elements(NamedTuple):
 class Stall(NamedTuple):
     """Reports that the element at `position` of a batch takes long. No later element of this batch will start.
 
-    `place` is the line that runs. `before` has the earlier elements, if they can be sent in this way.
+    `line` is the line that runs. `before` has the earlier elements, if they can be sent in this way.
     """
 
     position: int
-    place: str
+    line: str
     before: Outcome | None
 
 
@@ -353,7 +353,7 @@ class Status(Enum):
 class RunningElement(NamedTuple):
     element: int
     seconds: float
-    place: str
+    line: str
 
 
 @dataclass(frozen=True)

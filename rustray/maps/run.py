@@ -105,7 +105,7 @@ class Work:
     cell: CodeType | None = None
 
 
-class Follower:
+class MapReader:
     """Collects the results of a map that its owner runs, and shows the progress. A new kernel uses this class alone."""
 
     def __init__(self, state: MapState, owner: Owner, card: MapCard | MapBar) -> None:
@@ -173,7 +173,7 @@ class Follower:
             self._show()
 
 
-class MapRun(Follower):
+class MapRun(MapReader):
     """Starts a map. `start_owner` creates the owner of its tasks. `keep` stores its large variables.
 
     A cell without `--map` brings its own `card`, with the state. Any other card appears after `quiet_s` seconds, or
@@ -245,7 +245,7 @@ class MapRun(Follower):
         )
         code = serialize_code(LimitedCalls(runner, options.max_calls) if options.max_calls else runner, what)
         cache = self._reuse.cache if self._reuse and not is_copy else None
-        place = changed_surroundings(session)
+        surroundings = changed_surroundings(session)
         request = MapRequest(
             id,
             layout,
@@ -253,7 +253,7 @@ class MapRun(Follower):
             options,
             work.content,
             environment,
-            place,
+            surroundings,
             cache,
             os.uname().nodename,
             session.tasks.observer,

@@ -214,9 +214,9 @@ class MapState:
             text = f"has run for {{}} (median {duration(statistics.median(self._recent))})"
         else:
             return rows
-        for index, seconds, place in running[:MAX_NAMED]:
+        for index, seconds, line in running[:MAX_NAMED]:
             rows.append(
-                (self.name_of(index), text.format(short_duration(seconds)) + (place and f", at {place}"))
+                (self.name_of(index), text.format(short_duration(seconds)) + (line and f", at {line}"))
             )
         return rows
 

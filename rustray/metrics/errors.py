@@ -17,14 +17,14 @@ class ErrorGroup(NamedTuple):
 
     function: str
     type: str
-    place: str
+    line: str
     tasks: int
     examples: list[Description]
     age_s: float = 0.0
 
     @property
     def key(self) -> str:
-        return f"{self.function} {self.type} {self.place}"
+        return f"{self.function} {self.type} {self.line}"
 
 
 class ErrorLog:

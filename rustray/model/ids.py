@@ -158,15 +158,15 @@ CELL_SERVER_PREFIX = "rustray-cells-"
 RANK_CLASS = "WorkspaceRank"
 WORKSPACE_PREFIX = "rustray-workspace-"
 """The names of a workspace's placement group, actors and keys start with this."""
-KEEPER_PREFIX = "rustray-files-"
-"""The names of the keepers of projects start with this. It is also their namespace."""
+FILE_SERVER_PREFIX = "rustray-files-"
+"""The names of the file servers of projects start with this. It is also their namespace."""
 
 
 def is_internal_code(name: str) -> bool:
     """Whether an actor class, a function or a method ("Class.method") belongs to RustRay."""
-    return name.partition(".")[0] in (CELL_SERVER_CLASS, "ProjectKeeper")
+    return name.partition(".")[0] in (CELL_SERVER_CLASS, "ProjectFileServer")
 
 
 def is_internal_name(name: str) -> bool:
     """Whether the name of an actor belongs to RustRay."""
-    return name.startswith((CELL_SERVER_PREFIX, KEEPER_PREFIX))
+    return name.startswith((CELL_SERVER_PREFIX, FILE_SERVER_PREFIX))

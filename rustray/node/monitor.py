@@ -13,7 +13,7 @@ import psutil
 
 from rustray.model.rows import GpuRow
 from rustray.system.limits import usable_cpus
-from rustray.system.processes import cpu_use, this_place
+from rustray.system.processes import cpu_use, this_machine
 from rustray.wire.messages.node_head import LinkUsage, UsageSample
 
 if TYPE_CHECKING:
@@ -61,7 +61,7 @@ class Monitor:
         self._machine = Rates()
         self._links = Rates()
         self._processes = Rates()
-        self._id = this_place().machine
+        self._id = this_machine().id
         self._gpus = GpuUsage()
         psutil.cpu_percent()  # the first call only starts the measurement
         self._gpus.start()

@@ -23,7 +23,7 @@ from rustray.clusters.daemon import read_settings
 from rustray.clusters.processes import SshSettings
 from rustray.clusters.ssh.bootstrap import Message as Access
 from rustray.clusters.ssh.login import ClusterStoppedError, Login, ssh_command
-from rustray.clusters.ssh.streams import Streams
+from rustray.clusters.ssh.multiplexer import Multiplexer
 from rustray.clusters.ssh.target import SshTarget
 from rustray.errors import AuthenticationError, RustRayError
 from rustray.node import zygote
@@ -50,9 +50,9 @@ class SshGateway(NodeProcess):
         self._far_end: Access = {"module": "rustray.clusters.ssh.far_end", "gateway": self._name}
         self._dial = self._dial_through_link
         self._login: Login | None = None
-        self._streams: Streams | None = None
+        self._multiplexer: Multiplexer | None = None
         self._trouble = ""
-        """Why there are no streams."""
+        """Why there is no multiplexer."""
         self._routes: dict[str, str] = {}
         """The Unix socket for each address in the cluster."""
 
@@ -69,17 +69,17 @@ class SshGateway(NodeProcess):
         self._security = Security(access["token"], *(pem.encode() for pem in access["tls"]))
         self._grpc = GrpcServer(settings.socket, self._security, self._on_channel, is_behind_ssh=True)
         self._own_address = await self._grpc.start("127.0.0.1", 0)
-        self._keeper = self.loop.create_task(self._keep_link(access))
+        self._link_task = self.loop.create_task(self._keep_link(access))
 
     async def _keep_link(self, access: Access) -> None:
         gateway = split_address(self._own_address)
         while self._login is not None:
             link = await asyncio.open_connection(sock=self._login.socket.dup())
             # The far end cannot choose the address, so it reaches nothing else on this machine.
-            self._streams = Streams(link, lambda _address: asyncio.open_connection(*gateway), 1)
+            self._multiplexer = Multiplexer(link, lambda _address: asyncio.open_connection(*gateway), 1)
             self._set_trouble("")
-            await self._streams.run()
-            self._streams = None
+            await self._multiplexer.run()
+            self._multiplexer = None
             self._set_trouble("the connection has ended")
             while not await self._log_in_again(access):
                 pass
@@ -123,7 +123,7 @@ class SshGateway(NodeProcess):
         """Open a channel through the link. It may take longer than in a local network."""
         from rustray.wire.channels import BuildRefused, ChannelRefused, ChannelUnavailable, TokenRefused, dial
 
-        if self._streams is None:
+        if self._multiplexer is None:
             raise ChannelUnavailable(self._trouble or "waiting for ssh")
         if address not in self._routes:
             path = self._routes[address] = os.path.join(self.folder, str(len(self._routes)))
@@ -138,10 +138,10 @@ class SshGateway(NodeProcess):
             raise ChannelUnavailable(self._trouble or f"{where} cannot connect to {address}.") from None
 
     def _carry(self, address: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if self._streams is None:
+        if self._multiplexer is None:
             writer.close()
         else:
-            self._streams.carry(address, reader, writer)
+            self._multiplexer.carry(address, reader, writer)
 
     def _close_login(self) -> None:
         login, self._login = self._login, None

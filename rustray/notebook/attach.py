@@ -15,7 +15,7 @@ from rustray.integrations.ipykernel import kernel_shell
 from rustray.maps.card import MapCard
 from rustray.maps.records import Status, decode
 from rustray.maps.results import MapResults
-from rustray.maps.run import Follower
+from rustray.maps.run import MapReader
 from rustray.maps.state import MapState
 from rustray.notebook import connect
 from rustray.notebook.cell_client import CellClient, earlier_clients, result_of
@@ -129,9 +129,9 @@ def _attached(client: CellClient, cell: CellState, label: str) -> AttachedCell:
     owner = ServerOwner(client, cell.cell)
     if cell.ended is None:
         owner.show_output(cell.name)
-    follower = Follower(state, owner, card)
-    follower.receive(0.0)
-    follower.follow_in_thread()
+    reader = MapReader(state, owner, card)
+    reader.receive(0.0)
+    reader.follow_in_thread()
     results = [MapResults[object](state, column) for column in range(len(layout.outputs) or 1)]
     if cell.ended is not None:
         results[0].cancel()  # waits for the thread

@@ -85,7 +85,7 @@ class Record:
         self._loop = loop
         self._lock = threading.Lock()
         self._output = RecentOutput()
-        self._followers: list[tuple[OutputChannel, int]] = []
+        self._subscribers: list[tuple[OutputChannel, int]] = []
         """The channel and the number of each call that receives the output."""
         self._flush_scheduled = False
 
@@ -120,16 +120,16 @@ class Record:
         """Handle output of one of its tasks (see `console.output`). Any thread can call this."""
         with self._lock:
             self._output.add(LogEntry(kind, text, pid))
-            for channel, number in self._followers:
+            for channel, number in self._subscribers:
                 channel.log(kind, text, number, pid)
-            if self._followers and not self._flush_scheduled:
+            if self._subscribers and not self._flush_scheduled:
                 self._flush_scheduled = True
                 self._loop.call_soon_threadsafe(self._flush)
 
     def _flush(self) -> None:
         with self._lock:
             self._flush_scheduled = False
-            channels = {id(channel): channel for channel, _number in self._followers}
+            channels = {id(channel): channel for channel, _number in self._subscribers}
         for channel in channels.values():
             channel.flush()
 
@@ -141,13 +141,13 @@ class Record:
         with self._lock:
             for kind, text, pid in self._output.entries:
                 call.channel.log(kind, text, call.number, pid)
-            self._followers.append((call.channel, call.number))
+            self._subscribers.append((call.channel, call.number))
         call.channel.flush()
         try:
             yield
         finally:
             with self._lock:
-                self._followers.remove((call.channel, call.number))
+                self._subscribers.remove((call.channel, call.number))
 
     def log(self) -> TaskLog:
         with self._lock:

@@ -23,7 +23,7 @@ from rustray.maps.run import MapRun, Work
 from rustray.model import option_checks as check
 from rustray.model.options import TaskOptions
 from rustray.notebook.cell_source import CellCode, read_cell
-from rustray.notebook.map_owner import keeper, start_in_server
+from rustray.notebook.map_owner import start_in_server, uploader
 from rustray.notebook.named_cells import named_cells
 from rustray.notebook.worker_cell import GLOBALS_NAME, MappedCell, cell_tree, compiled
 from rustray.text.command_line import Parser
@@ -226,7 +226,7 @@ def run_map(
         resume=resume,
         seed=seed,
         block=block,
-        keep=keeper(session),
+        keep=uploader(session),
     )
     has_value = cell.code.has_value
     # The traceback of a failed cell keeps this frame.

@@ -60,7 +60,7 @@ class ServerOwner:
             self._client.server.delivered.remote(self._id)
 
 
-def keeper(session: Session) -> Keep | None:
+def uploader(session: Session) -> Keep | None:
     """Return the function that stores the large variables of cells, or None if the kernel's own node keeps them."""
     return cell_client(session).keep if session.info.get("on_gateway") else None
 

@@ -84,7 +84,7 @@ def run_cell(
             resume=False,
             seed=None,
             block=block,
-            keep=map_owner.keeper(session),
+            keep=map_owner.uploader(session),
             card=card,
         )
         # If this run fails, the value of an earlier run must not remain under this name.
@@ -282,12 +282,12 @@ class CellCard(MapCard):
         duration = short_duration(self.state.elapsed_s)
         if not report.running:
             return f"waiting for a worker for {duration}"
-        _element, seconds, place = report.running[0]
+        _element, seconds, line = report.running[0]
         parts = [f"running for {duration}"]
         if report.expected_s is not None:
             parts.append(time_left(report.expected_s - seconds))
-        if place and seconds > LONG_CELL_S:
-            parts.append(f"at {place}")
+        if line and seconds > LONG_CELL_S:
+            parts.append(f"at {line}")
         return ", ".join(filter(None, parts))
 
     def _ending(self) -> str:

@@ -20,9 +20,9 @@ from importlib.util import cache_from_source
 from pathlib import Path
 
 from rustray.project import files
+from rustray.project.file_server import Contents, FileServerClient, ProjectFileServer, Version
 from rustray.project.files import BATCH_BYTES, File, Stamp, Written, is_inside, same
 from rustray.project.folders import AT_HOME, IGNORED, SECRET
-from rustray.project.keeper import Contents, KeeperClient, ProjectKeeper, Version
 from rustray.runtime_env.listing import never_travels
 from rustray.system.watch import FolderWatch
 
@@ -34,7 +34,7 @@ UNUSED_S = 7 * 24 * 3600
 
 @dataclass
 class _Record:
-    """What the keeper knows about the copy. A stamp is None if the path has no file."""
+    """What the file server knows about the copy. A stamp is None if the path has no file."""
 
     version: Version = field(default_factory=Version)
     files: dict[str, tuple[File, Stamp | None]] = field(default_factory=dict)
@@ -44,10 +44,10 @@ class _Record:
 class Copy:
     """`record` is as new as the last call of this process."""
 
-    def __init__(self, name: str, keeper: KeeperClient) -> None:
+    def __init__(self, name: str, server: FileServerClient) -> None:
         self._folder = Path(files.projects_folder(), name)
         self.top = str(self._folder / "files")
-        self._keeper = keeper
+        self._server = server
         self.record = _Record()
         self._changed: set[str] | None = None
         """The paths on this machine that may differ from the record. None means all."""
@@ -66,7 +66,7 @@ class Copy:
                 files.write(str(self._folder / "record"), File(""), pickle.dumps(self.record))
 
     def send(self, watch: FolderWatch) -> None:
-        """Send the changes of tasks to the keeper."""
+        """Send the changes of tasks to the file server."""
         self._note_changes(watch)
         if self._changed != set():
             with self._locked():
@@ -77,19 +77,19 @@ class Copy:
         self._changed = None if paths is None or self._changed is None else self._changed | paths
 
     def update(self, watch: FolderWatch) -> list[str]:
-        """Get the keeper's newest files. Return a sentence for each large file that is missing from now on."""
+        """Get the file server's newest files. Return a sentence for each large file that is missing from now on."""
         with self._locked():
             record = self.record
             self._send(watch)  # first, so that no written file is replaced
-            version, changed = self._keeper.call(ProjectKeeper.changes, record.version)
+            version, changed = self._server.call(ProjectFileServer.changes, record.version)
             if version.id != record.version.id:
-                # The program may lack what tasks have sent to the earlier keeper.
+                # The program may lack what tasks have sent to the earlier file server.
                 record.files = {
                     path: known for path, known in record.files.items() if not known[0].is_written
                 }
                 self._changed = None
                 self._send(watch)
-                version, changed = self._keeper.call(ProjectKeeper.changes, Version())
+                version, changed = self._server.call(ProjectFileServer.changes, Version())
                 changed = dict.fromkeys(record.files) | changed
             notes = []
             while True:
@@ -99,7 +99,7 @@ class Copy:
                 if not changed:
                     return notes
                 # A content may have been replaced.
-                version, changed = self._keeper.call(ProjectKeeper.changes, version)
+                version, changed = self._server.call(ProjectFileServer.changes, version)
 
     def file(self, path: str) -> File | None:
         return self.record.files.get(path, (None, None))[0]
@@ -130,7 +130,7 @@ class Copy:
                 and not file.is_written
             ):
                 notes.append(f"{path} {file.note}.")
-        while wanted and (contents := self._keeper.call(ProjectKeeper.contents, list(wanted))):
+        while wanted and (contents := self._server.call(ProjectFileServer.contents, list(wanted))):
             for digest, content in contents.items():
                 for path, file in wanted.pop(digest):
                     files.write(self.top + path, file, content)
@@ -235,8 +235,8 @@ class Copy:
         return {str(parent).rstrip("/") for path in folders for parent in Path("/", path, "-").parents}
 
     def _report(self, writes: list[tuple[Written, Stamp | None]], contents: Contents) -> None:
-        self.record.written = self._keeper.call(
-            ProjectKeeper.add_written, [one for one, _ in writes], contents
+        self.record.written = self._server.call(
+            ProjectFileServer.add_written, [one for one, _ in writes], contents
         )
         for written, stamp in writes:
             self.record.files.pop(written.path, None)
@@ -266,14 +266,14 @@ class Copy:
 
     def remove_unused_copies(self) -> None:
         for folder in self._folder.parent.glob("*"):
-            with contextlib.suppress(OSError):  # its keeper is running, or another worker is faster
+            with contextlib.suppress(OSError):  # its file server is running, or another worker is faster
                 if time.time() - folder.stat().st_mtime > UNUSED_S:
                     with open(folder / "keeper.lock", "w") as claim:
                         fcntl.flock(claim, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                        Copy(folder.name, self._keeper)._clear()
+                        Copy(folder.name, self._server)._clear()
 
     def _clear(self) -> None:
-        """Remove the files that the program has sent, and the keeper's files. Files of tasks stay."""
+        """Remove the files that the program has sent, and the file server's files. Files of tasks stay."""
         with self._locked():
             for path, (file, stamp) in sorted(
                 self.record.files.items(), key=lambda item: item[0], reverse=True

@@ -16,7 +16,7 @@ from rustray.durable import store_folder
 from rustray.system.files import is_open_for_writing
 
 BATCH_BYTES = 32 << 20
-"""A call of the keeper carries about this much content, or one larger file."""
+"""A call of the file server carries about this much content, or one larger file."""
 FOLDER = "folder"
 """The digest of a folder. Its path ends with "/"."""
 
@@ -114,5 +114,5 @@ def is_inside(path: str, folder: str) -> bool:
 
 
 def projects_folder() -> str:
-    """Return the folder of this machine for keepers and copies."""
+    """Return the folder of this machine for file servers and copies."""
     return os.path.realpath(os.path.join(os.path.dirname(store_folder()), "projects"))

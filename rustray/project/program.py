@@ -1,4 +1,4 @@
-"""The program's side: sends changed files to the keeper, and receives the files that tasks have written."""
+"""The program's side: sends changed files to the file server, and receives the files that tasks have written."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from rustray.client.project import ProjectState
 from rustray.client.session import Session
 from rustray.console import cells
 from rustray.errors import ActorNotFoundError
-from rustray.model.ids import KEEPER_PREFIX
+from rustray.model.ids import FILE_SERVER_PREFIX
 from rustray.project import files, folders
+from rustray.project.file_server import Contents, FileServerClient, ProjectFileServer, Version
 from rustray.project.files import BATCH_BYTES, FOLDER, File, Stamp, Written, is_inside, same
 from rustray.project.folders import Listing, Root
-from rustray.project.keeper import Contents, KeeperClient, ProjectKeeper, Version
 from rustray.project.machines import OtherMachines
 from rustray.runtime_env import PreparedEnv
-from rustray.system.processes import this_place
+from rustray.system.processes import this_machine
 from rustray.system.watch import FolderWatch
 from rustray.text import byte_size, counted
 from rustray.wire.messages.queries import FindActor, SendProject
@@ -33,11 +33,11 @@ NOTED_FILES = 100
 NOTED_BYTES = 10 << 20
 """A line announces the first files of a session, and later changes of this size."""
 _KEPT = "stays as long as it is unchanged"
-"""The note for a file that the keeper has, but that is in no root: from an earlier session, or from a task."""
+"""The note for a file that the file server has, but that is in no root: from an earlier session, or from a task."""
 
 
 class ProgramFiles:
-    """Does nothing until the cluster has another machine. One thread talks to the keeper, so no call waits for it."""
+    """Does nothing until the cluster has another machine. One thread calls the file server, so no call waits for it."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -45,9 +45,9 @@ class ProgramFiles:
         self._folder = surroundings.working_directory()
         self._id = os.urandom(8).hex()
         self._project = hashlib.sha256(
-            repr((this_place().host, os.getuid(), self._folder)).encode()
+            repr((this_machine().host, os.getuid(), self._folder)).encode()
         ).hexdigest()[:16]
-        self._keeper = KeeperClient(session, self._project)
+        self._server = FileServerClient(session, self._project)
         self._lock = threading.RLock()
         """Guards the following attributes. Handlers of messages never take it, because a scan holds it."""
         self._used = dict.fromkeys(folders.named_roots(session.info["runtime_env"]))
@@ -73,10 +73,12 @@ class ProgramFiles:
         self._machines = OtherMachines(session)
 
     def resume(self) -> None:
-        """Receive the files of earlier sessions, if their keeper still runs."""
+        """Receive the files of earlier sessions, if their file server still runs."""
         if self._machines.have_joined:
             with contextlib.suppress(ActorNotFoundError):
-                self._session.requests.query(FindActor(KEEPER_PREFIX + self._project, KEEPER_PREFIX))
+                self._session.requests.query(
+                    FindActor(FILE_SERVER_PREFIX + self._project, FILE_SERVER_PREFIX)
+                )
                 self.receive_earlier()
 
     # -- the state for tasks ---------------------------------------------------------------------------
@@ -91,7 +93,7 @@ class ProgramFiles:
                 self._refresh(must_scan=True, starts=is_detached and self._machines.is_gateway)
 
     def receive_earlier(self) -> None:
-        """Begin to receive the files that tasks of earlier sessions have written. Their keeper may have ended."""
+        """Begin to receive the files that tasks of earlier sessions have written. Their file server may have ended."""
         if self._machines.have_joined:
             self.prepare(None)
             self._refresh(starts=True)
@@ -100,7 +102,7 @@ class ProgramFiles:
     def _on_asked(self, needs_files: bool) -> bytes | None:
         self._machines.ask()
         self._refresh(starts=needs_files)
-        self._request()  # a new keeper may have no files
+        self._request()  # a new file server may have no files
         return self._link.packed
 
     def _refresh(self, must_scan: bool = False, starts: bool = False) -> None:
@@ -172,7 +174,7 @@ class ProgramFiles:
         """Return the path and the size of each file that the cluster has, and the reason for each one that it lacks."""
         if self._watch is None:
             return []
-        # An exchange begins with the question which files the keeper has, so only the second one sees all.
+        # An exchange begins with the question which files the file server has, so only the second one sees all.
         for _exchange in range(2):
             self.wait(None, self._request())
         return [
@@ -222,10 +224,12 @@ class ProgramFiles:
             self._watch.close()
 
     def _collect(self) -> list[Written]:
-        """Receive the written files, and learn which files the keeper has. Return the last writes, to confirm them."""
+        """Receive the written files, and learn which files the server has. Return the last writes, to confirm them."""
         writes: list[Written] = []
         while True:
-            reply = self._keeper.call(ProjectKeeper.collect, self._session.info["job"], writes, self._version)
+            reply = self._server.call(
+                ProjectFileServer.collect, self._session.info["job"], writes, self._version
+            )
             kept = (self._kept if reply.version.id == self._version.id else {}) | reply.changed
             self._version = reply.version
             self._kept = {path: file for path, file in kept.items() if file}
@@ -235,7 +239,7 @@ class ProgramFiles:
                 return writes
 
     def _send(self, delivered: list[Written]) -> bool:
-        """Send all differences. Return False if the keeper has written files that must be received first."""
+        """Send all differences. Return False if the file server has written files that must be received first."""
         with self._lock:
             number = self._number
             listing = self._scan()
@@ -245,7 +249,7 @@ class ProgramFiles:
         changed: dict[str, File | None] = {}
         contents: Contents = {}
         size = 0
-        update = ProjectKeeper.update
+        update = ProjectFileServer.update
         id = self._version.id
         sizes = []
         for path in listing.keys() | self._kept.keys():
@@ -277,7 +281,7 @@ class ProgramFiles:
             if not same(file, kept):
                 changed[path] = file
             if size > BATCH_BYTES:
-                if not self._keeper.call(update, id, delivered, changed, contents, {}):
+                if not self._server.call(update, id, delivered, changed, contents, {}):
                     return False
                 changed = {}
                 contents = {}
@@ -289,7 +293,7 @@ class ProgramFiles:
                 f"Sending {counted(len(sizes), 'file')} ({byte_size(sum(sizes))}) to the cluster. To list them: "
                 "%rustray files, or rustray.util.state.list_files()"
             )
-        return self._keeper.call(update, id, delivered, changed, contents, {self._id: number})
+        return self._server.call(update, id, delivered, changed, contents, {self._id: number})
 
     def _is_unchanged(self, path: str, stamp: Stamp | None, kept: File | None) -> bool:
         if kept is None or stamp is not None and stamp[0] != kept.size:

@@ -16,9 +16,9 @@ from rustray.client.surroundings import Changes
 from rustray.errors import RuntimeEnvSetupError, RustRayError, SessionError
 from rustray.project import files
 from rustray.project.copies import Copy
+from rustray.project.file_server import WAIT_S, FileServerClient, ProjectFileServer
 from rustray.project.folders import is_shared
 from rustray.project.guard import Guard
-from rustray.project.keeper import WAIT_S, KeeperClient, ProjectKeeper
 from rustray.runtime_env.variables import OF_MACHINE
 from rustray.system.watch import FolderWatch
 from rustray.wire.messages.client_node import SetupFailed
@@ -41,7 +41,7 @@ class WorkerFiles:
         self._is_set_up = False
         self._entered: ProjectState | None = None
         self._is_shared: dict[str, bool] = {}
-        self._keeper: KeeperClient | None = None
+        self._server: FileServerClient | None = None
         self._copy: Copy | None = None
         self._announced = 0
         self._host = socket.gethostname()
@@ -119,11 +119,11 @@ class WorkerFiles:
                 while not self._ask(True):
                     pass
                 return self._update(self._link.state or state)
-            keeper = self._keeper = self._keeper or KeeperClient(self._session, state.project)
-            while (name := keeper.call(ProjectKeeper.wait_for, state.session, state.number)) is None:
+            server = self._server = self._server or FileServerClient(self._session, state.project)
+            while (name := server.call(ProjectFileServer.wait_for, state.session, state.number)) is None:
                 self._ask(True)
             if self._copy is None:
-                self._start_copy(Copy(name, keeper))
+                self._start_copy(Copy(name, server))
             assert self._copy is not None
             notes = self._copy.update(self._watch)
             if len(notes) > MAX_NOTES:

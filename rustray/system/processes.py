@@ -17,20 +17,20 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 
-class Place(NamedTuple):
-    """A machine and a namespace of process ids. Process ids can only be compared within the same place."""
+class Machine(NamedTuple):
+    """A machine and a namespace of process ids. Process ids can only be compared if both are equal."""
 
     host: str
     system: str  # "BOOT_ID PID_NAMESPACE". Containers on one machine share only the boot id.
 
     @property
-    def machine(self) -> str:
+    def id(self) -> str:
         """The boot id, or else the name of the machine. It is the same in all containers of a machine."""
         return self.system.partition(" ")[0] or self.host
 
-    def was_rebooted(self, here: Place) -> bool:
+    def was_rebooted(self, here: Machine) -> bool:
         """Return whether this is an earlier boot of the machine of `here`."""
-        return self.host == here.host and self.machine != here.machine
+        return self.host == here.host and self.id != here.id
 
 
 @functools.cache
@@ -57,16 +57,18 @@ def create_process_file(prefix: str) -> tuple[int, str]:
 
 
 @functools.cache
-def this_place() -> Place:
-    """Return the place of this process."""
+def this_machine() -> Machine:
+    """Return the machine of this process."""
     if not has_proc():
-        return Place(_hardware_id() or socket.gethostname(), "")  # the name of a Mac changes with its network
+        return Machine(
+            _hardware_id() or socket.gethostname(), ""
+        )  # the name of a Mac changes with its network
     try:
         with open("/proc/sys/kernel/random/boot_id") as file:
             system = f"{file.read().strip()} {os.readlink('/proc/self/ns/pid')}"
     except OSError:
         system = ""  # some sandboxes do not have these files
-    return Place(socket.gethostname(), system)
+    return Machine(socket.gethostname(), system)
 
 
 @functools.cache
@@ -79,7 +81,7 @@ def file_system_view() -> str:
     mounts = ""
     with contextlib.suppress(OSError):  # macOS has no namespaces
         mounts = os.readlink("/proc/self/ns/mnt")
-    return f"{this_place().machine} {mounts} {root.st_dev} {root.st_ino} {os.getuid()}"
+    return f"{this_machine().id} {mounts} {root.st_dev} {root.st_ino} {os.getuid()}"
 
 
 def variables_at_start() -> dict[str, str]:

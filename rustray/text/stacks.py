@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from rustray.errors.task_error import is_standard_file
 from rustray.model.inspection import StackLine
-from rustray.text.code import place_of
+from rustray.text.code import line_of
 
 LIBRARY_LINES = 5
 
@@ -24,5 +24,5 @@ def stack_text(stack: Sequence[StackLine]) -> str:
         else:
             # A worker in compiled code has sent no source.
             source = source or linecache.getline(file, line).strip()
-            own.append(place_of([(file, line, function)]) + (source and f":  {source}"))
+            own.append(line_of([(file, line, function)]) + (source and f":  {source}"))
     return "\n".join([*own, *(["in libraries:"] if others else []), *others[:LIBRARY_LINES]])

@@ -16,7 +16,7 @@ from rustray.errors.frames import FailedFrame
 from rustray.errors.sources import as_imported
 from rustray.errors.task_error import is_rustray_file, is_standard_file
 from rustray.model.ids import NO_CLIENT, ClientNumber
-from rustray.text.code import place_of
+from rustray.text.code import line_of
 from rustray.worker.channel import running
 from rustray.worker.output import TaskOutput
 from rustray.worker.time_limits import current_frames
@@ -51,7 +51,7 @@ class Debugger(pdb.Pdb):
     def get_stack(self, *_start: object) -> tuple[list[Any], int]:
         """Return the frames, and the position of the first one to show: the innermost one of the user's code."""
         files = [frame.f_code.co_filename for frame in self._frames]
-        own = (at for at, file in enumerate(files) if place_of([(file, 0, "")]))
+        own = (at for at, file in enumerate(files) if line_of([(file, 0, "")]))
         return [(frame, frame.f_lineno) for frame in self._frames], max(own, default=len(files) - 1)
 
     def canonic(self, filename: str) -> str:

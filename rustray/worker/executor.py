@@ -318,10 +318,10 @@ class Executor:
                     objects.want(list(map(sharing.entry_of, stored)))
             positional = list(positional)
             for dep in call.deps:
-                if isinstance(dep.place, int):
-                    positional[dep.place] = self._read(dep.value)
+                if isinstance(dep.position, int):
+                    positional[dep.position] = self._read(dep.value)
                 else:
-                    kwargs[dep.place] = self._read(dep.value)
+                    kwargs[dep.position] = self._read(dep.value)
         return positional, kwargs
 
     def _read(self, value: Value) -> Any:

@@ -20,7 +20,7 @@ from rustray.model.ids import NO_CLIENT, is_internal_code
 from rustray.system.limits import memory
 from rustray.system.processes import private_memory
 from rustray.wire.messages.queries import Debug, Debugged
-from rustray.worker.kept_values import Keeper, Variables, is_of_module
+from rustray.worker.kept_values import KeptVariables, Variables, is_of_module
 
 if TYPE_CHECKING:
     from rustray.worker.debugger import Debugger
@@ -87,13 +87,13 @@ class KeptFailures:
             ):
                 return None
         started = time.thread_time()
-        keeper = Keeper(self.actor)
+        kept_variables = KeptVariables(self.actor)
         try:
-            frames = _with_variables(frames, dict if has_all else keeper.variables)
+            frames = _with_variables(frames, dict if has_all else kept_variables.variables)
         except BaseException:  # the user's values can raise anything, and the error of the task must arrive
             return None
         failure = _Failure(
-            kind, frames, list(keeper.lost), has_all, now + (KEEP_ALL_S if has_all else KEEP_S)
+            kind, frames, list(kept_variables.lost), has_all, now + (KEEP_ALL_S if has_all else KEEP_S)
         )
         with self._lock:
             self._failures[key] = failure

@@ -71,7 +71,7 @@ class NotKept:
         return f"<not kept: {self._text}>"
 
 
-class Keeper:
+class KeptVariables:
     """Keeps the variables of one failure. `lasting` stays alive in any case. `lost` has the incomplete variables."""
 
     def __init__(self, lasting: object) -> None:

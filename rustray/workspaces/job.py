@@ -39,7 +39,7 @@ from rustray.maps.records import (
 from rustray.model.ids import make_object_id, number_of, task_id
 from rustray.model.inspection import Inspection
 from rustray.serialization.pickler import OnArrival
-from rustray.text.code import place_of
+from rustray.text.code import line_of
 from rustray.wire.messages.queries import InspectWorker
 
 TICK_S = 0.1
@@ -189,8 +189,8 @@ class RanksJob:
             if any(task.cancelled for task in running.values()):  # for example by `cancel_all`
                 self._stop_as = Status.STOPPED
             seconds = time.monotonic() - began
-            place = self._session.describer.place_of(running[min(running)]) if seconds > INTERRUPT_S else ""
-            self.state = Report(running=[RunningElement(0, seconds, place)], batches=1)
+            line = self._session.describer.line_of(running[min(running)]) if seconds > INTERRUPT_S else ""
+            self.state = Report(running=[RunningElement(0, seconds, line)], batches=1)
             self._wait(lambda: not self._running(), TICK_S)
         error = None
         if self._stop_as is None and self._errors():
@@ -212,7 +212,7 @@ class RanksJob:
 
     def _first_error(self) -> bytes:
         """Return the error of the run. If there are several ranks, also print it at once, with the others' lines."""
-        places = self._places()
+        lines = self._lines()
         # When a rank dies, the others may fail before its node has reported the death.
         self._wait(lambda: all(task.state is not INTERRUPTED for task in self._running().values()), INSPECT_S)
         errors = self._errors()
@@ -221,27 +221,27 @@ class RanksJob:
         name = self._ranks.name(rank)
         summary = read_summary(errors[rank])
         if self._running():
-            self._note(" ".join([f"{name} has failed: {error_line(summary).rstrip('.: ')}.", *places]))
+            self._note(" ".join([f"{name} has failed: {error_line(summary).rstrip('.: ')}.", *lines]))
         if dead:
             text = f"{name} has lost its process and its variables. The next run starts it again. {summary.message}"
             return pack_system_error(ActorDiedError(text))
         return errors[rank]
 
-    def _places(self) -> list[str]:
-        places: dict[int, str] = {}
+    def _lines(self) -> list[str]:
+        lines: dict[int, str] = {}
 
         def on_answer(rank: int, inspection: Inspection | None) -> None:
             view = inspection and inspection.view_of(task_id(self._session.client, running[rank].number))
             with self._changed:
-                places[rank] = place_of([line[:3] for line in view.stack]) if view else ""
+                lines[rank] = line_of(view.stack) if view else ""
                 self._changed.notify_all()
 
         running = self._running()
         for rank, task in running.items():
             worker = task.target.worker  # type: ignore[attr-defined]
             self._session.requests.query_soon(InspectWorker(worker), partial(on_answer, rank))
-        self._wait(lambda: len(places) == len(running), INSPECT_S)
-        return [f"Rank {rank} is at {places[rank]}." for rank in running if places.get(rank)]
+        self._wait(lambda: len(lines) == len(running), INSPECT_S)
+        return [f"Rank {rank} is at {lines[rank]}." for rank in running if lines.get(rank)]
 
     def _stop_ranks(self) -> Stopped:
         running = self._running()

@@ -25,7 +25,7 @@ from rustray.util import get_node_ip_address
 from rustray.worker.channel import running
 
 
-class Place(NamedTuple):
+class RankMachine(NamedTuple):
     """Where a rank runs. `port` was free a moment ago."""
 
     node: str
@@ -40,7 +40,7 @@ class Names(NamedTuple):
 
     own: set[str]
     read: set[str]
-    place: Place
+    machine: RankMachine
 
 
 borrowed: dict[str, object] = {}
@@ -92,7 +92,7 @@ class WorkspaceRank:
         # The variables of an earlier process. They still hide the notebook's, which would silently take their place.
         self._lost = self._recorded.copy()
         node = get_runtime_context().get_node_id()
-        self._place = Place(node, socket.gethostname(), get_node_ip_address(), 0, get_gpu_ids())
+        self._machine = RankMachine(node, socket.gethostname(), get_node_ip_address(), 0, get_gpu_ids())
 
     def join(self, variables: dict[str, str], is_on_one_machine: bool) -> None:
         os.environ.update(variables)
@@ -110,8 +110,8 @@ class WorkspaceRank:
                 read.update(*global_names(referrer))
         with socket.socket() as probe:
             probe.bind(("", 0))
-            place = self._place._replace(port=probe.getsockname()[1])
-        return Names(self._recorded | own_names(), read, place)
+            machine = self._machine._replace(port=probe.getsockname()[1])
+        return Names(self._recorded | own_names(), read, machine)
 
     def _give_back(self) -> None:
         for name in borrowed.keys() - own_names():

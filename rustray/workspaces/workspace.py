@@ -52,7 +52,7 @@ from rustray.util.placement_group import (
 )
 from rustray.wire.messages.queries import FindGroup, ListLaunches, ListNodes
 from rustray.workspaces.job import Ranks, RanksJob
-from rustray.workspaces.rank import FunctionInWorkspace, Names, Place, WorkspaceRank, recorded_names
+from rustray.workspaces.rank import FunctionInWorkspace, Names, RankMachine, WorkspaceRank, recorded_names
 
 QUIET_S = 3.0
 """After this many seconds, a line shows what a run is waiting for."""
@@ -255,32 +255,36 @@ def _prepare_ranks(name: str, options: Options, group: PlacementGroup, is_new: b
     names: list[Names] = core.get(refs)
     if ranks.gives_lists:
         # Each run gets a new port. On the old one, `init_process_group` would read the addresses of the old group.
-        places = [one.place for one in names]
-        is_local = len({place.host for place in places}) == 1
-        core.get([actor.join.remote(rank_variables(places, at), is_local) for at, actor in enumerate(actors)])
+        machines = [one.machine for one in names]
+        is_local = len({machine.host for machine in machines}) == 1
+        core.get(
+            [actor.join.remote(rank_variables(machines, at), is_local) for at, actor in enumerate(actors)]
+        )
     _used[name] = options
     own = {name for one in names for name in one.own}
     return Prepared(ranks, own, {name for one in names for name in one.read} - own, is_new)
 
 
-def rank_variables(places: Sequence[Place], rank: int) -> dict[str, str]:
+def rank_variables(machines: Sequence[RankMachine], rank: int) -> dict[str, str]:
     """Return the environment variables that `torchrun` would give to a rank. Each node is one of its groups."""
-    nodes = list(dict.fromkeys(place.node for place in places))
-    local = [at for at, place in enumerate(places) if place.node == places[rank].node]
+    nodes = list(dict.fromkeys(machine.node for machine in machines))
+    local = [at for at, machine in enumerate(machines) if machine.node == machines[rank].node]
     variables = {
         "RANK": rank,
-        "WORLD_SIZE": len(places),
+        "WORLD_SIZE": len(machines),
         "LOCAL_RANK": local.index(rank),
         "LOCAL_WORLD_SIZE": len(local),
-        "GROUP_RANK": nodes.index(places[rank].node),
+        "GROUP_RANK": nodes.index(machines[rank].node),
         "GROUP_WORLD_SIZE": len(nodes),
         "ROLE_RANK": rank,
-        "ROLE_WORLD_SIZE": len(places),
-        "MASTER_ADDR": places[0].address if len({place.host for place in places}) > 1 else "127.0.0.1",
-        "MASTER_PORT": places[0].port,
+        "ROLE_WORLD_SIZE": len(machines),
+        "MASTER_ADDR": machines[0].address
+        if len({machine.host for machine in machines}) > 1
+        else "127.0.0.1",
+        "MASTER_PORT": machines[0].port,
     }
     # The first GPU of each rank comes first, so that LOCAL_RANK is its index. CUDA refuses a repeated GPU.
-    if gpus := dict.fromkeys(chain(*zip(*(places[at].gpus for at in local), strict=True))):
+    if gpus := dict.fromkeys(chain(*zip(*(machines[at].gpus for at in local), strict=True))):
         variables["CUDA_VISIBLE_DEVICES"] = ",".join(map(str, gpus))
     return {name: str(value) for name, value in variables.items()}
 

@@ -19,7 +19,7 @@ import rustray
 from rustray.client.session import current
 from rustray.clusters import registry
 from rustray.errors import RuntimeEnvSetupError
-from rustray.model.ids import KEEPER_PREFIX
+from rustray.model.ids import FILE_SERVER_PREFIX
 from rustray.project import folders
 from rustray.testing import Cluster, Host
 from rustray.util import state
@@ -289,19 +289,19 @@ def test_a_shared_folder_is_used_itself(cluster: Cluster, project: Path, tmp_pat
     os.chdir(tmp_path)
     sys.path.remove(str(project))
     rustray.init(cluster.address)
-    keepers = current().requests.query(ListActorNames(KEEPER_PREFIX))
+    file_servers = current().requests.query(ListActorNames(FILE_SERVER_PREFIX))
     assert run("os.getcwd()") == str(tmp_path)
-    assert set(current().requests.query(ListActorNames(KEEPER_PREFIX))) <= set(keepers)
+    assert set(current().requests.query(ListActorNames(FILE_SERVER_PREFIX))) <= set(file_servers)
 
 
-def test_files_survive_the_loss_of_the_keeper(cluster: Cluster, project: Path) -> None:
+def test_files_survive_the_loss_of_the_file_server(cluster: Cluster, project: Path) -> None:
     rustray.init(cluster.address)
     run("Path('a').write_text('a')")
-    keeper = rustray.get_actor(KEEPER_PREFIX + current().project.state.project, KEEPER_PREFIX)
-    rustray.kill(keeper)
+    file_server = rustray.get_actor(FILE_SERVER_PREFIX + current().project.state.project, FILE_SERVER_PREFIX)
+    rustray.kill(file_server)
     with pytest.raises(rustray.errors.ActorError):
         while True:
-            rustray.get(keeper.__ray_ready__.remote())
+            rustray.get(file_server.__ray_ready__.remote())
     Path("data/x.csv").write_text("2")
     assert run("open('a').read(), open('data/x.csv').read(), Path('b').write_text('b')") == ("a", "2", 1)
     assert sorted(path.name for path in project.glob("[ab]*")) == ["a", "b"]

@@ -7,7 +7,7 @@ from typing import Any
 
 from rustray.clusters import registry
 from rustray.clusters.registry import Process
-from rustray.system.processes import create_time, this_place
+from rustray.system.processes import create_time, this_machine
 
 UNUSED_PID = 2**22 + 1
 """More than any pid."""
@@ -15,13 +15,13 @@ UNUSED_PID = 2**22 + 1
 
 def register(role: str = "node", folder: str = "", is_running: bool = True, **fields: Any) -> Process:
     """Register a process in `registry.runtime_folder()`, or in `folder`."""
-    place, pid = this_place(), os.getpid() if is_running else UNUSED_PID
+    machine, pid = this_machine(), os.getpid() if is_running else UNUSED_PID
     content: dict[str, Any] = {
         "folder": folder or registry.new_session_folder(),
         "pid": pid,
         "create_time": create_time(pid) or 5.0,
-        "hostname": place.host,
-        "system": place.system,
+        "hostname": machine.host,
+        "system": machine.system,
         "role": role,
         "started": 1000.0 + len(os.listdir(registry.runtime_folder())),
         "token": "secret",

@@ -5,5 +5,5 @@
 
 The gateway (`node/ssh_gateway.py`) runs ssh (`login`). The server's Python first runs `bootstrap`, which installs
 RustRay and the packages of the laptop (`packages`). Then it becomes the far end (`far_end`), which finds or starts the
-cluster. From then on, all connections of the gateway share the standard input and output of ssh (`streams`).
+cluster. From then on, all connections of the gateway share the standard input and output of ssh (`multiplexer`).
 """

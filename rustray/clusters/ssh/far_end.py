@@ -21,7 +21,7 @@ from rustray.clusters import cluster, launcher_process, processes, registry
 from rustray.clusters.launchers import LaunchTarget
 from rustray.clusters.registry import Process
 from rustray.clusters.ssh.bootstrap import ROOT, Message, send
-from rustray.clusters.ssh.streams import BEAT_S, Connection, Streams
+from rustray.clusters.ssh.multiplexer import BEAT_S, Connection, Multiplexer
 from rustray.errors import ClusterStartError, RustRayError
 from rustray.text import short_duration
 from rustray.wire.messages.queries import SetIdleLimit
@@ -112,8 +112,10 @@ async def serve(head: Process, request: Message) -> None:
     host = split_address(head.address)[0]
     port = request.get("listen") or processes.free_ports(1)[0]
     _replace_earlier(os.path.join(head.folder, f"link-{request['gateway']}"))
-    streams = Streams(await _standard_streams(), lambda to: asyncio.open_connection(*split_address(to)), 2)
-    server = await asyncio.start_server(partial(streams.carry, ""), host, port)
+    multiplexer = Multiplexer(
+        await _standard_streams(), lambda to: asyncio.open_connection(*split_address(to)), 2
+    )
+    server = await asyncio.start_server(partial(multiplexer.carry, ""), host, port)
     security = Security.load(head.token, head.tls_folder)
     access = {
         "heads": head.heads,
@@ -123,7 +125,7 @@ async def serve(head: Process, request: Message) -> None:
         "rejoin": {"hostname": socket.gethostname(), "folder": head.folder, "listen": port},
     }
     send(result=access)
-    running = asyncio.create_task(streams.run())
+    running = asyncio.create_task(multiplexer.run())
     while head.is_running and not running.done():
         await asyncio.wait([running], timeout=BEAT_S)
     server.close()

@@ -13,7 +13,7 @@ from urllib.parse import parse_qs
 
 from rustray.errors import OptionError
 from rustray.model.option_checks import time_span, unknown_name
-from rustray.system.processes import this_place
+from rustray.system.processes import this_machine
 from rustray.wire.builds import BUILD, PYTHON
 
 OPTIONS = ("python", "on", "max", "argument", "idle", "num_cpus")
@@ -93,8 +93,8 @@ class SshTarget:
 def _machine() -> str:
     """Return a text that tells two laptops apart, even if they have the same name."""
     with contextlib.suppress(OSError):  # on a Mac, `host` is already unique
-        return this_place().host + Path("/etc/machine-id").read_text()
-    return this_place().host
+        return this_machine().host + Path("/etc/machine-id").read_text()
+    return this_machine().host
 
 
 def _digest(*parts: str) -> str:

@@ -59,9 +59,9 @@ class Plain(_Part):
 
 
 class Dependency(_Part):
-    """An argument that was a reference. `place` is its position or keyword."""
+    """An argument that was a reference. `position` is its index or keyword."""
 
-    place: int | str
+    position: int | str
     value: Value
 
 

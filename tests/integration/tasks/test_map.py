@@ -209,7 +209,7 @@ def test_a_long_element_holds_nothing_back_and_is_named(tmp_path: Path) -> None:
     assert finished == {x: x for x in range(3000) if x != 700} and not results.done
     with pytest.raises(GetTimeoutError):
         results.wait(0)
-    eventually(lambda: any(one.place for one in results._state.report.running))
+    eventually(lambda: any(one.line for one in results._state.report.running))
     results.cancel()
     assert isinstance(results[700], TaskCancelledError) and results[701] == 701 and not results.failed
     with pytest.raises(rustray.MapError, match=r"700 +was stopped after .*, at "):

@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray.text.code import place_of
+from rustray.text.code import line_of
 from tests.support import Gate
 from tests.unit.cache.programs import run
 
@@ -117,4 +117,4 @@ def test_methods_of_inputs_get_their_own_random_numbers_or_a_warning() -> None:
 
 def test_a_failure_in_compiled_code_names_the_line_of_the_user() -> None:
     frames = [("/home/fit.py", 7, "fit"), ("pandas/_libs/parsers.pyx", 735, "TextReader.__cinit__")]
-    assert place_of(frames) == "fit.py:7 in fit()"
+    assert line_of(frames) == "fit.py:7 in fit()"

@@ -12,7 +12,7 @@ import pytest
 from rustray.clusters import registry
 from rustray.clusters.registry import NameTakenError, check_name, is_name
 from rustray.errors import ClusterStartError, OptionError
-from rustray.system.processes import create_time, this_place
+from rustray.system.processes import create_time, this_machine
 from tests.support import eventually, is_running
 from tests.support.registry import UNUSED_PID, register
 
@@ -47,7 +47,7 @@ class TestProcesses:
 
     @pytest.mark.linux
     def test_processes_of_other_containers_are_kept(self) -> None:
-        boot = this_place().system.partition(" ")[0]
+        boot = this_machine().system.partition(" ")[0]
         # One container has the machine's name, as with Docker's --network host. The other one has its own name.
         others = [
             register(pid=UNUSED_PID, system=f"{boot} pid:[1]"),

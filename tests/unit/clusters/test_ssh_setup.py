@@ -238,7 +238,7 @@ def test_another_version_of_python_names_the_ways_out(server: Server) -> None:
 def test_two_laptops_have_two_environments(monkeypatch: pytest.MonkeyPatch) -> None:
     first = SshTarget("server").environment
     assert SshTarget("server").environment == first
-    monkeypatch.setattr("rustray.clusters.ssh.target.this_place", lambda: SimpleNamespace(host="other"))
+    monkeypatch.setattr("rustray.clusters.ssh.target.this_machine", lambda: SimpleNamespace(host="other"))
     assert SshTarget("server").environment != first
 
 

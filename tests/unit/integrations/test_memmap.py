@@ -14,7 +14,7 @@ from rustray.errors import DeserializationError, SerializationError
 from rustray.integrations import numpy_memmap
 from rustray.serialization import deserialize, serialize
 from rustray.system import mapped_files
-from rustray.system.processes import Place
+from rustray.system.processes import Machine
 
 SHAPE = 40, 30
 
@@ -176,6 +176,6 @@ def test_a_new_file_with_the_old_inode_is_another_file(path: Path) -> None:
 
 def test_another_machine_refuses_the_map(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     packed = serialize(np.memmap(path, float))
-    monkeypatch.setattr(numpy_memmap, "this_place", lambda: Place("other", "another-boot"))
+    monkeypatch.setattr(numpy_memmap, "this_machine", lambda: Machine("other", "another-boot"))
     with pytest.raises(DeserializationError, match="another machine"):
         restored(packed)

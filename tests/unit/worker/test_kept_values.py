@@ -18,14 +18,14 @@ from rustray.errors.frames import failed_frames
 from rustray.store.copy_on_write import private_view
 from rustray.worker import failures, kept_values
 from rustray.worker.failures import KeptFailures
-from rustray.worker.kept_values import Keeper, NotKept
+from rustray.worker.kept_values import KeptVariables, NotKept
 
 
 def test_a_value_without_resources_is_not_copied() -> None:
     space = {"a": np.ones(10), "b": {"lock": threading.Lock(), "f": lambda: 1}, "c": SimpleNamespace(x=[1])}
-    keeper = Keeper(None)
-    assert all(value is space[name] for name, value in keeper.variables(space).items())
-    assert not keeper.lost
+    kept_variables = KeptVariables(None)
+    assert all(value is space[name] for name, value in kept_variables.variables(space).items())
+    assert not kept_variables.lost
 
 
 def test_files_databases_folders_and_generators_end_with_the_task(tmp_path: Path) -> None:
@@ -42,18 +42,18 @@ def test_files_databases_folders_and_generators_end_with_the_task(tmp_path: Path
     space["folder"] = tempfile.TemporaryDirectory(dir=tmp_path)
     next(space["items"])
     file, folder = weakref.ref(holder.files[0]), Path(space["folder"].name)
-    keeper = Keeper(None)
-    kept = keeper.variables(space)
+    kept_variables = KeptVariables(None)
+    kept = kept_variables.variables(space)
     del space, holder
     assert file() is None and ended and not folder.exists()
     assert kept["holder"].count == 3 and repr(kept["holder"].files) == "[<not kept: TextIOWrapper>]"
-    assert type(kept["db"]) is NotKept and list(keeper.lost) == ["holder", "db", "items", "folder"]
+    assert type(kept["db"]) is NotKept and list(kept_variables.lost) == ["holder", "db", "items", "folder"]
 
 
 def test_the_instance_of_an_actor_is_kept_with_its_resources() -> None:
     with open(__file__) as file:
         actor = SimpleNamespace(file=file)
-        assert Keeper(actor).variables({"self": actor})["self"] is actor
+        assert KeptVariables(actor).variables({"self": actor})["self"] is actor
 
 
 @pytest.mark.parametrize("kind", ["array", "table", "arrow"])
@@ -67,7 +67,7 @@ def test_a_view_of_the_store_is_copied_and_released(kind: str, tmp_path: Path) -
     elif kind == "arrow":
         value = pytest.importorskip("pyarrow").array(value)
     own = np.ones(5)[1:]
-    kept = Keeper(None).variables({"value": [value], "own": own})
+    kept = KeptVariables(None).variables({"value": [value], "own": own})
     del value
     assert released and np.asarray(kept["value"][0]).ravel()[-1] == 999 and kept["own"] is own
 
@@ -77,7 +77,7 @@ def test_an_array_that_is_its_own_base_is_kept(monkeypatch: pytest.MonkeyPatch) 
         base = property(lambda self: self)
 
     monkeypatch.setattr("rustray.worker.kept_values.has_views", lambda: True)
-    assert list(Keeper(None).variables({"value": np.ones(3).view(Endless)})) == ["value"]
+    assert list(KeptVariables(None).variables({"value": np.ones(3).view(Endless)})) == ["value"]
 
 
 class OnGpu:
@@ -88,14 +88,14 @@ class OnGpu:
 
 
 def test_memory_of_a_gpu_is_not_kept() -> None:
-    assert repr(Keeper(None).variables({"batch": {"x": OnGpu(), "n": 1}})) == (
+    assert repr(KeptVariables(None).variables({"batch": {"x": OnGpu(), "n": 1}})) == (
         "{'batch': {'x': <not kept: OnGpu>, 'n': 1}}"
     )
 
 
 def test_a_value_that_cannot_be_searched_in_time_is_not_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kept_values, "KEEP_S", -1.0)
-    kept = Keeper(None).variables({"many": [[index] for index in range(1000)], "few": [1]})
+    kept = KeptVariables(None).variables({"many": [[index] for index in range(1000)], "few": [1]})
     assert type(kept["many"]) is NotKept and kept["few"] == [1]
 
 
@@ -177,6 +177,6 @@ def test_the_code_of_the_user_for_pickle_does_not_run(tmp_path: Path) -> None:
     log, other = Log(tmp_path / "log"), Unpicklable()
     with log.file:
         print("result", file=log.file, flush=True)
-        kept = Keeper(None).variables({"both": [log, other]})
+        kept = KeptVariables(None).variables({"both": [log, other]})
     assert log.path.read_text() == "result\n"
     assert type(kept["both"][0]) is NotKept and kept["both"][1] is other

@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from rustray.workspaces.job import Repeats
-from rustray.workspaces.rank import Place
+from rustray.workspaces.rank import RankMachine
 from rustray.workspaces.workspace import rank_variables
 
 
 def test_ranks_on_two_machines_use_the_address_of_the_first_rank() -> None:
-    places = [Place(node, node, f"{node}.example", port, []) for port, node in enumerate("aab")]
-    variables = rank_variables(places, 2)
+    machines = [RankMachine(node, node, f"{node}.example", port, []) for port, node in enumerate("aab")]
+    variables = rank_variables(machines, 2)
     assert (variables["MASTER_ADDR"], variables["MASTER_PORT"]) == ("a.example", "0")
     assert [variables[name] for name in ("LOCAL_RANK", "LOCAL_WORLD_SIZE", "GROUP_RANK")] == ["0", "1", "1"]
     assert "CUDA_VISIBLE_DEVICES" not in variables
@@ -19,8 +19,8 @@ def test_ranks_on_two_machines_use_the_address_of_the_first_rank() -> None:
 
 @pytest.mark.parametrize(("gpus", "visible"), [([[4, 5], [2, 3]], "4,2,5,3"), ([[1], [1]], "1")])
 def test_the_first_gpus_of_the_ranks_come_first(gpus: list[list[int | str]], visible: str) -> None:
-    places = [Place("node", "host", "", 0, own) for own in gpus]
-    assert rank_variables(places, 1)["CUDA_VISIBLE_DEVICES"] == visible
+    machines = [RankMachine("node", "host", "", 0, own) for own in gpus]
+    assert rank_variables(machines, 1)["CUDA_VISIBLE_DEVICES"] == visible
 
 
 def test_a_line_appears_as_often_as_one_rank_has_printed_it() -> None:

@@ -1,4 +1,4 @@
-"""The keeper: a detached actor with the newest files of a project, and the written files that the program lacks."""
+"""The file server: a detached actor with a project's newest files, and the written files that its program lacks."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from rustray.actor import exit_actor
 from rustray.api.actors import ActorClass, ActorHandle, create_actor
 from rustray.client.session import Session, current
 from rustray.errors import ActorError, SessionError
-from rustray.model.ids import KEEPER_PREFIX
+from rustray.model.ids import FILE_SERVER_PREFIX
 from rustray.model.options import ActorOptions
 from rustray.model.strategies import NodeAffinitySchedulingStrategy
 from rustray.project.files import BATCH_BYTES, FOLDER, File, Written, projects_folder, same
@@ -34,23 +34,23 @@ T = TypeVar("T")
 
 WAIT_S = 5.0
 IDLE_S = 60.0
-"""Seconds without a call after which the keeper ends, if its programs and their detached actors have ended."""
+"""Seconds without a call after which the file server ends, if its programs and their detached actors have ended."""
 UNDELIVERED_S = 3600.0
-"""The same time while written files wait. Afterwards they wait on the disk, for the next keeper on this machine."""
+"""The same time while written files wait. Afterwards they wait on the disk, for the next server on this machine."""
 
 Contents = dict[str, bytes]
 """The contents of files, by their digests."""
 
 
 class Version(NamedTuple):
-    """A state of a keeper. A keeper that has lost its files gets a new `id`."""
+    """A state of a file server. A file server that has lost its files gets a new `id`."""
 
     id: str = ""
     number: int = 0
 
 
 class Collected(NamedTuple):
-    """Written files, whether more of them wait, and the result of `ProjectKeeper.changes`."""
+    """Written files, whether more of them wait, and the result of `ProjectFileServer.changes`."""
 
     writes: list[Written]
     contents: Contents
@@ -70,7 +70,7 @@ class _Index:
 
 
 def _take_index(folder: Path) -> _Index | None:
-    """Read and remove the index of the last keeper. Return None if it is damaged. Its folder must then stay."""
+    """Read and remove the index of the last file server. Return None if it is damaged. Its folder must then stay."""
     try:
         index: _Index = pickle.loads((folder / "index").read_bytes())
     except FileNotFoundError:
@@ -86,12 +86,12 @@ def _take_index(folder: Path) -> _Index | None:
     return index
 
 
-class ProjectKeeper:
+class ProjectFileServer:
     """The contents are on the disk. The index is there only after a normal end, so a crash cannot leave an old one."""
 
     def __init__(self, project: str) -> None:
         os.makedirs(projects_folder(), 0o700, exist_ok=True)
-        for slot in itertools.count():  # another cluster may have a keeper for this project
+        for slot in itertools.count():  # another cluster may have a file server for this project
             self._folder = Path(projects_folder(), f"{project}-{slot}")
             self._folder.mkdir(0o700, exist_ok=True)
             self._claim = open(self._folder / "keeper.lock", "w")
@@ -107,7 +107,7 @@ class ProjectKeeper:
         self._lock = threading.Condition()
         self._jobs: set[int] = set()
         self._called = time.monotonic()
-        threading.Thread(target=self._end_when_idle, name="rustray-keeper", daemon=True).start()
+        threading.Thread(target=self._end_when_idle, name="rustray-file-server", daemon=True).start()
 
     def wait_for(self, session: str, number: int) -> str | None:
         """Return the name of the folder for copies when this state has arrived, or None after `WAIT_S`."""
@@ -226,7 +226,7 @@ class ProjectKeeper:
             if time.monotonic() - self._called > (UNDELIVERED_S if self._index.undelivered else IDLE_S):
                 with contextlib.suppress(SessionError):  # no head answers now
                     jobs = [row for row in session.requests.query(ListJobs()) if row["id"] in self._jobs]
-                    # The keeper itself is a detached actor of its job.
+                    # The file server itself is a detached actor of its job.
                     own = session.info["job"]
                     if not any(row["end"] is None or row["detached"] > (row["id"] == own) for row in jobs):
                         exit_actor()
@@ -236,15 +236,15 @@ class ProjectKeeper:
         write_private(str(self._folder / "index"), pickle.dumps(self._index))
 
 
-class KeeperClient:
-    """Calls the keeper of a project, and creates it if there is none."""
+class FileServerClient:
+    """Calls the file server of a project, and creates it if there is none."""
 
     def __init__(self, session: Session, project: str) -> None:
         self._session = session
         self._project = project
         self._handle: ActorHandle | None = None
 
-    def call(self, method: Callable[Concatenate[ProjectKeeper, P], T], *args: P.args, **_: P.kwargs) -> T:
+    def call(self, method: Callable[Concatenate[ProjectFileServer, P], T], *args: P.args, **_: P.kwargs) -> T:
         # A new context has no running task, so the call is not cancelled with it.
         for _attempt in range(3):
             try:
@@ -257,15 +257,15 @@ class KeeperClient:
         session = self._session
         if self._handle is None:
             options = ActorOptions(
-                name=KEEPER_PREFIX + self._project,
-                namespace=KEEPER_PREFIX,
+                name=FILE_SERVER_PREFIX + self._project,
+                namespace=FILE_SERVER_PREFIX,
                 get_if_exists=True,
                 lifetime="detached",
                 num_cpus=0,
                 max_concurrency=10_000,  # each worker may wait in a call
                 scheduling_strategy=NodeAffinitySchedulingStrategy(session.info["node"], soft=True),
             )
-            facts = ActorClass(ProjectKeeper, options).facts()
-            code = serialize_code(ProjectKeeper, "the keeper")
+            facts = ActorClass(ProjectFileServer, options).facts()
+            code = serialize_code(ProjectFileServer, "the file server")
             self._handle = create_actor(session, facts, code, options, (self._project,), {})
         return session.reader.get([getattr(self._handle, method).remote(*args)], None)[0]

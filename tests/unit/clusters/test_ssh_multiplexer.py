@@ -10,8 +10,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from rustray.clusters.ssh import streams
-from rustray.clusters.ssh.streams import MAX_WINDOW, MIN_WINDOW, QUEUE_S, Connection, Streams, Window
+from rustray.clusters.ssh import multiplexer
+from rustray.clusters.ssh.multiplexer import MAX_WINDOW, MIN_WINDOW, QUEUE_S, Connection, Multiplexer, Window
 from tests.support import NEVER_S
 
 
@@ -26,7 +26,7 @@ class Link:
     def __init__(self, one: Connection, other: Connection) -> None:
         self.wire = one
         self.accepted: asyncio.Queue[tuple[str, Connection]] = asyncio.Queue()
-        self.ends = [Streams(one, self._connect, 1), Streams(other, self._connect, 2)]
+        self.ends = [Multiplexer(one, self._connect, 1), Multiplexer(other, self._connect, 2)]
         self.running = [asyncio.create_task(end.run()) for end in self.ends]
 
     async def _connect(self, address: str) -> Connection:
@@ -58,7 +58,7 @@ async def linked() -> AsyncIterator[Link]:
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(streams, "SILENCE_S", NEVER_S)
+    monkeypatch.setattr(multiplexer, "SILENCE_S", NEVER_S)
 
 
 @pytest.mark.parametrize("end", [0, 1])
@@ -114,9 +114,9 @@ def test_foreign_text_ends_the_link_and_all_streams() -> None:
 def test_a_silent_link_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         ours, _silent = await pair()
-        await Streams(ours, asyncio.open_connection, 1).run()
+        await Multiplexer(ours, asyncio.open_connection, 1).run()
 
-    monkeypatch.setattr(streams, "SILENCE_S", 0.01)
+    monkeypatch.setattr(multiplexer, "SILENCE_S", 0.01)
     asyncio.run(main())
 
 

@@ -55,7 +55,7 @@ class _Stream:
     delivered: asyncio.Event = field(default_factory=asyncio.Event)
 
 
-class Streams:
+class Multiplexer:
     """One end of the link. `connect` opens the connection to an address that the other end has asked for.
 
     `first` is 1 at one end and 2 at the other, so that their streams have different numbers.
