@@ -194,7 +194,16 @@ class ActorClass(Generic[T_co]):
         code = session.code.pack(self._cls, f"actor class {self.__name__}")
         self.__dict__["_code_refs"] = code.packed.refs
         signature = self._cls.__init__  # type: ignore[misc]
-        return create_actor(session, self.facts(), code.packed, self._options, args, kwargs, signature, code)
+        return create_actor(
+            session,
+            cls=self.facts(),
+            code=code.packed,
+            options=self._options,
+            args=args,
+            kwargs=kwargs,
+            signature=signature,
+            taken=code,
+        )
 
     def _check_arguments(self, args: tuple[object, ...], kwargs: dict[str, object]) -> None:
         try:

@@ -247,7 +247,15 @@ def init(
                 _server = discovery.start_gateway(address)
                 path = _server.socket
         try:
-            session = _connect(path, namespace, runtime_env, job_name, log_to_driver, terms, update_packages)
+            session = _connect(
+                path,
+                namespace,
+                runtime_env,
+                name=job_name,
+                log_to_driver=log_to_driver,
+                terms=terms,
+                update_packages=update_packages,
+            )
         except BaseException:
             if _server is not None:
                 _server.stop()

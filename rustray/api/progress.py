@@ -148,7 +148,15 @@ def bar(desc: str, count: Count, seconds: float, before: int = 0, quiet_s: float
     elif ended:
         details.insert(0, f"in {short_duration(seconds)}")
     shown = tuple(filter(None, details))
-    return Bar(desc, count.done, count.total, shown, count.failed, count.cancelled, count.running)
+    return Bar(
+        name=desc,
+        done=count.done,
+        total=count.total,
+        details=shown,
+        failed=count.failed,
+        stopped=count.cancelled,
+        running=count.running,
+    )
 
 
 ASK_EVERY_S = 2.0

@@ -254,7 +254,15 @@ def task_events(query: queries.Querier) -> list[Event]:
         if not answer["events"] or answer["next"] == cursor:
             now = time.time()
             events += [
-                Event(since, max(0.0, now - since), node, pid, function, RUNNING, task)
+                Event(
+                    start=since,
+                    seconds=max(0.0, now - since),
+                    node=node,
+                    pid=pid,
+                    function=function,
+                    outcome=RUNNING,
+                    task=task,
+                )
                 for since, node, pid, function, task in answer["running"]
             ]
             return events

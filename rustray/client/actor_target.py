@@ -103,7 +103,9 @@ class Method(NamedTuple):
             most = most - 1
         kinds = {each.name: int(each.kind) for each in parameters}
         optional = tuple(each.name for each in parameters if each.default is not each.empty)
-        method = cls(num_returns_of(None, function), None, "", False, least, most, kinds, optional)
+        method = cls(
+            num_returns_of(None, function), least=least, most=most, parameters=kinds, optional=optional
+        )
         return method.changed(options)
 
     def changed(self, options: MethodOptions) -> Method:

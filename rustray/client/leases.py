@@ -267,7 +267,14 @@ class LeaseManager:
         connection = Connection(socket.socket(fileno=socket_fd), ToSubmitter)
         page = LeasePage.received(page_fd)
         lease = ClientLease(
-            number, target, worker, connection, page, self._link.next_number(), self.send, self.tasks.project
+            id=number,
+            target=target,
+            worker=worker,
+            connection=connection,
+            page=page,
+            next_number=self._link.next_number(),
+            to_node=self.send,
+            project=self.tasks.project,
         )
         lease.job_time = job_time
         with self.lock:

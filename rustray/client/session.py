@@ -97,16 +97,23 @@ class Session:
             objects,
             sharing,
             parts,
-            self.code,
-            waits,
-            reactor.visit,
-            hooks.running,
-            backend.prepare_stream,
-            backend.awaits_arguments,
+            snapshots=self.code,
+            waits=waits,
+            visit=reactor.visit,
+            running=hooks.running,
+            prepare_stream=backend.prepare_stream,
+            awaits_arguments=backend.awaits_arguments,
         )
         self.project = tasks.project
         self.actors = Actors(
-            link.send, objects, sharing, tasks, reactor, self.output.take, hooks, backend.actor
+            link.send,
+            objects,
+            sharing,
+            tasks,
+            reactor,
+            on_output=self.output.take,
+            hooks=hooks,
+            new_target=backend.actor,
         )
         self.describer = TaskDescriber(
             link, requests, objects, tasks, self.targets, backend.without_worker, self.output

@@ -139,12 +139,12 @@ class Replica:
                 self.on_snapshot(self._folder.snapshot.state)
             self._thread = RaftThread(
                 self._folder,
-                password.encode() if isinstance(password, str) else password,
-                bind or address,
-                timing or (SEVERAL_HEADS if others else SINGLE_HEAD),
-                compact_entries,
-                self,
-                self._post,
+                token=password.encode() if isinstance(password, str) else password,
+                bind=bind or address,
+                timing=timing or (SEVERAL_HEADS if others else SINGLE_HEAD),
+                compact_entries=compact_entries,
+                replica=self,
+                post=self._post,
             )
         except BaseException:
             self._folder.close()

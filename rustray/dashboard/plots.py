@@ -266,7 +266,16 @@ def nodes_plot(sources: Sources) -> LayoutDOM:
         (value("CPU"), 0.06, 0.44, "left", 11),
         (value("Memory"), 0.06, 0.62, "left", 11),
     ):
-        add_text(plot, tiles, column, dodge("x", x), dodge("y", y), align, "middle", px)
+        add_text(
+            plot,
+            source=tiles,
+            column=column,
+            x=dodge("x", x),
+            y=dodge("y", y),
+            align=align,
+            baseline="middle",
+            px=px,
+        )
     add_tooltip(plot, background, [("", "@name, @state"), ("", "@workers"), ("", "@details")])
     return plot
 

@@ -234,12 +234,12 @@ class HostedActor:
         self._host = ActorHost(
             actor,
             spec,
-            self._on_message,
-            worker.executor,
-            worker.output,
-            worker.open(request),
-            self._leave,
-            lambda _code: None,
+            send=self._on_message,
+            executor=worker.executor,
+            output=worker.output,
+            owner=worker.open(request),
+            leave=self._leave,
+            exit_soon=lambda _code: None,
         )
         if worker.engine.runs_one_task:  # otherwise the process also runs tasks and other actors
             worker.session.hooks.hosted_actor = OwnActor(actor, spec)

@@ -194,7 +194,13 @@ def start_job(
     state.last_job += 1
     number = JobNumber(state.last_job)
     job = JobRecord(
-        number, client, name, namespace or _own_namespace(number), options.copy(), driver_info, time
+        id=number,
+        client=client,
+        name=name,
+        namespace=namespace or _own_namespace(number),
+        options=options.copy(),
+        driver_info=driver_info,
+        start=time,
     )
     state.jobs[number] = job
     return {"job": number, "namespace": job.namespace}

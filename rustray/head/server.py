@@ -110,14 +110,14 @@ class HeadProcess(Daemon[HeadSettings]):
         host, _port = split_address(bound)
         _host, port = split_address(raft_address(self._address))
         self._replica = Replica(
-            raft_address(self._address),
-            others,
-            self._storage,
-            security.token,
-            ClusterState(),
-            self.loop,
-            self._on_leader,
-            self._on_follower,
+            address=raft_address(self._address),
+            others=others,
+            folder=self._storage,
+            password=security.token,
+            state=ClusterState(),
+            loop=self.loop,
+            on_leader=self._on_leader,
+            on_follower=self._on_follower,
             bind=join_address(host, port),
             on_broadcast=self._history.apply,
             on_failed=self._on_failed,
@@ -174,13 +174,13 @@ class HeadProcess(Daemon[HeadSettings]):
         log.info("this head became the leader, epoch %d", result["epoch"])
         self._connections = NodeConnections(
             self.loop,
-            self._replica,  # type: ignore[arg-type]
-            result["epoch"],
-            self._heads,
-            self._history,
-            self._accepts_connections,
-            self.settings.idle_s,
-            self.stop,
+            log=self._replica,  # type: ignore[arg-type]
+            epoch=result["epoch"],
+            heads=self._heads,
+            history=self._history,
+            probe=self._accepts_connections,
+            idle_s=self.settings.idle_s,
+            stop=self.stop,
         )
         if len(self._heads) > 1:
             self._send_history()

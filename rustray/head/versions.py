@@ -386,17 +386,17 @@ class VersionIndex:
                 unmatched = []  # all following entries must be newer than this one
                 record.last = max(record.last + 1, entry["number"])
                 version = Version(
-                    record.last,
-                    self.commit,
-                    entry["time"],
-                    entry["digest"],
-                    entry["size"],
-                    None,
-                    b"",
-                    [],
-                    1,
-                    b"",
-                    {},
+                    number=record.last,
+                    commit=self.commit,
+                    time=entry["time"],
+                    digest=entry["digest"],
+                    size=entry["size"],
+                    value=None,
+                    object=b"",
+                    nodes=[],
+                    replicas=1,
+                    key=b"",
+                    info={},
                 )
                 position = len(record.versions)
                 while (

@@ -47,7 +47,13 @@ def reduce_view(array: np.ndarray, whole: Any) -> tuple[object, ...]:
     identity = _identity(whole)
     order: Literal["C", "F"] = "C" if whole.flags.c_contiguous else "F"
     region = _Region(
-        os.fspath(whole.filename), this_machine(), identity, whole.offset, whole.dtype, whole.shape, order
+        path=os.fspath(whole.filename),
+        machine=this_machine(),
+        identity=identity,
+        offset=whole.offset,
+        dtype=whole.dtype,
+        shape=whole.shape,
+        order=order,
     )
     start = _address(array) - _address(whole)
     return _view, (region, type(array), array.shape, array.dtype, start, array.strides)

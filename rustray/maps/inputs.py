@@ -260,7 +260,15 @@ class Inputs:
             if (size > CHUNK_BYTES or time.monotonic() > deadline) and not len(rows) % self.group:
                 break
         values, shown_values, items, labels, keys = list(map(list, zip(*rows, strict=True))) or [[]] * 5
-        return Read(values, shown_values, items, labels, keys if self.describe else None, is_plain, size)
+        return Read(
+            values,
+            shown=shown_values,
+            items=items,
+            labels=labels,
+            keys=keys if self.describe else None,
+            is_plain=is_plain,
+            size=size,
+        )
 
 
 def _kept(value: object, item: Item) -> object:

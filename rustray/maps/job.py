@@ -124,7 +124,7 @@ class MapJob:
             options,
             request.content,
             request.environment,
-            request.surroundings,
+            changes=request.surroundings,
             is_batch=True,
             recipes=request.recipes,
         )

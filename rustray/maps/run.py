@@ -253,11 +253,11 @@ class MapRun(MapReader):
             options,
             work.content,
             environment,
-            surroundings,
-            cache,
-            os.uname().nodename,
-            session.tasks.observer,
-            taken.recipes,
+            surroundings=surroundings,
+            cache=cache,
+            host=os.uname().nodename,
+            observer=session.tasks.observer,
+            recipes=taken.recipes,
         )
         if card is None and kernel_shell() is not None and not session.is_worker:
             card = MapCard(state, id)

@@ -97,7 +97,7 @@ class Inspector:
         stacks = answer.result() if answer.done() else Stacks([], threads)
         running_s = {task.task: time.time() - task.start for task in self._metrics.running_on(worker.client)}
         is_held = not answer.done() and bool(threads)
-        return Inspection(stacks.tasks, stacks.threads, is_held, running_s, cpu, computes, worker.size)
+        return Inspection(stacks.tasks, stacks.threads, is_held, running_s, cpu, computes, memory=worker.size)
 
     @contextlib.asynccontextmanager
     async def _continued(self, worker: WorkerProcess) -> AsyncIterator[None]:

@@ -105,7 +105,17 @@ class MetricsCollector:
         """
         outcome = CANCELLED if kind in STOPPED else FAILED
         for start, node, pid, function, task in self.running_on(client):
-            self._events.append(Event(start, max(0.0, now - start), node, pid, function, outcome, task))
+            self._events.append(
+                Event(
+                    start,
+                    seconds=max(0.0, now - start),
+                    node=node,
+                    pid=pid,
+                    function=function,
+                    outcome=outcome,
+                    task=task,
+                )
+            )
 
     def forget(self, client: ClientNumber) -> None:
         self._last_ended.pop(client, None)

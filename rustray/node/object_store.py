@@ -238,7 +238,7 @@ class StoreService:
         """Make the content of a file the value of an object. Clients map the file, and nobody writes to it."""
         segment = self.ledger.add_file(self.keeper, size)
         self._segments[segment] = SegmentFile(file, size, is_on_disk=True)
-        self.do(self.ledger.seal(self.keeper, oid, segment, 0, size, (), None))
+        self.do(self.ledger.seal(self.keeper, oid, segment, 0, size, contains=(), holder=None))
 
     def add_bytes(self, oid: bytes, data: bytes, segment: int, offset: int) -> str:
         """Make bytes the value of an object, in a block that `keeper` has reserved. Return the error, or ""."""
@@ -247,7 +247,7 @@ class StoreService:
         except OSError as error:
             self.do(self.ledger.abandon(self.keeper, segment, offset))
             return f"The object store cannot be written: {error}."
-        self.do(self.ledger.seal(self.keeper, oid, segment, offset, len(data), (), None))
+        self.do(self.ledger.seal(self.keeper, oid, segment, offset, len(data), contains=(), holder=None))
         return ""
 
     def keep(self, oid: bytes) -> None:

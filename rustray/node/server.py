@@ -416,10 +416,10 @@ class NodeHost:
             self._settings.folder,
             self._spawner,
             self._settings.object_store_memory,
-            neighbours,
-            head,
-            on_driver_gone,
-            self._settings.object_spilling_directory,
+            neighbours=neighbours,
+            head=head,
+            on_driver_gone=on_driver_gone,
+            spill_folder=self._settings.object_spilling_directory,
         )
         return self.agent
 

@@ -68,15 +68,17 @@ def read_cell(source: str, file: str, given: Collection[str] = ()) -> CellCode:
     made = [s for s in tree.body if isinstance(s, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef)]
     return CellCode(
         source,
-        tuple(reads),
-        frozenset().union(*map(names_in_text, _texts(tree))).difference(reads, binds),
-        frozenset(binds),
-        _imports(tree),
-        tuple(dict.fromkeys(one.name for one in made)),
-        tuple(dict.fromkeys(one.name for one in made if isinstance(one, ast.ClassDef))),
-        _only_defines(tree),
-        bool(tree.body) and isinstance(tree.body[-1], ast.Expr) and not source.rstrip().endswith(";"),
-        skips.found,
+        reads=tuple(reads),
+        mentions=frozenset().union(*map(names_in_text, _texts(tree))).difference(reads, binds),
+        binds=frozenset(binds),
+        imports=_imports(tree),
+        made=tuple(dict.fromkeys(one.name for one in made)),
+        classes=tuple(dict.fromkeys(one.name for one in made if isinstance(one, ast.ClassDef))),
+        only_defines=_only_defines(tree),
+        has_value=bool(tree.body)
+        and isinstance(tree.body[-1], ast.Expr)
+        and not source.rstrip().endswith(";"),
+        may_skip=skips.found,
     )
 
 

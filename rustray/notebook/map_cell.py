@@ -208,7 +208,13 @@ def run_map(
     columns = [loop.target for loop in loops] if len(loops) > 1 else loops[0].names
     outputs = wanted[0] if wanted and wanted[0] not in cell.code.binds else "value", *wanted
     layout = Layout(
-        name, inputs.total, tuple(columns), outputs, cell.code.may_skip, keeps_errors, inputs.expected
+        name,
+        inputs.total,
+        inputs=tuple(columns),
+        outputs=outputs,
+        may_skip=cell.code.may_skip,
+        keeps_errors=keeps_errors,
+        expected=inputs.expected,
     )
     # The number of a cell changes with each run.
     identity = name if "name" in given or wanted else _cell_id(shell)

@@ -141,14 +141,14 @@ class ProgramFiles:
                 self._link.use(
                     ProjectState(
                         self._project,
-                        self._session.info["job"],
-                        self._id,
-                        self._number,
-                        is_sent,
-                        0,
-                        self._folder,
-                        self._path,
-                        proofs,
+                        job=self._session.info["job"],
+                        session=self._id,
+                        number=self._number,
+                        is_sent=is_sent,
+                        written=0,
+                        folder=self._folder,
+                        path=self._path,
+                        proofs=proofs,
                     )
                 )
                 self._link.before_submit = self._refresh

@@ -47,7 +47,15 @@ class Nodes:
     def add(self, name: str, total: Resources, labels: Mapping[str, str]) -> Node:
         self._joined += 1
         total = capacity(total)
-        node = Node(name, self._joined, total, dict(labels), dict(total), dict(total), self.everywhere)
+        node = Node(
+            name,
+            number=self._joined,
+            total=total,
+            labels=dict(labels),
+            free=dict(total),
+            available=dict(total),
+            domain=self.everywhere,
+        )
         self.by_name[name] = node
         self.total += total
         self.everywhere.add(node)
@@ -88,7 +96,15 @@ class Nodes:
         if shape is None:
             lent = Resources({name: units for name, units in request.items() if name in LENT})
             domain = self.domain(constraint)
-            shape = Shape(request, lent, request - lent, constraint, domain, permanent, memory)
+            shape = Shape(
+                request,
+                lent,
+                kept=request - lent,
+                constraint=constraint,
+                domain=domain,
+                permanent=permanent,
+                memory=memory,
+            )
             self.shapes[request, constraint, permanent, memory] = shape
             shape.cpus = 0 if constraint.group else request.get(CPU, 0)
             _set_cost(shape, self.total)

@@ -104,7 +104,16 @@ class Groups:
         for index, request in enumerate(event.bundles):
             total = capacity(request)
             none = dict.fromkeys(total, 0)
-            inside = Node("", index, total, {}, none, dict(none), domain, placed=False)
+            inside = Node(
+                name="",
+                number=index,
+                total=total,
+                labels={},
+                free=none,
+                available=dict(none),
+                domain=domain,
+                placed=False,
+            )
             selector = event.selectors[index] if event.selectors else ()
             expected = event.nodes[index] if event.nodes else ""
             group.bundles.append(Bundle(group, index, request, selector, inside, expected=expected))

@@ -375,8 +375,8 @@ class Worker:
             page,
             serve.resources,
             serve.group,
-            node.send,
-            node.blocks.flush,
+            to_node=node.send,
+            before_results=node.blocks.flush,
         )
         self._channels[serve.lease] = channel
         self._session.reactor.add(
@@ -496,10 +496,10 @@ class Worker:
             self._session.send,
             self._executor,
             self._output,
-            OwnerChannel(self._session.send, actor, spec["name"]),
-            self._leave,
-            self._exit_soon,
-            lambda: self._enter(spec["surroundings"]),
+            owner=OwnerChannel(self._session.send, actor, spec["name"]),
+            leave=self._leave,
+            exit_soon=self._exit_soon,
+            enter=lambda: self._enter(spec["surroundings"]),
         )
         self._metrics.idle_title = spec["name"]
         self._hooks.hosted_actor = OwnActor(actor, spec)

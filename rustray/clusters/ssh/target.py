@@ -55,14 +55,14 @@ class SshTarget:
             if not given[name].isdecimal():
                 raise OptionError(f"{name}={given[name]!r} is not allowed. Use a whole number.")
         return cls(
-            (match["user"] or "") + (match["host"] or match["ipv6"]),
-            match["port"] or "",
-            given.get("python", ""),
-            given.get("on", ""),
-            int(given.get("max", 1)),
-            lists.get("argument", ()),
-            time_span("idle", given["idle"]) if "idle" in given else None,
-            int(given["num_cpus"]) if "num_cpus" in given else None,
+            destination=(match["user"] or "") + (match["host"] or match["ipv6"]),
+            port=match["port"] or "",
+            python=given.get("python", ""),
+            on=given.get("on", ""),
+            max=int(given.get("max", 1)),
+            arguments=lists.get("argument", ()),
+            idle_s=time_span("idle", given["idle"]) if "idle" in given else None,
+            num_cpus=int(given["num_cpus"]) if "num_cpus" in given else None,
         )
 
     @property
