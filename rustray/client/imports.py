@@ -28,7 +28,7 @@ from rustray.wire.messages.client_node import ProgramImports
 SWITCH_VARIABLE = "RUSTRAY_WARM_WORKERS"
 """The value "0" turns warm workers off. "+name,name" adds packages to `TESTED`."""
 TESTED = frozenset({"matplotlib", "numpy", "pandas", "scipy", "skimage", "sklearn", "torch", "xarray"})
-"""Forks of a process with these packages compute like new processes: see tests/integration/test_warm_workers.py."""
+"""Forks of a process with these packages compute like new processes: see test_warm_workers.py."""
 QUIET_S = 1.0
 """Seconds without an import before the report. So a short script causes no work."""
 _NOT_FOR_TASKS = sys.stdlib_module_names | {"IPython", "ipykernel", "marimo", "pytest", "_pytest", "rustray"}

@@ -16,6 +16,7 @@ SHARED_FIXTURES = (
     "tests/integration/actor_failures/",
     "tests/integration/actors/",
     "tests/integration/failures/",
+    "tests/integration/maps/",
     "tests/integration/partitions/",
     "tests/integration/processes/",
     "tests/integration/sessions/",

@@ -244,7 +244,7 @@ def test_compiled_code_on_another_node(pipe: tuple[str, Callable[[], object]]) -
         import os, rustray
         from rustray.testing import Cluster
         from rustray.util.scheduling_strategies import NodeAffinitySchedulingStrategy as On
-        from tests.integration.test_explain_running import explain_when, poll_in_c
+        from tests.integration.scheduling.test_explain_running import explain_when, poll_in_c
         from tests.support import eventually, rustray_command
 
         with Cluster(heads=1, nodes=2, num_cpus=1) as cluster:

@@ -9,9 +9,8 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
-from tests.support import run_program
+from tests.support import ROOT, run_program
 
-ROOT = Path(__file__).resolve().parents[2]
 FOLDER = Path(sys.prefix) / "lowest"
 """`./install.sh test all` installs the packages there."""
 MODULES = {"grpcio": "grpc", "protobuf": "google.protobuf"}

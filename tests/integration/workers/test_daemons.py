@@ -98,7 +98,7 @@ def test_daemons_continue_after_the_end_of_their_worker(own_cluster):
 def test_daemons_end_with_their_job():
     program = """
         import sys, rustray
-        from tests.integration.test_daemons import left_by_a_shell, new_session, start
+        from tests.integration.workers.test_daemons import left_by_a_shell, new_session, start
         rustray.init(sys.argv[1], log_to_driver=False)
         print(*start(new_session, left_by_a_shell))
     """

@@ -27,7 +27,7 @@ from rustray.exceptions import (
     TaskCancelledError,
 )
 from rustray.wire.messages.queries import LoseObject
-from tests.integration.test_leaks import cluster, nothing_is_left, objects_left  # noqa: F401
+from tests.integration.objects.test_leaks import cluster, nothing_is_left, objects_left  # noqa: F401
 from tests.support import eventually, tick
 from tests.support.task_invariants import check_session
 
