@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import socket
 import threading
+from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any
+
+import pytest
 
 from rustray.client.functions import Code
 from rustray.client.node_backend import NodeBackend
@@ -18,7 +21,13 @@ from rustray.errors import error_packing
 from rustray.wire.frames import Connection
 from rustray.wire.messages.client_node import NeedLeases
 from rustray.wire.messages.directions import ClientToNode
-from rustray.wire.messages.tasks import FromSubmitter, RunTasks, TaskAnswer, TasksDone, ToSubmitter
+from rustray.wire.messages.tasks import (
+    FromSubmitter,
+    RunTasks,
+    TaskAnswer,
+    TasksDone,
+    ToSubmitter,
+)
 from rustray.wire.page import LeasePage, new_page
 
 KEY, CODE = b"class", b"code"
@@ -126,3 +135,10 @@ def prefetched(bench: Bench, worker: Worker, count: int = 10) -> list[Any]:
     bench.target.dispatch()
     assert worker.received() == numbers(entries)
     return entries
+
+
+@pytest.fixture
+def bench() -> Iterator[Bench]:
+    made = Bench()
+    yield made
+    made.close()

@@ -27,8 +27,8 @@ from rustray.exceptions import (
     TaskCancelledError,
 )
 from rustray.wire.messages.queries import LoseObject
-from tests.integration.objects.test_leaks import cluster, nothing_is_left, objects_left  # noqa: F401
 from tests.support import eventually, tick
+from tests.support.leaks import cluster, nothing_is_left, objects_left  # noqa: F401
 from tests.support.task_invariants import check_session
 
 DURATION_S = 4.0

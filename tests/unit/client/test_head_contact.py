@@ -12,11 +12,11 @@ from rustray.client.node_link import GIVE_UP_AFTER_S, HeadContact
 from rustray.errors import OutcomeUnknownError, SessionError
 from rustray.node.agent import NodeAgent
 from rustray.wire.messages.client_node import HeadFound, HeadLost, Hello
-from tests.unit.client.test_leases import Bench
-from tests.unit.client.test_leases import bench as bench  # the fixture
-from tests.unit.node.test_agent import Sent, driver
-from tests.unit.node.test_agent import agent as agent  # a fixture
-from tests.unit.node.test_agent import head as head  # a fixture that `agent` needs
+from tests.support.agent import Sent, driver
+from tests.support.agent import agent as agent  # a fixture
+from tests.support.agent import head as head  # a fixture that `agent` needs
+from tests.support.leases import Bench
+from tests.support.leases import bench as bench  # the fixture
 
 HEADS = ["10.0.0.1:6380", "10.0.0.2:6380"]
 

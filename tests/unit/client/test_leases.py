@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -30,13 +29,7 @@ from rustray.wire.messages.tasks import (
     TaskWaits,
 )
 from tests.support.leases import KEY, Bench, Worker, error_of, numbers, prefetched
-
-
-@pytest.fixture
-def bench() -> Iterator[Bench]:
-    made = Bench()
-    yield made
-    made.close()
+from tests.support.leases import bench as bench  # a fixture
 
 
 def test_demand_grows_in_powers_of_two(bench: Bench) -> None:

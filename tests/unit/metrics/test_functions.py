@@ -10,22 +10,9 @@ from rustray.metrics.functions import (
     OTHER,
     QUIET_S,
     Functions,
-    Owned,
-    Ran,
 )
 from rustray.metrics.histogram import SECONDS
-
-NOW = 1000.0
-
-
-def ran(name: str = "f", seconds: float = 0.5, count: int = 1, **more: Any) -> Any:
-    runs = {bisect_left(SECONDS, seconds): count}
-    row = Ran(name, runs, seconds * count, 0, seconds, 0.1, 1 << 20, 0)
-    return row._replace(**more)
-
-
-def owned(name: str = "f", **more: Any) -> Any:
-    return Owned(name, 0, {}, {}, {}, 0.0, 0, 0, 0)._replace(**more)
+from tests.support.metrics import NOW, owned, ran
 
 
 def test_workers_report_runs_and_owners_report_tasks() -> None:

@@ -13,24 +13,14 @@ from rustray.metrics.task_events import Event, RunningTask
 from rustray.wire.messages import queries
 from rustray.wire.messages.client_node import Answer, Ask
 from rustray.wire.messages.node_head import (
-    SAMPLED,
     Gather,
     Gathered,
     LinkUsage,
     TaskReport,
     ToClient,
-    UsageSample,
 )
 from tests.support.head import DRIVER, GIB, Bench, ask_head, node_spec, to_clients
-from tests.unit.metrics.test_functions import owned, ran
-
-
-def sample(time: float, machine: str = "m", gpus: Any = (), links: Any = (), **more: float) -> UsageSample:
-    values = dict.fromkeys(SAMPLED, 0.0) | {"memory_total": GIB, "cpus": 2, "time": time, **more}
-    return UsageSample(machine, values, list(gpus), list(links))
-
-
-SCHEDULED = {"waiting": 3, "levels": [1, 2, 0, 0], "suspended": 1, "leases": 4, "idle": 1}
+from tests.support.metrics import SCHEDULED, owned, ran, sample
 
 
 def two_nodes() -> Bench:

@@ -7,8 +7,7 @@ from typing import Any
 from rustray.head.metrics import ALL_SAMPLES_EVERY, MAX_MESSAGE_BYTES, MAX_SAMPLES, NODES_SENT, History
 from rustray.metrics.functions import FUNCTIONS
 from rustray.metrics.task_events import BUDGET, Event
-from tests.unit.metrics.test_functions import NOW, owned, ran
-from tests.unit.metrics.test_head import SCHEDULED, sample
+from tests.support.metrics import NOW, SCHEDULED, owned, ran, sample
 
 
 def leader(epoch: int = 1) -> History:

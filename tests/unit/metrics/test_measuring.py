@@ -23,7 +23,7 @@ from rustray.node.monitor import GpuUsage, Rates
 from rustray.wire.messages.client_node import TasksOwned, TasksRan
 from rustray.worker.metrics import EVENTS, FUNCTIONS, LONG_S, RunMetrics
 from tests.support import eventually
-from tests.unit.metrics.test_functions import owned, ran
+from tests.support.metrics import owned, ran
 
 # -- rates
 

@@ -12,8 +12,8 @@ import pytest
 from rustray.dashboard import prometheus
 from rustray.dashboard.prometheus import METRICS
 from rustray.metrics.functions import FUNCTIONS, OTHER, Functions
+from tests.support.metrics import owned, ran
 from tests.support.queries import name_of
-from tests.unit.metrics.test_functions import owned, ran
 
 DOCS = Path(__file__).resolve().parents[3] / "docs"
 EVERY = "rustray_[a-z_]+[a-z]"

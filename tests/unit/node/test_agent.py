@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable, Iterator, Sequence
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -13,15 +10,14 @@ from rustray.errors import OptionError, SessionError, error_packing
 from rustray.model.ids import make_object_id, node_client
 from rustray.node.agent import NodeAgent
 from rustray.node.clients import Client, WorkerProcess
-from rustray.node.neighbours import Neighbours
 from rustray.wire.codec import decoder_of, encode
 from rustray.wire.messages import Message, client_node, messages_of, node_head
 from rustray.wire.messages.directions import ClientToNode, HeadToNode, NodeToNode, StoreToStore
-from rustray.wire.messages.node_zygote import Fork
 from rustray.wire.messages.queries import LoseObject
-from tests.support.head import job_spec
+from tests.support.agent import Connected, Head, Sent, driver
+from tests.support.agent import agent as agent  # a fixture
+from tests.support.agent import head as head  # a fixture
 
-INFO = job_spec({"prestart": False})
 SPEC = {"name": "f", "resources": {"CPU": 1.0}, "env_key": b"", "runtime_env": None}
 DETACHED = {
     "name": "A",
@@ -37,93 +33,14 @@ DETACHED = {
 }
 
 
-class NoProcesses:
-    """Starts no process."""
-
-    def fork(self, fork: Fork, fd: int) -> None: ...
-
-    def on_started(self, worker: int) -> None: ...
-
-    def end_job(self, job: str) -> None: ...
-
-
-class Connected(Neighbours):
-    """Keeps the messages to other nodes."""
-
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        super().__init__(loop, 1)
-        self.sent: list[tuple[int, Any]] = []
-
-    def send(self, number: int, *messages: Any) -> None:
-        self.sent += [(number, message) for message in messages]
-
-    def receive(self, node: int, message: Any) -> None:
-        self.handlers(message, node)
-
-
-class Head(list[Any]):
-    """The messages to the head. `answer` is called with each message."""
-
-    answer: Callable[[Any], object] = staticmethod(lambda _message: None)
-
-    def append(self, message: Any) -> None:
-        super().append(message)
-        self.answer(message)
-
-
-@pytest.fixture
-def head() -> Head:
-    return Head()
-
-
-@pytest.fixture
-def agent(tmp_path: Path, head: Head) -> Iterator[NodeAgent]:
-    loop = asyncio.new_event_loop()
-    made = NodeAgent(
-        loop, "n1", {"CPU": 1.0}, str(tmp_path), NoProcesses(), 64 << 20, Connected(loop), head.append
-    )
-    yield made
-    made.close()
-    loop.close()
-
-
 @pytest.fixture
 def neighbours(agent: NodeAgent) -> Connected:
     assert isinstance(agent.neighbours, Connected)
     return agent.neighbours
 
 
-def driver(agent: NodeAgent, job: int) -> Client:
-    number = node_client(1) + 2000 + job
-    client = agent.clients.connected[number] = Client(number, None, 0, None)
-    client.spec = dict(INFO)
-    agent.store.connect(client.client)
-    agent.from_head(node_head.JobStarted(node_head.JobInfo(job, client.client, "", INFO["environment"])))
-    return client
-
-
 def handle_message(agent: NodeAgent, client: Client, message: Any) -> None:
     agent.messages.handle(client.client, message)
-
-
-class Sent:
-    """Keeps the messages to a client, in place of its `Peer`."""
-
-    closed = False
-
-    def __init__(self) -> None:
-        self.messages: list[Any] = []
-
-    def send(self, *messages: Any, fds: Sequence[int] = ()) -> None:
-        self.messages += messages
-
-    def ops(self) -> list[type]:
-        """The classes of the messages since the last call."""
-        messages, self.messages = self.messages, []
-        return [type(message) for message in messages]
-
-    def close(self) -> None:
-        pass
 
 
 def lend(agent: NodeAgent, client: int, lease: int) -> WorkerProcess:

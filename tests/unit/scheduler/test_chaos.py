@@ -22,7 +22,7 @@ from rustray.scheduler.events import (
 )
 from rustray.scheduler.records import visible
 from tests.support import seeds
-from tests.unit.scheduler.test_random import REQUESTS, World
+from tests.support.random_scheduler import REQUESTS, World
 
 ADOPTED = 1 << 40
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.serialization.test_classes import run_program
+from tests.support.pickling import run_program
 
 
 def since(minor: int) -> pytest.MarkDecorator:

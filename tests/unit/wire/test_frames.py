@@ -33,6 +33,7 @@ from rustray.wire.frames import (
 from rustray.wire.messages import Message
 from rustray.wire.messages.directions import NodeToClient
 from tests.support.clocks import ManualLoop
+from tests.support.sockets import FailingSocket
 
 Pair = tuple[Connection, Connection]
 
@@ -269,24 +270,6 @@ def test_driver_with_too_many_open_files_ends_with_the_same_error() -> None:
     command = [sys.executable, "-c", WITHOUT_DESCRIPTORS]
     result = subprocess.run(command, capture_output=True, text=True, check=True)
     assert result.stdout.split() == ["TooManyOpenFilesError"]
-
-
-class FailingSocket:
-    """A socket on which sending fails."""
-
-    def __init__(self, sock: socket.socket, number: int) -> None:
-        self.sock = sock
-        self.number = number
-        self.tries = 0
-
-    def sendmsg(self, *_args: object) -> int:
-        self.tries += 1
-        raise OSError(self.number, os.strerror(self.number))
-
-    send = sendmsg
-
-    def __getattr__(self, name: str) -> object:
-        return getattr(self.sock, name)
 
 
 @pytest.mark.parametrize("number", [errno.ENOBUFS, errno.ETOOMANYREFS, errno.ENOMEM, errno.EMSGSIZE])

@@ -24,8 +24,8 @@ from rustray.wire.builds import BUILD, PYTHON, VERSIONS, version_mismatch
 from rustray.wire.messages.client_node import Hello
 from rustray.wire.messages.node_head import Join, JoinRefused, NodeReport
 from tests.support import NEVER_S
+from tests.support.agent import agent, head  # noqa: F401  fixtures
 from tests.support.head import job_spec, node_spec
-from tests.unit.node.test_agent import agent, head  # noqa: F401  fixtures
 
 OTHER_PYTHON = (BUILD, "3.99")
 OTHER_BUILD = ("0badc0de", PYTHON)

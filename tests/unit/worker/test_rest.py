@@ -10,7 +10,7 @@ import pytest
 from rustray.wire.messages.client_node import Resting
 from rustray.worker import rest
 from rustray.worker.rest import ALONE_SLEEP_S, MAX_SLEEP_S, QUIET_S, Rest
-from tests.unit.client.test_reactor import Echo
+from tests.support.reactor import Echo
 
 
 @pytest.fixture
