@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import gc
 import os
-from collections.abc import Iterator
 
 import pytest
 
@@ -12,13 +11,9 @@ import rustray
 from rustray.client.session import current
 from rustray.wire.messages.queries import StoreStats
 from tests.support import eventually
+from tests.support.fixtures import cluster_fixture
 
-
-@pytest.fixture(scope="module", autouse=True)
-def cluster() -> Iterator[None]:
-    rustray.init(num_cpus=2, object_store_memory=256 << 20)
-    yield
-    rustray.shutdown()
+cluster = cluster_fixture(num_cpus=2, object_store_memory=256 << 20)
 
 
 def objects_left():

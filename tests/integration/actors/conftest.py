@@ -2,15 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from tests.support.fixtures import cluster_fixture
 
-import pytest
-
-import rustray
-
-
-@pytest.fixture(scope="package", autouse=True)
-def cluster() -> Iterator[None]:
-    rustray.init(num_cpus=2, num_gpus=2, namespace="tests", resources={"special": 1})
-    yield
-    rustray.shutdown()
+cluster = cluster_fixture(
+    scope="package", num_cpus=2, num_gpus=2, namespace="tests", resources={"special": 1}
+)

@@ -9,6 +9,7 @@ import pytest
 import rustray
 from tests.integration.failures.tasks import CPUS
 from tests.support import WAIT_S
+from tests.support.fixtures import cluster_fixture
 
 
 @rustray.remote
@@ -16,11 +17,7 @@ def alive() -> str:
     return "alive"
 
 
-@pytest.fixture(scope="package", autouse=True)
-def cluster() -> Iterator[None]:
-    rustray.init(num_cpus=CPUS, object_store_memory=128 << 20)
-    yield
-    rustray.shutdown()
+cluster = cluster_fixture(scope="package", num_cpus=CPUS, object_store_memory=128 << 20)
 
 
 @pytest.fixture(autouse=True)

@@ -2,21 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 
 import rustray
 from rustray import kv
 from rustray.errors import OptionError, SessionError
 from tests.support import run_program
+from tests.support.fixtures import cluster_fixture
 
-
-@pytest.fixture(scope="module", autouse=True)
-def cluster() -> Iterator[None]:
-    rustray.init(num_cpus=1)
-    yield
-    rustray.shutdown()
+cluster = cluster_fixture(num_cpus=1)
 
 
 @rustray.remote

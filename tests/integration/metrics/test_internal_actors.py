@@ -11,13 +11,9 @@ from rustray.client.session import current
 from rustray.model.ids import CELL_SERVER_CLASS
 from rustray.wire.messages.queries import NodeSamples
 from tests.support import eventually
+from tests.support.fixtures import cluster_fixture
 
-
-@pytest.fixture
-def cluster():
-    rustray.init(num_cpus=1)
-    yield
-    rustray.shutdown()
+cluster = cluster_fixture(scope="function", autouse=False, num_cpus=1)
 
 
 @pytest.mark.usefixtures("cluster")

@@ -7,7 +7,6 @@ import pty
 import subprocess
 import sys
 import termios
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -18,16 +17,13 @@ from rustray.dashboard import prometheus
 from rustray.wire.messages import queries
 from tests.integration.metrics.work import query
 from tests.support import WAIT_S, Gate, eventually
+from tests.support.fixtures import cluster_fixture
 from tests.support.map_counts import check_counts_of_maps, counts, panel
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture
-def cluster() -> Iterator[None]:
-    rustray.init(num_cpus=2)
-    yield
-    rustray.shutdown()
+cluster = cluster_fixture(scope="function", autouse=False, num_cpus=2)
 
 
 def test_a_map_counts_its_elements(cluster: None, tmp_path: Path) -> None:

@@ -10,7 +10,6 @@ import enum
 import gc
 import time
 import uuid
-from collections.abc import Iterator
 
 import numpy as np
 import pytest
@@ -19,15 +18,12 @@ import rustray
 from rustray.client.session import current
 from rustray.wire.messages.queries import ClusterSamples, StoreStats
 from tests.support import WAIT_S, eventually, run_program, small_disk
+from tests.support.fixtures import cluster_fixture
 
 MIB = 1 << 20
 
 
-@pytest.fixture(scope="module", autouse=True)
-def cluster() -> Iterator[None]:
-    rustray.init(num_cpus=2, object_store_memory=64 * MIB)
-    yield
-    rustray.shutdown()
+cluster = cluster_fixture(num_cpus=2, object_store_memory=64 * MIB)
 
 
 class Color(enum.Enum):

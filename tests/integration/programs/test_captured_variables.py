@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 import gc
-from collections.abc import Iterator
 from typing import Any
 
 import numpy as np
@@ -14,16 +13,13 @@ import rustray
 from rustray.client.session import current
 from rustray.wire.messages.queries import StoreStats
 from tests.support import WAIT_S, Gate, eventually
+from tests.support.fixtures import cluster_fixture
 
 SMALL = np.arange(3)
 BIG = np.ones(200_000)
 
 
-@pytest.fixture(scope="module", autouse=True)
-def cluster() -> Iterator[None]:
-    rustray.init(num_cpus=2)
-    yield
-    rustray.shutdown()
+cluster = cluster_fixture(num_cpus=2)
 
 
 def by_value(function):

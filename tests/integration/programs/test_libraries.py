@@ -14,7 +14,6 @@ import multiprocessing
 import os
 import threading
 import time
-from collections.abc import Iterator
 
 import numpy as np
 import pytest
@@ -24,13 +23,9 @@ from rustray.errors import OptionError, SerializationError, TaskCancelledError
 from rustray.util.executor import Executor
 from rustray.util.multiprocessing import Pool, TimeoutError
 from tests.support import Gate, eventually, is_running, run_program, tick
+from tests.support.fixtures import cluster_fixture
 
-
-@pytest.fixture(scope="module", autouse=True)
-def cluster() -> Iterator[None]:
-    rustray.init(num_cpus=2)
-    yield
-    rustray.shutdown()
+cluster = cluster_fixture(num_cpus=2)
 
 
 def square(x):

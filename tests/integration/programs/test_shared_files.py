@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from pathlib import Path
 
 import numpy as np
 import pytest
 
 import rustray
+from tests.support.fixtures import cluster_fixture
 
-
-@pytest.fixture(scope="module", autouse=True)
-def cluster() -> Iterator[None]:
-    rustray.init(num_cpus=2)
-    yield
-    rustray.shutdown()
+cluster = cluster_fixture(num_cpus=2)
 
 
 def test_tasks_write_to_a_memory_map(tmp_path: Path) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -13,15 +13,12 @@ import rustray
 from rustray.api.explanation import Explanation
 from rustray.errors import OptionError, SessionError
 from tests.support import eventually, run_program
+from tests.support.fixtures import cluster_fixture
 
 CPUS = 2
 
 
-@pytest.fixture(scope="module", autouse=True)
-def cluster() -> Iterator[None]:
-    rustray.init(num_cpus=CPUS)
-    yield
-    rustray.shutdown()
+cluster = cluster_fixture(num_cpus=CPUS)
 
 
 @rustray.remote

@@ -21,13 +21,9 @@ from rustray.dashboard.diagnosis_tables import details_html
 from rustray.errors import OptionError
 from rustray.wire.messages.queries import LastProfile, ListErrors, ListTaskEvents, ListWorkerLoads
 from tests.support import WAIT_S, Gate, eventually, run_program
+from tests.support.fixtures import cluster_fixture
 
-
-@pytest.fixture(scope="module", autouse=True)
-def cluster() -> Iterator[None]:
-    rustray.init(num_cpus=2)
-    yield
-    rustray.shutdown()
+cluster = cluster_fixture(num_cpus=2)
 
 
 @pytest.fixture

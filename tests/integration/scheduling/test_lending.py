@@ -5,18 +5,13 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import time
-from collections.abc import Iterator
 
 import pytest
 
 import rustray
+from tests.support.fixtures import cluster_fixture
 
-
-@pytest.fixture(scope="module", autouse=True)
-def cluster() -> Iterator[None]:
-    rustray.init(num_cpus=1)
-    yield
-    rustray.shutdown()
+cluster = cluster_fixture(num_cpus=1)
 
 
 @rustray.remote

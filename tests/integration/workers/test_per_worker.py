@@ -8,7 +8,6 @@ import pickle
 import random
 import time
 import weakref
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -19,15 +18,11 @@ import rustray
 from rustray.errors import OptionError, TaskTimeoutError
 from rustray.node import worker_pool
 from tests.support import is_running, models, run_program
+from tests.support.fixtures import cluster_fixture
 from tests.support.models import Model, download, follow, slow_pid
 from tests.support.notebook import Notebook
 
-
-@pytest.fixture(scope="class")
-def cluster() -> Iterator[None]:
-    rustray.init(num_cpus=4, num_gpus=2)
-    yield
-    rustray.shutdown()
+cluster = cluster_fixture(scope="class", autouse=False, num_cpus=4, num_gpus=2)
 
 
 def ask(model: Any, name: str = "id", **options: Any) -> Any:
