@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import hashlib
 import os
 import sys
 from collections.abc import Callable
@@ -17,7 +16,7 @@ from rustray.client.functions import signature_of
 from rustray.client.objects import ObjectRef
 from rustray.client.records import Target, num_returns_of, returns_of
 from rustray.client.scheduling_classes import (
-    KEY_BYTES,
+    key_of,
     scheduling_class,
 )
 from rustray.client.session import Session
@@ -244,4 +243,4 @@ def code_hash(function: Callable[..., object]) -> bytes | None:
     if not isinstance(code, CodeType):
         return None
     content = repr((function.__module__, function.__qualname__, code.co_code, code.co_names))
-    return hashlib.sha1(content.encode(errors="surrogateescape"), usedforsecurity=False).digest()[:KEY_BYTES]
+    return key_of(content.encode(errors="surrogateescape"))

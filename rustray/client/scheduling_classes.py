@@ -21,6 +21,10 @@ from rustray.wire.messages.specs import ClassSpec, InGroup, PlacingSpec
 KEY_BYTES = 16
 
 
+def key_of(content: bytes) -> bytes:
+    return hashlib.sha1(content, usedforsecurity=False).digest()[:KEY_BYTES]
+
+
 def scheduling_class(
     session: Session,
     code: serialization.Packed,
@@ -41,7 +45,7 @@ def scheduling_class(
     number of tasks with this `content` that may run at once in the whole job. `recipes` is described at `Taken`.
     """
     session.backend.check_options(options)
-    key = hashlib.sha1(code.pickle, usedforsecurity=False).digest()[:KEY_BYTES]
+    key = key_of(code.pickle)
     if code.refs:
         session.sharing.share(code.refs)
     resources = options.resource_request()
@@ -50,7 +54,7 @@ def scheduling_class(
     changes = changes or changed_surroundings(session)
     folder = surroundings.folder_number()  # a worker enters the folder only at the start of a lease
     named = repr((session.info["job"], sorted(resources.items()), placement, changes, folder, limit)).encode()
-    class_key = hashlib.sha1(key + env_key + named, usedforsecurity=False).digest()[:KEY_BYTES]
+    class_key = key_of(key + env_key + named)
     spec: ClassSpec = {
         "name": name,
         "function": content or key,

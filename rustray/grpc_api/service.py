@@ -28,9 +28,9 @@ import grpc.aio
 
 from rustray import errors
 from rustray.api.actors import ActorHandle
-from rustray.client.objects import ObjectRef, is_ready, when_ready
+from rustray.client.objects import ObjectRef, error_of, is_ready, when_ready
 from rustray.errors import OptionError
-from rustray.errors.error_packing import ErrorSummary
+from rustray.errors.error_packing import ErrorSummary, read_summary
 from rustray.grpc_api.session import (
     Arguments,
     ClientSession,
@@ -242,15 +242,19 @@ class GrpcServer:
         pickled = pb.Pickle(data=bytes(data), buffers=[bytes(buffer) for buffer in buffers])
         return pb.TaskResult(value=pb.Value(pickle=pickled))
 
+    async def _wait_for_one(self, driver: DriverSession, ref: ObjectRef) -> ErrorSummary | None:
+        """Wait for an object. Return its error, or None if it has a value."""
+        await self._wait(driver, [ref], 1)
+        error = error_of(ref)
+        return read_summary(error) if error else None
+
     async def _value(self, driver: DriverSession, oid: bytes, form: pb.Format) -> Parts | pb.TaskError:
         """Wait for an object. Return its pickle with buffers, or its JSON text without buffers, or its error."""
         ref = driver.ref(oid)
-        await self._wait(driver, [ref], 1)
-        error = driver.error_of(ref)
+        error = await self._wait_for_one(driver, ref)
         if error is None and form == pb.JSON:
             ref = await self._in_thread(driver.write_json, oid)
-            await self._wait(driver, [ref], 1)
-            error = driver.error_of(ref)
+            error = await self._wait_for_one(driver, ref)
         if error is not None:
             return error_message(error)
         pickle, buffers = await self._in_thread(driver.parts, ref)
@@ -276,8 +280,7 @@ class GrpcServer:
             cls = driver.classes.get(digest)
             if cls is None:
                 ref = await self._in_thread(driver.describe_class, code, options.get("runtime_env"))
-                await self._wait(driver, [ref], 1)
-                error = driver.error_of(ref)
+                error = await self._wait_for_one(driver, ref)
                 if error is not None:
                     raise OptionError(f"The class cannot be loaded: {error.type_name}: {error.message}")
                 _pickle, buffers = await self._in_thread(driver.parts, ref)

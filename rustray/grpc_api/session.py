@@ -31,7 +31,7 @@ from rustray.client.scheduling_classes import scheduling_class
 from rustray.client.session import Session
 from rustray.client.tasks import TaskTemplate
 from rustray.errors import ObjectLostError, OptionError
-from rustray.errors.error_packing import ErrorSummary, read_summary
+from rustray.errors.error_packing import read_summary
 from rustray.model.options import ActorOptions, TaskOptions
 from rustray.wire.builds import VERSIONS
 from rustray.wire.codec import from_plain
@@ -277,16 +277,11 @@ class DriverSession:
             for ref in refs:
                 ref._entry.remove_waiter(call)
 
-    def error_of(self, ref: ObjectRef) -> ErrorSummary | None:
-        """Return the error of a ready object, or None if it has a value."""
-        error = error_of(ref)
-        return read_summary(error) if error else None
-
     def parts(self, ref: ObjectRef) -> Parts:
         """Return the pickle and the buffers of a ready value. Buffers of a large value are views of shared memory."""
         while (parts := self._session.reader.packed(ref)) is None:
-            if error := self.error_of(ref):  # the value was lost a moment ago
-                raise ObjectLostError(error.message, object_id=ref.binary())
+            if error := error_of(ref):  # the value was lost a moment ago
+                raise ObjectLostError(read_summary(error).message, object_id=ref.binary())
         return parts
 
 

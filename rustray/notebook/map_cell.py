@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ast
 import functools
-import hashlib
 import itertools
 from argparse import ArgumentTypeError
 from collections.abc import Callable, Iterable
@@ -12,7 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
 from rustray.cache.fingerprints import Subject
-from rustray.client.scheduling_classes import KEY_BYTES
+from rustray.client.scheduling_classes import key_of
 from rustray.client.session import Session
 from rustray.errors import OptionError
 from rustray.integrations.settings.cell_settings import read_settings
@@ -158,7 +157,7 @@ class Cell(NamedTuple):
 def content_hash(source: str, wanted: tuple[str, ...], target: str = "") -> bytes:
     """Return a hash of the code, independent of the cell's number. It identifies the expected run times."""
     content = repr((source.strip(), wanted, target))
-    return hashlib.sha1(content.encode(errors="surrogateescape"), usedforsecurity=False).digest()[:KEY_BYTES]
+    return key_of(content.encode(errors="surrogateescape"))
 
 
 def _check_independent(loops: list[MapClause]) -> None:
