@@ -132,7 +132,7 @@ class Files:
         if missing := list(keys - self._lists.keys()):
             for key, entry in ResultTable(self._store).load(_LISTS_DIGEST, missing).items():
                 self._lists[key] = dict(marshal.loads(entry.data))
-        groups = [one.stamps for one in evidence] + [self._lists.get(key, {}) for key in keys]
+        groups = [one.stamps for one in evidence if one.stamps] + [self._lists.get(key, {}) for key in keys]
         entries = list({entry for stamps in groups for entry in stamps})
         present = dict(zip(entries, self._ask(Paths.check, entries) if entries else (), strict=True))
 
@@ -146,10 +146,11 @@ class Files:
         for key in keys & self._lists.keys():
             shared[key] = change(self._lists[key])
             self._watch({} if shared[key] else self._lists[key])
-        return [shared[one.shared] or change(one.stamps) for one in evidence]
+        return [shared[one.shared] or (change(one.stamps) if one.stamps else "") for one in evidence]
 
     def note(self, evidence: Evidence) -> Evidence:
-        self._watch(evidence.stamps)
+        if evidence.stamps:
+            self._watch(evidence.stamps)
         self.has_unseen |= not evidence.is_seen
         return evidence
 

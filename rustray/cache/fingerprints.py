@@ -9,7 +9,9 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from hashlib import sha256
 from types import FunctionType, ModuleType
-from typing import Any, NamedTuple
+from typing import Any
+
+from msgspec import Struct
 
 from rustray import runtime_env
 from rustray.cache.parts import PartHasher
@@ -52,7 +54,7 @@ class Subject:
     is_resumable: bool = True
 
 
-class Key(NamedTuple):
+class Key(Struct, frozen=True, gc=False):
     """Describes an input.
 
     Attributes

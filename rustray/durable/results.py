@@ -21,6 +21,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from rustray.durable import FOLDER_VARIABLE, sorted_files
@@ -41,7 +42,7 @@ _ROW_BYTES = 80
 """About the size of a row without its value."""
 
 
-class CacheEntry(NamedTuple):
+class CacheEntry(Struct, frozen=True, gc=False):
     key: bytes
     data: bytes
     seconds: float
@@ -236,9 +237,9 @@ class _State:
             rows = {}
             size = self.size
             for at in range(start, len(entries)):
-                key, data, seconds = entries[at]
-                rows[key] = Row(key, stamp, name, number, seconds, data)
-                size += len(data) + _ROW_BYTES
+                entry = entries[at]
+                rows[entry.key] = Row(entry.key, stamp, name, number, entry.seconds, entry.data)
+                size += len(entry.data) + _ROW_BYTES
                 if size >= full:
                     break
             self.functions[number] = replace(function, used=stamp)

@@ -159,7 +159,7 @@ def search(index: Index, keys: Sequence[bytes], read: Read) -> Iterator[Row]:
         data = read(index.blocks[after - 1])
         # Most blocks have none of the keys, and decoding is the slow part.
         if data and (len(wanted) > 4 or any(key in data for key in wanted)):
-            yield from (row for row in _decode_rows(data) if row.key in wanted)
+            yield from [row for row in _decode_rows(data) if row.key in wanted]
 
 
 def merge(sources: Iterable[Iterable[Row]], cleared: Cleared) -> Iterator[Row]:

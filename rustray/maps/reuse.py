@@ -23,6 +23,8 @@ from dataclasses import dataclass
 from hashlib import sha256
 from typing import Any
 
+from msgspec.structs import astuple
+
 from rustray.api import core
 from rustray.api.functions import RemoteFunction
 from rustray.cache import runs
@@ -34,7 +36,7 @@ from rustray.client.session import Session
 from rustray.durable import store_folder
 from rustray.durable.results import ResultTable
 from rustray.errors import RustRayError
-from rustray.maps.inputs import Read
+from rustray.maps.inputs import MAX_CHUNK, Read
 from rustray.maps.random_numbers import Splitter
 from rustray.maps.records import Chunk, Item, Origin, Outcome, Piece, decode, encode
 from rustray.maps.saved import Record, Recorder, Records, with_identities
@@ -46,6 +48,8 @@ SAVE_S = 0.5
 SLOW_SHARE = 20
 """Saving takes at most one part in this number of the elements' own time. What remains is saved after a failure."""
 WRITE_BYTES = 8 << 20
+CACHED_CHUNK = 2000
+"""Looking for this many inputs in the cache takes about 25 ms."""
 ASK_S = 60.0
 NO_RUN = "There is no failed or stopped run to resume."
 UNSEEN = (
@@ -147,6 +151,7 @@ class Reuse:
         self._earlier: dict[bytes, list[Record]] = defaultdict(list)
         self._given: dict[bytes, list[tuple[object, float]]] = defaultdict(list)
         self.cache: Recorder | None = None
+        self.chunk_size = MAX_CHUNK
         self.describe = None if is_lazy and not (options.cache or resume) else self._fingerprint.key
         """Gives the key of an input that must be described as soon as it is read."""
         if options.cache:
@@ -186,6 +191,7 @@ class Reuse:
         if changes := differences(before, mark.parts):
             self._state.notes[f"Not from the cache: {', '.join(changes[:3])}."] = None
         self.cache = self._recorder
+        self.chunk_size = CACHED_CHUNK
 
     def _open_runs(self) -> None:
         note = NO_RUN
@@ -243,6 +249,8 @@ class Reuse:
             read.labels, known, rest, [read.items[index - indices.start] for index in rest], read.is_plain
         )
         if self.cache:
+            # Each look-up reads most blocks of the table. While all inputs are found, no worker waits for a larger one.
+            self.chunk_size = CACHED_CHUNK if rest else min(4 * self.chunk_size, MAX_CHUNK)
             chunk.keys = [keys[index - indices.start] for index in rest]
             chunk.addresses = {index: self._in_cache[index] for index in rest if index in self._in_cache}
         self._show_files()
@@ -261,7 +269,10 @@ class Reuse:
             repeats = self._repeats[address] = self._repeats.get(address, 0) + 1
             wanted[index] = sha256(b"%s %d %s" % (self.cache.digest, repeats, address)).digest()[:KEY_BYTES]
         self._in_cache |= wanted
-        return dict(self._valid(list(self.cache.load(wanted).items()), "the cache"))
+        records = dict(self._valid(list(self.cache.load(wanted).items()), "the cache"))
+        for index in records:
+            del self._in_cache[index]
+        return records
 
     def _from_runs(self, addresses: dict[int, bytes]) -> dict[int, Record]:
         candidates = [
@@ -295,16 +306,22 @@ class Reuse:
         return [row for row, change in zip(rows, changes, strict=True) if not change]
 
     def _piece(self, origin: Origin, records: dict[int, Record], inputs: _Inputs) -> list[Piece]:
-        outcome = Outcome(seconds=array("d", (record.seconds for record in records.values())))
-        for (index, record), key in zip(records.items(), self._keys(inputs, records), strict=True):
-            identities = key.identities or self._fingerprint.identities
-            outcome.values.append(with_identities(record.value, identities, is_saved=False))
-            self._recorder.files.note(record.files)
-            self._in_cache.pop(index, None)
-            outcome.size += record.value.size if type(record.value) is Item else 0
+        if not records:
+            return []
+        outcome = Outcome(seconds=array("d", [record.seconds for record in records.values()]))
+        note = self._recorder.files.note
+        for index, record in records.items():
+            value = record.value
+            if type(value) is Item:
+                outcome.size += value.size
+                (key,) = self._keys(inputs, [index])
+                value = with_identities(value, key.identities or self._fingerprint.identities, is_saved=False)
+            outcome.values.append(value)
+            note(record.files)
             if record.drawn:
                 outcome.drawn[index] = record.drawn
-        return [Piece(list(records), outcome, 0, {}, origin)] if records else []
+        indices = inputs.indices if list(records) == list(inputs.indices) else list(records)
+        return [Piece(indices, outcome, 0, {}, origin)]
 
     def _keys(self, inputs: _Inputs, indices: Iterable[int]) -> list[Key]:
         first = inputs.indices.start
@@ -384,7 +401,7 @@ class Reuse:
         return inputs, [names[index] for index in records.indices], records
 
     def _of_cache(self, inputs: _Inputs, found: dict[int, Record]) -> _Row:
-        values, seconds, files, drawn = zip(*found.values(), strict=True)
+        values, seconds, files, drawn = zip(*map(astuple, found.values()), strict=True)
         records = Records(list(found), values, seconds, files, dict(zip(found, drawn, strict=True)))
         return inputs, [key.name for key in self._keys(inputs, found)], records
 

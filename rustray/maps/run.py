@@ -55,8 +55,6 @@ from rustray.text import counted
 REPORT_S = 0.25
 AHEAD_BYTES = 256 << 20
 """How far an iterator is read ahead, unless workers would have nothing to do."""
-CACHED_CHUNK = 2000
-"""Looking for this many inputs in the cache takes about 50 ms."""
 NO_INPUTS = "The map has no inputs. If they are files of another machine, list them in a task."
 HIDDEN_COLUMN = 'As in `apply`, `group.name` is the key of the group. For the column, write group["name"].'
 TERMINATE_S = 10.0
@@ -340,7 +338,7 @@ class MapRun(Follower):
         state = self.state
         if inputs is None:
             return False
-        count = CACHED_CHUNK if self._reuse and self._reuse.cache else MAX_CHUNK
+        count = self._reuse.chunk_size if self._reuse else MAX_CHUNK
         if inputs.expected is None or inputs.total is None and self._block:
             report = state.report
             unfinished = inputs.count - state.done - len(state.errors)
@@ -431,12 +429,11 @@ class MapRun(Follower):
     def _add_resume_hint(self, can_resume: bool) -> None:
         state = self.state
         where = "The attribute `results` of this error has"
-        option = "resume=True"
         if names := state.layout.outputs[1:]:
             where = f"{', '.join(names)} {'have' if len(names) > 1 else 'has'}"
         elif state.layout.outputs:
             where = f"rustray_cells[{state.layout.name!r}] has"
-        option = "--resume" if state.layout.outputs else option
+        option = "--resume" if state.layout.outputs else "resume=True"
         state.resume_hint = f"{where} the {counted(state.done, 'finished value')}."
         if can_resume:
             state.resume_hint += " To compute only the others, also after you have changed the code, "

@@ -8,6 +8,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
+from msgspec import Struct
+
 from rustray.cache import LIVE_VALUES
 from rustray.cache.files import Evidence, Files
 from rustray.cache.fingerprints import Key
@@ -18,7 +20,7 @@ from rustray.text import byte_size
 _LIVE = re.compile("|".join(map(re.escape, LIVE_VALUES)).encode())
 
 
-class Record(NamedTuple):
+class Record(Struct, frozen=True, gc=False):
     """A finished element. `value` is encoded. `drawn` has the numbers of the generators from which it has drawn."""
 
     value: object
@@ -114,8 +116,12 @@ class Recorder:
         """Return the records that the cache has, by index. Their files are not checked yet."""
         entries = ResultTable(self.store).load(self.digest, list(addresses.values()))
         records = {}
+        files = Evidence({}, b"", True)
         for index, address in addresses.items():
             if (entry := entries.get(address)) is not None:
                 value, stamps, shared, is_seen, drawn = pickle.loads(entry.data)
-                records[index] = Record(value, entry.seconds, Evidence(stamps, shared, is_seen), drawn)
+                # Most elements have the same files, and can share one object.
+                if files != (stamps, shared, is_seen):
+                    files = Evidence(stamps, shared, is_seen)
+                records[index] = Record(value, entry.seconds, files, drawn)
         return records
