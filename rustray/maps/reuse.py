@@ -140,6 +140,7 @@ class Reuse:
         self._unsaved: list[Callable[[], _Row]] = []
         self._optional: deque[tuple[_Inputs, Piece, int]] = deque()
         self._credit_s = -SAVE_S / SLOW_SHARE  # less work than `SAVE_S` is not worth a save
+        self._save_element_s = 0.002  # until it is measured: about the time for a small table as the input
         self._run: runs.Run | None = None
         self._problems: dict[str, None] = {}
         # A program that asks for `resume` expects to be stopped.
@@ -347,7 +348,7 @@ class Reuse:
             at = bisect_right(self._inputs, piece.indices[0], key=lambda inputs: inputs.indices.start)
             inputs = self._inputs[at - 1]
             if self.cache is None and self._interval:
-                self._optional.append((inputs, piece, outcome.size))
+                self._optional.append((inputs, piece, outcome.size // len(outcome.values)))
                 self._credit_s += (
                     sum(outcome.seconds[piece.offset : piece.offset + len(piece.indices)]) / SLOW_SHARE
                 )
@@ -366,20 +367,29 @@ class Reuse:
                 # The first use hashes the variables. This happens only once, so it must not delay later saves.
                 _ = self._fingerprint
                 began = time.thread_time()
-                self._save_optional()
-                self._credit_s -= time.thread_time() - began
+                count = self._save_optional(most=1 + int(self._credit_s / self._save_element_s))
+                seconds = time.thread_time() - began
+                self._credit_s -= seconds
+                self._save_element_s = max(seconds / count, 1e-7)
 
-    def _save_optional(self) -> None:
-        """Save some of the oldest pieces with one write."""
+    def _save_optional(self, most: int) -> int:
+        """Save at most this many of the oldest elements with one write. Return their number."""
         rows: list[Callable[[], _Row]] = []
+        count = 0
         size = 0
-        while self._optional and size < WRITE_BYTES:
-            inputs, piece, value_bytes = self._optional.popleft()
-            rows.append(functools.partial(self._of_piece, inputs, piece))
-            size += value_bytes + 4096 * len(
-                piece.indices
-            )  # so at most 2,000 elements follow the first piece
+        while self._optional and count < most and size < WRITE_BYTES:
+            inputs, piece, element_bytes = self._optional.popleft()
+            taken = min(most - count, len(piece.indices))
+            if rest := piece.indices[taken:]:
+                later = piece._replace(indices=rest, offset=piece.offset + taken)
+                self._optional.appendleft((inputs, later, element_bytes))
+            rows.append(
+                functools.partial(self._of_piece, inputs, piece._replace(indices=piece.indices[:taken]))
+            )
+            count += taken
+            size += taken * element_bytes
         self._save(rows)
+        return count
 
     def _of_piece(self, inputs: _Inputs, piece: Piece) -> _Row:
         # A large outcome is read again here. The program may have changed the values from the first read.
@@ -409,7 +419,7 @@ class Reuse:
         """Save all finished elements."""
         self._save(self._unsaved)
         while self._optional:
-            self._save_optional()
+            self._save_optional(most=MAX_CHUNK)
         self._flush_cache()
 
     def _flush_cache(self) -> None:
