@@ -238,7 +238,6 @@ class Lifecycle:
         for block, _size in entry.spare_blocks:
             table.free(block)
         entry.request = None
-        table.state_counts[entry.state] -= 1
         entry.state = FREED
 
 

@@ -13,8 +13,6 @@ from rustray.store.records import (
     BLOCK,
     INLINE,
     REMOTE,
-    STATE_COUNT,
-    UNKNOWN,
     Action,
     Block,
     RemoteInfo,
@@ -51,7 +49,6 @@ class StoreTable:
         self.entries: dict[bytes, StoredObject] = {}
         self.clients: dict[ClientNumber, StoreClient] = {}
         self.nodes = StoreNodes(self.clients)
-        self.state_counts = [0] * STATE_COUNT
         self.to_recheck: list[StoredObject] = []
         self.recheck = self.to_recheck.append
         self._uses = 0
@@ -65,7 +62,6 @@ class StoreTable:
         if entry is None:
             number = owner_of(oid)
             entry = self.entries[oid] = StoredObject(oid, number)
-            self.state_counts[UNKNOWN] += 1
             owner = self.clients.get(number)
             if owner is not None:
                 owner.without_value[entry] = None
@@ -77,8 +73,6 @@ class StoreTable:
     def set_state(self, entry: StoredObject, state: int) -> None:
         old = entry.state
         entry.state = state
-        self.state_counts[old] -= 1
-        self.state_counts[state] += 1
         if (old < INLINE) != (state < INLINE) and (owner := self.clients.get(entry.owner)) is not None:
             if state < INLINE:
                 owner.without_value[entry] = None

@@ -64,7 +64,6 @@ SPILLING = 5  # The value is in shared memory, and is being copied to a block on
 FREED = 6  # The object was removed.
 REMOTE = 7  # The value is only on other nodes. Only the owner node uses this state.
 PULLING = 8  # The value is on another node. This node has requested it, or is copying it.
-STATE_COUNT = 9
 
 LOCAL = (BLOCK, SPILLING)  # the states of an object whose value is in the memory or on the disk of this node
 

@@ -17,7 +17,6 @@ from rustray.store.records import (
     PULLING,
     REMOTE,
     SPILLING,
-    STATE_COUNT,
     UNKNOWN,
     RemoteInfo,
     Segment,
@@ -30,7 +29,7 @@ from rustray.store.room import Room
 def ledger_stats(ledger: ObjectLedger) -> dict[str, int]:
     """The ledger's own statistics, and more."""
     table, room = ledger._table, ledger._lifecycle.room
-    counts = table.state_counts
+    counts = Counter(entry.state for entry in table.entries.values())
     return ledger.stats() | {
         "pending": counts[PENDING],
         "inline": counts[INLINE],
@@ -49,8 +48,6 @@ def check_ledger(ledger: ObjectLedger) -> None:
         assert entry.oid == oid
         assert entry.containers == contained[oid], (entry.containers, contained[oid])
         _check_entry(table, entry)
-    states = Counter(entry.state for entry in table.entries.values())
-    assert table.state_counts == [states[state] for state in range(STATE_COUNT)]
     _check_clients(table)
     check_allocator(table.memory)
     check_allocator(table.disk)
@@ -131,7 +128,7 @@ def _check_clients(table: StoreTable) -> None:
 
 
 def _check_room(table: StoreTable, room: Room, prefetch_client: int) -> None:
-    assert room.spills == table.state_counts[SPILLING]
+    assert room.spills == sum(entry.state == SPILLING for entry in table.entries.values())
     assert not room.queue
     assert room.unsealed.keys() == table.clients.keys() - {node.client for node in table.nodes} - {
         prefetch_client
