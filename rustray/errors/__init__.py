@@ -61,10 +61,8 @@ class TaskCancelledError(RustRayError):
         self.task_id = task_id
 
     @classmethod
-    def of(cls, function_name: str, task_id: bytes | None = None) -> TaskCancelledError:
-        task = f" (task {task_id.hex()})" if task_id else ""
-        message = f"{function_name}(){task} was cancelled. Submit it again if you need its value."
-        return cls(message, task_id=task_id)
+    def of(cls, function_name: str) -> TaskCancelledError:
+        return cls(f"{function_name}() was cancelled. Submit it again if you need its value.")
 
 
 class TaskTimeoutError(RustRayError, TimeoutError):

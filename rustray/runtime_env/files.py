@@ -32,24 +32,23 @@ def copy_once(
     *,
     keep_name: bool,
     extracts: bool = True,
-    max_bytes: int = MAX_BYTES,
 ) -> str:
     """Copy `path` into a subfolder of `folder`, unless there is already a copy, and return the subfolder.
 
     `path` is a folder, an archive (.zip, .whl) or a single file. `excludes` has patterns of .gitignore. With
     `keep_name`, the copy has a folder with the name of `path`, so that a package can be imported.
 
-    Raises RuntimeEnvSetupError if `path` cannot be read, or has more than `max_bytes`.
+    Raises RuntimeEnvSetupError if `path` cannot be read, or has more than `MAX_BYTES`.
     """
     try:
         if os.path.isdir(path):
-            return _copy_folder(path, excludes, folder, keep_name, max_bytes)
+            return _copy_folder(path, excludes, folder, keep_name)
         name = os.path.basename(path)
         digest = blake2b(
             f"{name}\0{keep_name}{extracts}\0".encode() + _file_digest(path), digest_size=16
         ).hexdigest()
         if extracts and path.endswith((".zip", ".whl")):
-            return _extract(path, digest, folder, keep_name, max_bytes)
+            return _extract(path, digest, folder, keep_name)
         return _create_once(folder, digest, lambda target: shutil.copy2(path, target))
     except OSError as error:
         raise RuntimeEnvSetupError(
@@ -57,9 +56,9 @@ def copy_once(
         ) from error
 
 
-def _copy_folder(path: str, excludes: Sequence[str], folder: str, keep_name: bool, max_bytes: int) -> str:
+def _copy_folder(path: str, excludes: Sequence[str], folder: str, keep_name: bool) -> str:
     files = [os.path.relpath(file, path) for file, _ in walk(path, excludes) if not file.endswith("/")]
-    _check_size(path, ((name, os.stat(os.path.join(path, name)).st_size) for name in files), max_bytes)
+    _check_size(path, ((name, os.stat(os.path.join(path, name)).st_size) for name in files))
     top = os.path.basename(path) if keep_name else ""
     digest = blake2b(top.encode(), digest_size=16)
     for name in files:
@@ -78,13 +77,13 @@ def _copy_folder(path: str, excludes: Sequence[str], folder: str, keep_name: boo
     return _create_once(folder, digest.hexdigest(), copy_files)
 
 
-def _extract(path: str, digest: str, folder: str, keep_name: bool, max_bytes: int) -> str:
+def _extract(path: str, digest: str, folder: str, keep_name: bool) -> str:
     import zipfile
 
     try:
         with zipfile.ZipFile(path) as archive:
             sizes = ((member.filename, member.file_size) for member in archive.infolist())
-            _check_size(path, sizes, max_bytes)
+            _check_size(path, sizes)
             target = _create_once(folder, digest, archive.extractall)
     except zipfile.BadZipFile as error:
         raise RuntimeEnvSetupError(f"runtime_env: {path!r} is not a zip file: {error}.") from error
@@ -115,13 +114,13 @@ def _file_digest(path: str) -> bytes:
         return file_digest(file, lambda: blake2b(digest_size=16)).digest()
 
 
-def _check_size(path: str, sizes: Iterator[tuple[str, int]], max_bytes: int) -> None:
+def _check_size(path: str, sizes: Iterator[tuple[str, int]]) -> None:
     files = sorted(((size, name) for name, size in sizes), reverse=True)
     total = sum(size for size, _ in files)
-    if total > max_bytes:
+    if total > MAX_BYTES:
         largest = ", ".join(f"{name} ({size / 2**20:.0f} MiB)" for size, name in files[:3])
         raise RuntimeEnvSetupError(
-            f"runtime_env: {path!r} has {total / 2**20:.0f} MiB, and the limit is {max_bytes // 2**20} MiB. The "
+            f"runtime_env: {path!r} has {total / 2**20:.0f} MiB, and the limit is {MAX_BYTES // 2**20} MiB. The "
             f"largest files are {largest}. Leave them out with runtime_env={{'excludes': [...]}}, or let the tasks "
             "read them from their original place."
         )

@@ -143,9 +143,10 @@ def test_the_top_folder_of_an_archive_is_the_working_directory(session: str, tmp
     assert names(prepare(RuntimeEnv(py_modules=[str(path)]), session)["sys_path"][0]) == {"top/main.py"}
 
 
-def test_too_large(project: Path, session: str) -> None:
+def test_too_large(project: Path, session: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("rustray.runtime_env.files.MAX_BYTES", 10)
     with pytest.raises(RuntimeEnvSetupError, match=r"largest files are .*excludes"):
-        copy_once(str(project), (), session, keep_name=False, max_bytes=10)
+        copy_once(str(project), (), session, keep_name=False)
     assert not os.path.exists(session)
 
 
