@@ -186,7 +186,7 @@ class Journal:
             sequence, position, self.segment_bytes, int.from_bytes(os.urandom(4), "little")
         )
         path = self._path(sequence)
-        file = os.open(self._spare, os.O_RDWR | os.O_CLOEXEC)
+        file = os.open(self._spare, os.O_RDWR)
         os.pwrite(file, pack_header(segment), 0)
         sync_file(file)
         os.rename(self._spare, path)
@@ -214,7 +214,7 @@ class Journal:
             return
         path = self.folder / "spare"
         # After a restart, the old spare segment is used again. On a full disk, a new one could not be allocated.
-        file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        file = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
         try:
             if os.fstat(file).st_size > self.segment_bytes:
                 os.ftruncate(file, self.segment_bytes)
@@ -248,7 +248,7 @@ class Journal:
             expected = header.sequence + 1, header.position + end - SEGMENT_HEADER
         if durable_after(data, end, header.seed) > expected[1]:  # type: ignore[index, union-attr]
             raise self._damaged(f"{path.name} has an unreadable record at byte {end}")
-        file = os.open(path, os.O_RDWR | os.O_CLOEXEC)
+        file = os.open(path, os.O_RDWR)
         self._use(file, header, end)  # type: ignore[arg-type]
         self.segment_bytes = header.length  # type: ignore[union-attr]
         if data[end:].strip(b"\0"):  # otherwise old bytes after a new record could be read as records

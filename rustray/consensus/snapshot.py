@@ -254,7 +254,7 @@ class HeadFolder:
                     raise ClusterStartError(
                         f"The head would replace {path / name}, which is not its own file. Give it an empty folder."
                     )
-        self._lock = os.open(path / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        self._lock = os.open(path / "lock", os.O_RDWR | os.O_CREAT, 0o600)
         try:
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             self.journal = Journal(path, segment_bytes)

@@ -51,9 +51,7 @@ def write_private(path: str, content: str | bytes, fresh: bool = False) -> None:
     folder = _open_own(folder_path)
     try:
         new = f".{name}.{os.urandom(8).hex()}"
-        file = os.open(
-            new, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600, dir_fd=folder
-        )
+        file = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW, 0o600, dir_fd=folder)
         try:
             with os.fdopen(file, "wb") as out:
                 out.write(content.encode() if isinstance(content, str) else content)
@@ -75,7 +73,7 @@ def check_private_folder(path: str) -> None:
 
 def _open_own(path: str) -> int:
     """Open a folder and check it. The descriptor stays valid even if another user replaces the path."""
-    folder = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    folder = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     status = os.fstat(folder)
     if status.st_uid != os.geteuid() or stat.S_IMODE(status.st_mode) & 0o022:
         os.close(folder)
@@ -107,7 +105,7 @@ def sync_file(fd: int, data_only: bool = False) -> None:
 
 def sync_folder(folder: str | os.PathLike[str]) -> None:
     """Make the names of the files in a folder durable."""
-    file = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    file = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
         sync_file(file)
     finally:
@@ -182,7 +180,7 @@ def file_lock(path: str, timeout: float) -> Iterator[None]:
 
     Raises TimeoutError if another process holds the lock for `timeout` seconds, and OSError if the file is a link.
     """
-    fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
+    fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
     try:
         deadline = time.monotonic() + timeout
         while True:

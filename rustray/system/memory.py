@@ -95,7 +95,7 @@ def send_range(source: int, offset: int, size: int, target: int, target_offset: 
 
     Raises OSError, also on all systems but Linux.
     """
-    file = os.open(f"/proc/self/fd/{target}", os.O_WRONLY | os.O_CLOEXEC)  # has its own position
+    file = os.open(f"/proc/self/fd/{target}", os.O_WRONLY)  # has its own position
     try:
         os.lseek(file, target_offset, os.SEEK_SET)
         end = offset + size

@@ -366,7 +366,7 @@ class WorkerLog:
         self._position = end
         try:
             if self._reader is None:
-                self._reader = os.open(self.path(), os.O_RDONLY | os.O_CLOEXEC)
+                self._reader = os.open(self.path(), os.O_RDONLY)
             self._unread = (self._unread + os.pread(self._reader, MAX_READ_BYTES, start))[-MAX_READ_BYTES:]
         except OSError:
             pass  # the file was deleted
