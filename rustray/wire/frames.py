@@ -38,7 +38,6 @@ _MAX_FDS = 64
 _SHORTAGES = (errno.ENOBUFS, errno.ENOMEM, errno.ETOOMANYREFS)
 """Temporary errors of the system. The socket still counts as writable. ETOOMANYREFS: too many descriptors in flight."""
 _ENDS = (errno.EPIPE, errno.ECONNRESET, errno.ENOTCONN, errno.EBADF)
-_FD_SPACE = socket.CMSG_SPACE(_MAX_FDS * array.array("i").itemsize)
 
 
 class ConnectionClosed(Exception):
@@ -279,16 +278,12 @@ class Connection:
         return data
 
     def _receive_with_fds(self) -> bytes:
-        data, ancillary, flags, _address = self.sock.recvmsg(_READ_SIZE, _FD_SPACE)
-        for level, kind, payload in ancillary:
-            if level == socket.SOL_SOCKET and kind == socket.SCM_RIGHTS:
-                fds = array.array("i")
-                fds.frombytes(payload[: len(payload) - len(payload) % fds.itemsize])
-                for fd in fds:
-                    os.set_inheritable(fd, False)
-                self.fds.extend(fds)
-                if needs_receipts():
-                    self._send(_RECEIPT * len(fds), ())
+        data, fds, flags, _address = socket.recv_fds(self.sock, _READ_SIZE, _MAX_FDS)
+        for fd in fds:
+            os.set_inheritable(fd, False)
+        self.fds.extend(fds)
+        if fds and needs_receipts():
+            self._send(_RECEIPT * len(fds), ())
         # The system has closed the descriptors that this process could not open.
         if flags & socket.MSG_CTRUNC:
             self.error = TooManyOpenFilesError.reached()
