@@ -12,6 +12,7 @@ local call. Such a *dual class* is created once for each class of exception.
 
 from __future__ import annotations
 
+import functools
 import os
 import traceback
 import types
@@ -142,14 +143,11 @@ def worker_text(pid: int | None) -> str:
 
 
 _WITHOUT_DUAL = (KeyboardInterrupt, SystemExit, GeneratorExit, StopIteration, StopAsyncIteration)
-_dual_classes: dict[type[BaseException], type[TaskError]] = {}
 
 
 def _create_dual(error: TaskError, cause: BaseException) -> TaskError:
-    kind = type(cause)
-    dual_class = _dual_classes.get(kind)
-    if dual_class is None:
-        dual_class = _dual_classes[kind] = _create_dual_class(kind)
+    kind: type = type(cause)
+    dual_class = _create_dual_class(kind)
     state = read_state(cause)
     attributes = {**error.__dict__, "_task_error": error, **state.attributes}
     try:
@@ -165,6 +163,7 @@ def _create_dual(error: TaskError, cause: BaseException) -> TaskError:
         return dual
 
 
+@functools.cache
 def _create_dual_class(kind: type[BaseException]) -> type[TaskError]:
     def fill(namespace: dict[str, object]) -> None:
         namespace.update(

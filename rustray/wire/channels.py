@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import functools
 import logging
 import re
 import socket
@@ -421,14 +422,8 @@ async def _hang_up(call: grpc.aio.Call, connection: grpc.aio.Channel) -> None:
 
 _tasks: set[asyncio.Task[None]] = set()
 """Running channels. The event loop keeps only weak references to its tasks."""
-_credentials: dict[bytes, grpc.ChannelCredentials] = {}
-
-
-def _client_credentials(ca: bytes) -> grpc.ChannelCredentials:
-    """Return the credentials for an authority. gRPC shares connections only between users of the same object."""
-    if ca not in _credentials:
-        _credentials[ca] = grpc.ssl_channel_credentials(ca)
-    return _credentials[ca]
+_client_credentials = functools.cache(grpc.ssl_channel_credentials)
+"""Returns the credentials for an authority. gRPC shares connections only between users of the same object."""
 
 
 def _refusal(address: str, code: grpc.StatusCode, details: str, security: Security) -> RustRayError:
