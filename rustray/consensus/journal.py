@@ -200,8 +200,7 @@ class Journal:
         self._allocate_spare()
 
     def _use(self, file: int, segment: SegmentHeader, written: int) -> None:
-        if self._file >= 0:
-            os.close(self._file)
+        self.close()
         self._file = file
         self._segment = segment
         self._written = written

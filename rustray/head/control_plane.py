@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import assert_never
+from typing import assert_never, cast
 
 from rustray.errors.error_packing import pack_system_error
 from rustray.head import commands
@@ -30,7 +30,7 @@ from rustray.head.version_queries import NamedObjectPlacement, VersionQueries
 from rustray.scheduler import events
 from rustray.scheduler.core import Scheduler
 from rustray.wire.boundary import ErrorBoundary
-from rustray.wire.messages import Dispatcher, Message, client_node, node_head
+from rustray.wire.messages import Dispatcher, Message, client_node, messages_of, node_head
 from rustray.wire.messages.queries import GetIdleState, ListLaunches, ReportLaunches, SetIdleLimit
 
 
@@ -115,11 +115,8 @@ class Head:
         on(client_node.AddClass, leases.on_class)
         on(client_node.ClassesUnused, lambda message, node: leases.on_unused(node, message.keys))
         on(client_node.NeedLeases, leases.on_demand)
-        on(node_head.LeaseReturned, lambda event, _node: step(event))
-        on(node_head.LeaseBlocked, lambda event, _node: step(event))
-        on(node_head.LeaseUnblocked, lambda event, _node: step(event))
-        on(node_head.LeaseResumed, lambda event, _node: step(event))
-        on(node_head.LeaseSuspended, lambda event, _node: step(event))
+        for kind in messages_of(node_head.LeaseEvent):
+            on(kind, lambda event, _node: step(cast(events.Event, event)))
         on(client_node.CreateActor, actors.on_create_actor)
         on(client_node.ActorArguments, actors.on_actor_arguments)
         on(node_head.ActorReady, actors.on_actor_ready)

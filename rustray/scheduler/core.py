@@ -24,6 +24,7 @@ from rustray.scheduler.preemption import Preemption
 from rustray.scheduler.reclaim import Reclaimer
 from rustray.scheduler.records import REVOKED, SUSPENDED, Demand, Lease, Node, visible
 from rustray.scheduler.status import SchedulerStatus
+from rustray.wire.messages.node_head import LeaseEvent
 
 _PERIODIC = frozenset((events.Tick, events.Recovered))
 _PLACES_GROUPS = _PERIODIC | {
@@ -259,10 +260,8 @@ class Scheduler:
 
 def _on_lease(
     change: Callable[[Ledger, Lease], None],
-) -> Callable[[Scheduler, events.LeaseBlocked | events.LeaseUnblocked | events.LeaseSuspended], None]:
-    def handle(
-        scheduler: Scheduler, event: events.LeaseBlocked | events.LeaseUnblocked | events.LeaseSuspended
-    ) -> None:
+) -> Callable[[Scheduler, LeaseEvent], None]:
+    def handle(scheduler: Scheduler, event: LeaseEvent) -> None:
         lease = scheduler.ledger.leases.get(event.lease)
         if lease is not None:
             change(scheduler.ledger, lease)

@@ -11,25 +11,23 @@ PROBE_S = 1.0
 """Maximum time in seconds until a connection is accepted, and the time between two attempts."""
 
 
-async def accepts_connections(address: str) -> bool:
+async def _connection_error(address: str) -> OSError | None:
     try:
         async with asyncio.timeout(PROBE_S):
             _reader, writer = await asyncio.open_connection(*split_address(address))
-    except (OSError, TimeoutError):
-        return False
+    except OSError as error:  # TimeoutError is one too
+        return error
     writer.close()
-    return True
+    return None
+
+
+async def accepts_connections(address: str) -> bool:
+    return await _connection_error(address) is None
 
 
 async def refuses_connections(address: str) -> bool:
     """Return whether the machine answers that no program listens at the address."""
-    try:
-        async with asyncio.timeout(PROBE_S):
-            _reader, writer = await asyncio.open_connection(*split_address(address))
-    except (OSError, TimeoutError) as error:
-        return isinstance(error, ConnectionRefusedError)
-    writer.close()
-    return False
+    return isinstance(await _connection_error(address), ConnectionRefusedError)
 
 
 class Probes:
