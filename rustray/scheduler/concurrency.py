@@ -34,7 +34,7 @@ class _Wish:
         demand = self.cls.demands.get(self.client)
         if demand is None:
             return []
-        return [*demand.leases.values(), *demand.revoked.values(), *demand.suspended.values()]
+        return demand.all_leases()
 
 
 class FunctionLimits:

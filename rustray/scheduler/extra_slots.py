@@ -40,7 +40,7 @@ def grant_extra(ledger: Ledger, demand: Demand, node: Node) -> bool:
     reservation = next((each for each in demand.reservations if each.node is node), None)
     if reservation is None and demand.need <= 0:
         return False
-    leases = [*node.leases.values(), *node.revoked.values()]
+    leases = node.unsuspended_leases()
     if not (
         shape.kept.fits(node.available if reservation is None else node.free)
         and not (job.exceeds_limit(shape.cpus) if reservation is None else exceeds_limit(reservation))

@@ -98,7 +98,7 @@ class Ledger:
     def clear_node(self, node: Node) -> None:
         for reservation in list(node.reservations):
             self.cancel(reservation)
-        for lease in [*node.leases.values(), *node.revoked.values(), *node.suspended.values()]:
+        for lease in node.all_leases():
             self.remove_lease(lease)
 
     def forget_node(self, node: Node) -> None:
@@ -108,7 +108,7 @@ class Ledger:
 
     def memory_changed(self, node: Node) -> None:
         """More leases may fit into the memory of this machine."""
-        for place in (node.machine, *(each for each in self.nodes.bundles if each.host is node.machine)):
+        for place in self.nodes.with_bundles(node.machine):
             self.released[place] = None
 
     def _cluster_changed(self) -> None:
@@ -256,7 +256,7 @@ class Ledger:
 
     def remove_demand(self, demand: Demand) -> None:
         self.set_demand(demand, 0)
-        for lease in [*demand.leases.values(), *demand.revoked.values(), *demand.suspended.values()]:
+        for lease in demand.all_leases():
             self.remove_lease(lease)
 
     def refresh(self, demand: Demand) -> None:

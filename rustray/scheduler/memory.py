@@ -57,7 +57,7 @@ class MemoryPlanner:
         ledger.nodes.remove_class(old)
         for demand in demands:
             ledger.refresh(demand)
-            for lease in (*demand.leases.values(), *demand.revoked.values(), *demand.suspended.values()):
+            for lease in demand.all_leases():
                 lease.count_memory()
                 ledger.memory_changed(lease.node)
 
@@ -134,7 +134,7 @@ class MemoryPlanner:
             return
         is_changing = any(
             lease.revoked_at >= 0 or (lease.growing and cls.run_s is None)
-            for lease in (*demand.leases.values(), *demand.revoked.values())
+            for lease in demand.unsuspended_leases()
         )
         if shape.request.fits(node.available) and not is_changing:
             demand.reported_memory = True

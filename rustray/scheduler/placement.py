@@ -72,6 +72,10 @@ class Nodes:
             if shape.constraint.adapts:
                 self.count_hosts(shape)
 
+    def with_bundles(self, host: Node) -> list[Node]:
+        """Return a node of the cluster, and the bundles that are placed on it."""
+        return [host, *(bundle for bundle in self.bundles if bundle.host is host)]
+
     def _update_shapes(self, node: Node, sign: int) -> None:
         """A node joined (sign 1) or left (sign -1)."""
         for shape in self.shapes.values():
@@ -299,7 +303,7 @@ def _rank(shape: Shape, node: Node) -> Rank:
     if constraint is ANYWHERE:
         return rank
     if constraint.spread:
-        leases = (*node.leases.values(), *node.revoked.values())
+        leases = node.unsuspended_leases()
         rank = (sum(lease.demand.cls.shape is shape for lease in leases), *rank)
     if constraint.preferred:
         rank = (not meets(node.labels, constraint.preferred), *rank)

@@ -147,7 +147,7 @@ class Groups:
         node.draining = True
         for reservation in list(node.reservations):
             self._ledger.cancel(reservation)
-        for lease in (*node.leases.values(), *node.revoked.values(), *node.suspended.values()):
+        for lease in node.all_leases():
             self._ledger.actions.append(Evict(lease.number, node.name))
             self._removed[bundle] = None
         if bundle not in self._removed:
@@ -156,8 +156,7 @@ class Groups:
     def release_removed(self) -> None:
         """Release the bundles of removed groups whose last lease was returned."""
         for bundle in list(self._removed):
-            node = bundle.node
-            if not (node.leases or node.revoked or node.suspended):
+            if not bundle.node.held:
                 del self._removed[bundle]
                 self._release(bundle)
 

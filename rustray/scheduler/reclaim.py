@@ -352,8 +352,7 @@ class Reclaimer:
 
     def empty(self, node: Node) -> None:
         """Revoke the leases on a node that will leave, and in the bundles on it."""
-        bundles = [bundle for bundle in self._ledger.nodes.bundles if bundle.host is node]
-        for place in [node, *bundles]:
+        for place in self._ledger.nodes.with_bundles(node):
             for lease in list(place.leases.values()):
                 if lease.revocable:
                     self._ledger.revoke(lease)
@@ -374,7 +373,7 @@ class Reclaimer:
         for node, since in list(overcommitted.items()):
             if min(*node.free.values(), *node.expected().values()) >= 0:
                 del overcommitted[node]
-                for lease in (*node.leases.values(), *node.revoked.values(), *node.suspended.values()):
+                for lease in node.all_leases():
                     lease.is_extra = False
             elif self._ledger.now - since >= TURN_S:
                 for lease in list(node.leases.values()):

@@ -100,8 +100,29 @@ def dominant_share(usage: Mapping[str, int], cluster: Mapping[str, int]) -> floa
     return share
 
 
+@dataclass(eq=False, repr=False, slots=True, kw_only=True)
+class LeaseHolder:
+    """A node or a demand, with its leases by their state, and its reservations."""
+
+    leases: dict[int, Lease] = field(default_factory=dict)
+    """Leases in the state HELD."""
+    revoked: dict[int, Lease] = field(default_factory=dict)
+    suspended: dict[int, Lease] = field(default_factory=dict)
+    reservations: dict[Reservation, None] = field(default_factory=dict)
+
+    @property
+    def held(self) -> int:
+        return len(self.leases) + len(self.revoked) + len(self.suspended)
+
+    def unsuspended_leases(self) -> list[Lease]:
+        return [*self.leases.values(), *self.revoked.values()]
+
+    def all_leases(self) -> list[Lease]:
+        return [*self.leases.values(), *self.revoked.values(), *self.suspended.values()]
+
+
 @dataclass(eq=False, repr=False, slots=True)
-class Node:
+class Node(LeaseHolder):
     """A node, or a bundle of a placement group. A bundle is like a node for the leases in it.
 
     `available` and `free` can be negative for a moment, after a waiting worker took its CPU back.
@@ -122,13 +143,8 @@ class Node:
     """Resources that revoked leases use."""
     permanent: dict[str, int] = field(default_factory=dict)
     """Lent resources of leases and reservations that cannot be suspended."""
-    leases: dict[int, Lease] = field(default_factory=dict)
-    """Leases in the state HELD."""
-    revoked: dict[int, Lease] = field(default_factory=dict)
-    suspended: dict[int, Lease] = field(default_factory=dict)
     suspending: dict[int, Lease] = field(default_factory=dict)
     """Suspended leases and leases whose suspension was ordered."""
-    reservations: dict[Reservation, None] = field(default_factory=dict)
     memory_room: float = inf
     """Bytes that the tasks of this node and of its bundles may use together. See `memory`."""
     memory_counted: int = 0
@@ -389,7 +405,7 @@ class SchedulingClass:
 
 
 @dataclass(eq=False, repr=False, slots=True)
-class Demand:
+class Demand(LeaseHolder):
     """The leases of one class that one client wants and has."""
 
     cls: SchedulingClass
@@ -411,21 +427,12 @@ class Demand:
     """Number of leases in `awake` that are not idle."""
     idle: int = 0
     """Number of leases that the client keeps without using them."""
-    leases: dict[int, Lease] = field(default_factory=dict)
-    """Leases in the state HELD."""
-    revoked: dict[int, Lease] = field(default_factory=dict)
-    suspended: dict[int, Lease] = field(default_factory=dict)
-    reservations: dict[Reservation, None] = field(default_factory=dict)
 
     @property
     def size(self) -> int:
         """Number of reservations, and of leases that are not revoked or suspended. Leases of waiting workers count, so
         that their subtasks go first."""
         return len(self.leases) + len(self.reservations)
-
-    @property
-    def held(self) -> int:
-        return len(self.leases) + len(self.revoked) + len(self.suspended)
 
     @property
     def served(self) -> int:

@@ -67,7 +67,7 @@ class SchedulerStatus:
                         for name, units in node.free.items()
                     }
                 ),
-                "leases": len(node.leases) + len(node.revoked) + len(node.suspended),
+                "leases": node.held,
                 "draining": node.draining,
             }
             for node in self._ledger.nodes.by_name.values()
@@ -125,7 +125,7 @@ class SchedulerStatus:
         names = set(resources)
         held: Counter[Demand] = Counter()
         for node in self._ledger.nodes.hosts(cls.shape):
-            for lease in (*node.leases.values(), *node.revoked.values()):
+            for lease in node.unsuspended_leases():
                 if names & {name for name, units in lease.takes.items() if units}:
                     held[lease.demand] += 1
         return [
@@ -187,21 +187,17 @@ class SchedulerStatus:
         host = self._ledger.nodes.by_name.get(node)
         if host is None:
             return []
-        bundles = (bundle for bundle in self._ledger.nodes.bundles if bundle.host is host)
         return [
             lease.number
-            for place in (host, *bundles)
-            for leases in (place.leases, place.revoked, place.suspended)
-            for lease in leases.values()
+            for place in self._ledger.nodes.with_bundles(host)
+            for lease in place.all_leases()
             if not lease.demand.cls.is_bundle
         ]
 
     def nodes_of(self, key: bytes) -> set[str]:
         cls = self._ledger.classes.get(key)
         demands = cls.demands.values() if cls is not None else ()
-        return {
-            (lease.node.host or lease.node).name for demand in demands for lease in demand.leases.values()
-        }
+        return {lease.node.machine.name for demand in demands for lease in demand.leases.values()}
 
     def demanded_by(self, client: ClientNumber) -> list[bytes]:
         return [demand.cls.key for demand in self._ledger.demands_of.get(client, ()) if demand.wanted]
@@ -299,7 +295,7 @@ def start_s(ledger: Ledger, demand: Demand, ahead: Sequence[Demand]) -> float | 
     shape = demand.cls.shape
     slots = []
     for node in ledger.nodes.hosts(shape):
-        for lease in (*node.leases.values(), *node.revoked.values()):
+        for lease in node.unsuspended_leases():
             room = {name: node.free.get(name, 0) + units for name, units in lease.takes.items()}
             if lease.demand is not demand and shape.request.fits({**node.free, **room}):
                 slots.append(_end_s(lease, demand, ledger.now))
