@@ -41,37 +41,28 @@ class Federation:
         self._handle = Dispatcher[[NodeNumber]]()
         on = self._handle.on
         on(Hold, lambda message, node: holders.on_hold(node, message.objects))
-        on(Release, lambda message, node: holders.on_release(node, message.objects))
-        on(HoldFor, lambda message, node: holders.on_hold_for(node, message.client, message.objects))
-        on(
-            node_node.TakeOver,
-            lambda message, node: holders.on_take_over(node, message.giver, message.objects),
-        )
-        on(node_node.TakenOver, lambda message, node: holders.on_taken(node, message.taker, message.objects))
-        on(node_node.Borrow, lambda message, node: holders.on_borrow(node, message.client, message.objects))
+        on(Release, holders.on_release)
+        on(HoldFor, holders.on_hold_for)
+        on(node_node.TakeOver, holders.on_take_over)
+        on(node_node.TakenOver, holders.on_taken)
+        on(node_node.Borrow, lambda message, _node: holders.hold_for(message.client, message.objects))
         on(Want, lambda message, node: copies.on_want(node, message.object))
-        on(node_node.WantAgain, lambda message, node: copies.on_want_again(node, message.object))
-        on(node_node.Unwant, lambda message, node: copies.on_unwant(node, message.object))
+        on(node_node.WantAgain, copies.on_want_again)
+        on(node_node.Unwant, copies.on_unwant)
         on(node_node.SmallValue, pulls.on_value)
-        on(node_node.CopiesAt, lambda message, node: pulls.on_at(node, message.object, message.nodes))
-        on(node_node.WantCopy, lambda message, node: copies.on_pull(node, message.object))
-        on(
-            node_node.OfferCopy,
-            lambda offer, node: pulls.on_source(node, offer.object, offer.size, offer.contains),
-        )
-        on(node_node.CopyGone, lambda message, node: pulls.on_gone(node, message.object))
-        on(Unread, lambda message, node: self._on_unread(node, message.object))
+        on(node_node.CopiesAt, pulls.on_at)
+        on(node_node.WantCopy, copies.on_pull)
+        on(node_node.OfferCopy, pulls.on_source)
+        on(node_node.CopyGone, pulls.on_gone)
+        on(Unread, self._on_unread)
         on(PrefetchOn, lambda message, _node: lifecycle.prefetch.add_hints(message.objects))
-        on(
-            node_node.CreatedCopy,
-            lambda copy, node: copies.on_copy(node, copy.object, copy.size, copy.holder),
-        )
-        on(node_node.HaveCopy, lambda message, node: copies.on_have(node, message.object, message.size))
+        on(node_node.CreatedCopy, copies.on_copy)
+        on(node_node.HaveCopy, copies.on_have)
         on(node_node.CopyEvicted, lambda message, node: copies.on_evicted(node, message.object))
-        on(node_node.DropCopies, lambda message, node: copies.on_drop(node, message.objects))
-        on(node_node.KeepCopy, lambda message, node: copies.on_keep(node, message.object))
-        on(node_node.CopyKept, lambda message, node: self._on_kept(node, message.object))
-        on(node_node.Evacuate, lambda message, node: self._on_evacuate(node, message.objects))
+        on(node_node.DropCopies, copies.on_drop)
+        on(node_node.KeepCopy, copies.on_keep)
+        on(node_node.CopyKept, self._on_kept)
+        on(node_node.Evacuate, self._on_evacuate)
 
     def join(self, node: NodeNumber, others: Iterable[int]) -> None:
         """Join a cluster as number `node`, before the first client connects. `others` are the running nodes."""
@@ -88,8 +79,8 @@ class Federation:
                     log.exception("cannot handle the message %s of node %d", type(message).__name__, node)
         return self._lifecycle.finish()
 
-    def _on_unread(self, node: NodeNumber, oid: bytes) -> None:
-        entry = self._table.entries.get(oid)
+    def _on_unread(self, message: Unread, node: NodeNumber) -> None:
+        entry = self._table.entries.get(message.object)
         client = self._table.nodes.get(node).client
         if entry is not None and client in entry.readers:
             self._table.end_reading(entry, client)
@@ -233,9 +224,9 @@ class Federation:
                 unsaved[node.number] = oids
         return unsaved
 
-    def _on_evacuate(self, node: NodeNumber, oids: list[bytes]) -> None:
+    def _on_evacuate(self, message: node_node.Evacuate, node: NodeNumber) -> None:
         self._table.nodes.get(node).is_leaving = True
-        for oid in oids:
+        for oid in message.objects:
             entry = self._table.entries.get(oid)
             if entry is not None and entry.remote is not None and node in entry.remote.copies:
                 self._take_over(entry, entry.remote)
@@ -253,8 +244,8 @@ class Federation:
         elif entry.state == REMOTE:
             self._lifecycle.pulls.fetch(entry)
 
-    def _on_kept(self, node: NodeNumber, oid: bytes) -> None:
-        entry = self._table.entries.get(oid)
+    def _on_kept(self, message: node_node.CopyKept, node: NodeNumber) -> None:
+        entry = self._table.entries.get(message.object)
         if entry is None or entry.remote is None or node not in entry.remote.copies:
             return
         if not self._table.nodes.get(node).is_leaving:

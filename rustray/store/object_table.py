@@ -294,26 +294,23 @@ class Holders:
         for oid in oids:
             self._table.add_holds(self._table.entry(oid), node_client(node), 1)
 
-    def on_release(self, node: NodeNumber, oids: list[bytes]) -> None:
-        for oid in oids:
+    def on_release(self, message: Release, node: NodeNumber) -> None:
+        for oid in message.objects:
             self._table.add_holds(self._table.entry(oid), node_client(node), -1)
 
-    def on_hold_for(self, node: NodeNumber, client: ClientNumber, oids: list[bytes]) -> None:
-        self.take(node, oids)
-        if client in self._table.clients:
-            for oid in oids:
-                self._table.add_holds(self._table.entry(oid), client, 1)
+    def on_hold_for(self, message: HoldFor, node: NodeNumber) -> None:
+        self.take(node, message.objects)
+        if message.client in self._table.clients:
+            for oid in message.objects:
+                self._table.add_holds(self._table.entry(oid), message.client, 1)
 
-    def on_take_over(self, node: NodeNumber, giver: NodeNumber, oids: list[bytes]) -> None:
-        self.on_hold(node, oids)
-        self._table.send(giver, TakenOver(node, oids))
+    def on_take_over(self, message: TakeOver, node: NodeNumber) -> None:
+        self.on_hold(node, message.objects)
+        self._table.send(message.giver, TakenOver(node, message.objects))
 
-    def on_taken(self, _node: NodeNumber, taker: NodeNumber, oids: list[bytes]) -> None:
-        client = node_client(taker)
-        for oid in oids:
+    def on_taken(self, message: TakenOver, _node: NodeNumber) -> None:
+        client = node_client(message.taker)
+        for oid in message.objects:
             entry = self._table.entries.get(oid)
             if entry is not None and client in entry.holds:
                 self._table.add_holds(entry, client, -1)
-
-    def on_borrow(self, node: NodeNumber, client: ClientNumber, oids: list[bytes]) -> None:
-        self.hold_for(client, oids)

@@ -110,19 +110,19 @@ class Copies:
                 table.send(remote.owner_node, node_node.Unwant(entry.oid))
         self._drop_all(entry, remote)
 
-    def on_drop(self, _node: NodeNumber, oids: list[bytes]) -> None:
-        for oid in oids:
+    def on_drop(self, message: node_node.DropCopies, _node: NodeNumber) -> None:
+        for oid in message.objects:
             entry = self._table.entries.get(oid)
             if entry is not None and entry.remote is not None:
                 entry.remote.is_listed = False
                 self._table.recheck(entry)
 
-    def on_keep(self, node: NodeNumber, oid: bytes) -> None:
-        entry = self._table.entries.get(oid)
+    def on_keep(self, message: node_node.KeepCopy, node: NodeNumber) -> None:
+        entry = self._table.entries.get(message.object)
         if entry is not None and entry.remote is not None:
             entry.remote.is_secondary = False
             if entry.remote.is_listed:
-                self._table.send(node, node_node.CopyKept(oid))
+                self._table.send(node, node_node.CopyKept(message.object))
 
     # The list of copies on the owner node
 
@@ -163,21 +163,21 @@ class Copies:
             self._table.send(node, node_node.DropCopies(oids))
         self._to_drop.clear()
 
-    def on_copy(self, node: NodeNumber, oid: bytes, size: int, holder: ClientNumber | None) -> None:
+    def on_copy(self, message: node_node.CreatedCopy, node: NodeNumber) -> None:
         """A value was created on another node. `holder` gets a reference, as in `ObjectLedger.seal`."""
         table = self._table
-        entry = table.entry(oid)
-        if holder in table.clients and entry.sealed_for is None:
-            entry.sealed_for = holder
-            table.add_holds(entry, holder, 1)
-        self._add_copy(entry, node, size, True)
+        entry = table.entry(message.object)
+        if message.holder in table.clients and entry.sealed_for is None:
+            entry.sealed_for = message.holder
+            table.add_holds(entry, message.holder, 1)
+        self._add_copy(entry, node, message.size, True)
 
-    def on_have(self, node: NodeNumber, oid: bytes, size: int) -> None:
-        entry = self._table.entries.get(oid)
+    def on_have(self, message: node_node.HaveCopy, node: NodeNumber) -> None:
+        entry = self._table.entries.get(message.object)
         if entry is None or entry.state in (UNKNOWN, INLINE):
-            self._to_drop.setdefault(node, []).append(oid)
+            self._to_drop.setdefault(node, []).append(message.object)
         else:
-            self._add_copy(entry, node, size, False)
+            self._add_copy(entry, node, message.size, False)
             self.serve_waiting_nodes(entry)
 
     def on_evicted(self, node: NodeNumber, oid: bytes) -> None:
@@ -242,31 +242,33 @@ class Copies:
             return any(remote.sends.get(other, 0) < own for other in remote.copies if other != node)
         return bool(remote.copies) and state in (REMOTE, PULLING)
 
-    def on_want_again(self, node: NodeNumber, oid: bytes) -> None:
-        entry = self._table.entries.get(oid)
+    def on_want_again(self, message: node_node.WantAgain, node: NodeNumber) -> None:
+        entry = self._table.entries.get(message.object)
         if entry is None or entry.state == UNKNOWN:
-            self._table.send(node, node_node.SmallValue(oid, VALUE_LOST, None, [], "it had no references"))
+            self._table.send(
+                node, node_node.SmallValue(message.object, VALUE_LOST, None, [], "it had no references")
+            )
         else:
-            self.on_want(node, oid)
+            self.on_want(node, message.object)
 
-    def on_unwant(self, node: NodeNumber, oid: bytes) -> None:
-        entry = self._table.entries.get(oid)
+    def on_unwant(self, message: node_node.Unwant, node: NodeNumber) -> None:
+        entry = self._table.entries.get(message.object)
         client = self._table.nodes.get(node).client
         if entry is not None and client in entry.waiting:
             self._table.stop_waiting(entry, client)
             if entry.state != PENDING:
                 self._table.recheck(entry)
 
-    def on_pull(self, node: NodeNumber, oid: bytes) -> None:
+    def on_pull(self, message: node_node.WantCopy, node: NodeNumber) -> None:
         table = self._table
-        entry = table.entries.get(oid)
+        entry = table.entries.get(message.object)
         if entry is not None and (entry.state in LOCAL or entry.state == PULLING and entry.spare_blocks):
             self._lifecycle.wait_for(entry, table.nodes.get(node).client)
             table.recheck(entry)
         elif entry is not None and entry.state == INLINE:  # the owner node is lost
             self.answer(entry, node, entry.status, entry.payload)
         else:
-            table.send(node, node_node.CopyGone(oid))
+            table.send(node, node_node.CopyGone(message.object))
 
     def answer(self, entry: StoredObject, node: NodeNumber, status: int, payload: Payload | str) -> None:
         contains = entry.contains if status >= 0 else ()
@@ -375,12 +377,12 @@ class Pulls:
             return entry.state == UNKNOWN
         return entry.state == PULLING and remote.source == node and not remote.is_offered
 
-    def on_source(self, node: NodeNumber, oid: bytes, size: int, contains: list[bytes]) -> None:
+    def on_source(self, message: node_node.OfferCopy, node: NodeNumber) -> None:
         table = self._table
-        self._lifecycle.holders.take(node, contains)
-        entry = table.entries.get(oid)
+        self._lifecycle.holders.take(node, message.contains)
+        entry = table.entries.get(message.object)
         if not self._is_expected(entry, node):
-            table.send(node, Unread(oid))
+            table.send(node, Unread(message.object))
             if entry is not None:
                 table.recheck(entry)
             return
@@ -389,8 +391,8 @@ class Pulls:
         entry.remote.source = node
         entry.remote.is_offered = True
         table.nodes.get(node).pulls[entry] = None
-        entry.size = size
-        table.set_contents(entry, tuple(contains))
+        entry.size = message.size
+        table.set_contents(entry, tuple(message.contains))
         table.recheck(entry)
         self._lifecycle.room.request_for(entry)
 
@@ -478,9 +480,9 @@ class Pulls:
             self._try_next(entry, entry.remote)
             self._table.recheck(entry)
 
-    def on_gone(self, node: NodeNumber, oid: bytes) -> None:
+    def on_gone(self, message: node_node.CopyGone, node: NodeNumber) -> None:
         """A node no longer has the requested copy. It has also notified the owner node."""
-        entry = self._table.entries.get(oid)
+        entry = self._table.entries.get(message.object)
         if entry is not None and self._is_expected(entry, node):
             assert entry.remote is not None
             self.stop(entry)
@@ -489,11 +491,11 @@ class Pulls:
             self._try_next(entry, entry.remote)
             self._table.recheck(entry)
 
-    def on_at(self, node: NodeNumber, oid: bytes, copies: list[NodeNumber]) -> None:
-        entry = self._table.entries.get(oid)
+    def on_at(self, message: node_node.CopiesAt, node: NodeNumber) -> None:
+        entry = self._table.entries.get(message.object)
         if entry is not None and self._is_expected(entry, node):
             assert entry.remote is not None
-            entry.remote.untried = list(copies)
+            entry.remote.untried = list(message.nodes)
             self.request_next(entry, entry.remote)
             self._table.recheck(entry)
 
