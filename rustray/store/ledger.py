@@ -159,7 +159,7 @@ class ObjectLedger:
         entry = table.entry(oid)
         entry.origin = origin
         connected_holder = holder if holder in table.clients else None
-        is_owned_here = entry.remote is None or not entry.remote.owner_node
+        is_owned_here = not entry.is_owned_elsewhere
         # The holder gets the location from the writer. The reading is not counted reliably if the holder has
         # disconnected, or if it may still send `unread` for an earlier block.
         is_uncounted = connected_holder is None or entry.sealed_for is not None

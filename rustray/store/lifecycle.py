@@ -130,8 +130,7 @@ class Lifecycle:
             table.mark_used(entry.block)
             self.deliver_block(entry, client)
             return
-        is_owned_elsewhere = remote is not None and remote.owner_node != 0
-        if state < INLINE and not is_owned_elsewhere and entry.owner not in table.clients:
+        if state < INLINE and not entry.is_owned_elsewhere and entry.owner not in table.clients:
             self.answer(entry, client, *self.missing_value(entry))
             table.recheck(entry)
             return
@@ -141,7 +140,7 @@ class Lifecycle:
             if client == entry.owner:
                 entry.is_recovering = False  # ask again: the first time, the owner had no result yet
             self.recover(entry)
-        elif state == REMOTE or (is_owned_elsewhere and state == UNKNOWN):
+        elif state == REMOTE or (entry.is_owned_elsewhere and state == UNKNOWN):
             self.pulls.fetch(entry)
 
     def missing_value(self, entry: StoredObject) -> tuple[int, Payload | str]:
@@ -167,8 +166,7 @@ class Lifecycle:
 
     def deliver_block_to_all(self, entry: StoredObject) -> None:
         """Deliver the value to all waiting clients, unless the object is about to be freed."""
-        is_owned_elsewhere = entry.remote is not None and entry.remote.owner_node != 0
-        if entry.waiting and (is_owned_elsewhere or self.table.is_held(entry)):
+        if entry.waiting and (entry.is_owned_elsewhere or self.table.is_held(entry)):
             waiting, entry.waiting = entry.waiting, {}
             for client in waiting:
                 self.table.clients[client].awaited.pop(entry, None)
@@ -289,8 +287,7 @@ class Prefetch:
             if oid not in table.entries and owner_node_of(oid) == table.nodes.own:
                 continue  # the object is already freed, or not known yet
             entry = table.entry(oid)
-            is_owned_elsewhere = entry.remote is not None and entry.remote.owner_node != 0
-            is_missing = entry.state == REMOTE or (is_owned_elsewhere and entry.state == UNKNOWN)
+            is_missing = entry.state == REMOTE or (entry.is_owned_elsewhere and entry.state == UNKNOWN)
             if is_missing and not entry.waiting:
                 self._started[entry] = None
                 self._wait_for(entry, self.client)

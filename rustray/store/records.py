@@ -103,6 +103,10 @@ class StoredObject:
     request: BlockRequest | None = None  # the request for a block for this value
     remote: RemoteInfo | None = None  # never None for an object of another node
 
+    @property
+    def is_owned_elsewhere(self) -> bool:
+        return self.remote is not None and self.remote.owner_node != 0
+
 
 @dataclass(slots=True, eq=False, repr=False)
 class RemoteInfo:

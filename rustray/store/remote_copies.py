@@ -275,8 +275,7 @@ class Copies:
         self._lifecycle.holders.give(node, contains)
         value, reason = (None, payload) if isinstance(payload, str) else (payload, None)
         self._table.send(node, node_node.SmallValue(entry.oid, status, value, list(contains), reason))
-        is_owner_node = entry.remote is None or not entry.remote.owner_node
-        if contains and is_owner_node and not self._table.nodes.is_down(node):
+        if contains and not entry.is_owned_elsewhere and not self._table.nodes.is_down(node):
             self._list_copy(entry, node, False)
 
     def offer(self, entry: StoredObject, node: NodeNumber) -> None:
