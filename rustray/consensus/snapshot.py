@@ -26,6 +26,7 @@ import marshal
 import os
 import time
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from hashlib import blake2b
 from pathlib import Path
 from typing import IO, Any, NamedTuple, TypedDict
@@ -96,6 +97,7 @@ def write_durably(path: Path, data: bytes) -> None:
         raise
 
 
+@dataclass(eq=False)
 class Snapshots:
     """Writes, sends and receives the snapshots of one head, which has started with the snapshot `loaded`.
 
@@ -103,22 +105,15 @@ class Snapshots:
     over from the leader. `backlog` returns the number of unsent bytes for a head.
     """
 
-    def __init__(
-        self,
-        folder: Path,
-        journal: Journal,
-        loaded: LogSnapshot | None,
-        request: Callable[[int], None],
-        installed: Callable[[SavedState], None],
-        backlog: Callable[[Any], int],
-    ) -> None:
-        self.path = folder / SNAPSHOT
-        self._folder = folder
-        self._journal = journal
-        self._request = request
-        self._installed = installed
-        self._backlog = backlog
-        self._loaded = loaded
+    _folder: Path
+    _journal: Journal
+    _loaded: LogSnapshot | None
+    _request: Callable[[int], None]
+    _installed: Callable[[SavedState], None]
+    _backlog: Callable[[Any], int]
+
+    def __post_init__(self) -> None:
+        self.path = self._folder / SNAPSHOT
         self._status = _NOT_SERIALIZING
         self._entries: tuple[Entry, Entry] | None = None
         self._id = 0

@@ -166,6 +166,7 @@ class _Handling:
     pending: int = 0
 
 
+@dataclass(eq=False)
 class Commits:
     """Handles messages and commits commands, each in order.
 
@@ -181,21 +182,14 @@ class Commits:
     closed: True when this head is no longer the leader. `then` is not called after that.
     """
 
-    def __init__(
-        self,
-        log: Log,
-        nodes: NodeLinks,
-        name: str,
-        handle: Callable[[Message, str], None],
-        refuse: Callable[[str, Message, Exception], None],
-        on_result: Then,
-    ) -> None:
-        self._log = log
-        self._nodes = nodes
-        self._name = name
-        self._handle_message = handle
-        self._refuse = refuse
-        self._on_result = on_result
+    _log: Log
+    _nodes: NodeLinks
+    _name: str
+    _handle_message: Callable[[Message, str], None]
+    _refuse: Callable[[str, Message, Exception], None]
+    _on_result: Then
+
+    def __post_init__(self) -> None:
         self.closed = False
         self._handling: _Handling | None = None
         self._own_commands = 0

@@ -32,8 +32,8 @@ class HostedActors:
     _pool: WorkerPool
     _store: StoreService
     _head: Callable[[NodeToHead], None]
-    hosted: dict[bytes, WorkerProcess] = field(default_factory=dict, init=False)
-    _last_channel: int = field(default=-1, init=False)
+    hosted: dict[bytes, WorkerProcess] = field(default_factory=dict)
+    _last_channel: int = -1
     """Number of the last connection to an actor. It is negative, because leases have positive numbers."""
 
     # -- creators and callers --------------------------------------------------------------------------

@@ -53,7 +53,7 @@ class ClientMessages:
     _store: StoreService
     _outage: HeadOutage
     _head: Callable[[NodeToHead], None]
-    _boundary: ErrorBoundary = field(default_factory=lambda: ErrorBoundary("node", log), init=False)
+    _boundary: ErrorBoundary = field(default_factory=lambda: ErrorBoundary("node", log))
 
     def serve(
         self,
@@ -175,7 +175,7 @@ class HeadOutage:
 
     _loop: asyncio.AbstractEventLoop
     _clients: Clients
-    _current: tuple[float, str, Sequence[str]] | None = field(default=None, init=False)
+    _current: tuple[float, str, Sequence[str]] | None = None
     """Start of the outage, its reason, and the addresses of the heads."""
 
     @property
@@ -209,29 +209,20 @@ class HeadOutage:
             self._clients.send(client, client_node.HeadLost(self._loop.time() - start, reason, list(heads)))
 
 
+@dataclass(eq=False)
 class NodeQueries:
     """Answers queries about this node, and forwards all other queries to the head.
 
     `refresh(then)` reports the news of the durable store to the head, and then calls `then`.
     """
 
-    def __init__(
-        self,
-        clients: Clients,
-        pool: WorkerPool,
-        store: StoreService,
-        named: NamedObjects,
-        refresh: Callable[[Callable[[], None]], None],
-        head: Callable[[NodeToHead], None],
-        inspect: Callable[[Inspect], None],
-    ) -> None:
-        self._inspect = inspect
-        self._refresh = refresh
-        self._clients = clients
-        self._pool = pool
-        self._store = store
-        self._head = head
-        self._named = named
+    _clients: Clients
+    _pool: WorkerPool
+    _store: StoreService
+    _named: NamedObjects
+    _refresh: Callable[[Callable[[], None]], None]
+    _head: Callable[[NodeToHead], None]
+    _inspect: Callable[[Inspect], None]
 
     def on_ask(self, ask: client_node.Ask, client: ClientNumber) -> None:
         def answer(value: object) -> None:

@@ -15,6 +15,7 @@ import os
 import socket
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from rustray.durable import store_folder
@@ -116,25 +117,20 @@ class Reporter:
                 self.store.discard(staged)
 
 
+@dataclass(eq=False)
 class DurableValues:
     """Writes and loads durable values for the head, and reports what other clusters have written.
 
     A gateway has no store. Its machine does not belong to the cluster.
     """
 
-    def __init__(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        objects: StoreService,
-        named: NamedObjects,
-        is_gateway: bool,
-        head: Callable[[NodeToHead], None],
-    ) -> None:
-        self._loop = loop
-        self._objects = objects
-        self._named = named
-        self._is_gateway = is_gateway
-        self._head = head
+    _loop: asyncio.AbstractEventLoop
+    _objects: StoreService
+    _named: NamedObjects
+    _is_gateway: bool
+    _head: Callable[[NodeToHead], None]
+
+    def __post_init__(self) -> None:
         self._reporter = Reporter(store_folder())
         self._index_thread = ThreadPoolExecutor(1, "rustray-durable-index")
         self._value_thread = ThreadPoolExecutor(1, "rustray-durable-values")

@@ -39,8 +39,8 @@ class NodeJobs:
     _prestart: int
     _welcome: Callable[[ClientNumber, JobInfo], None]
     _head: Callable[[NodeToHead], None]
-    by_number: dict[JobNumber, JobInfo] = field(default_factory=dict, init=False)
-    _detached: dict[bytes, JobNumber] = field(default_factory=dict, init=False)
+    by_number: dict[JobNumber, JobInfo] = field(default_factory=dict)
+    _detached: dict[bytes, JobNumber] = field(default_factory=dict)
     """Detached actors and their jobs."""
 
     def on_started(self, message: JobStarted) -> None:
@@ -149,11 +149,11 @@ class NodeTaskClasses:
 
     _clients: Clients
     _head: Callable[[NodeToHead], None]
-    by_key: dict[bytes, AddClass] = field(default_factory=dict, init=False)
-    _used: dict[int, set[bytes]] = field(default_factory=dict, init=False)
+    by_key: dict[bytes, AddClass] = field(default_factory=dict)
+    _used: dict[int, set[bytes]] = field(default_factory=dict)
     """The classes that each client of this node uses."""
-    _users: Counter[bytes] = field(default_factory=Counter, init=False)
-    _refused: dict[bytes, str] = field(default_factory=dict, init=False)
+    _users: Counter[bytes] = field(default_factory=Counter)
+    _refused: dict[bytes, str] = field(default_factory=dict)
     """Why a class was refused. Demand for such a class is infeasible."""
 
     def name_of(self, key: bytes) -> str:

@@ -60,14 +60,14 @@ class WorkerLeases:
     _gpus: GpuSlots
     _head: Callable[[NodeToHead], None]
     _has_declared: Callable[[ClientNumber], bool]
-    here: dict[LeaseNumber, WorkerLease] = field(default_factory=dict, init=False)
-    pages: dict[LeaseNumber, LeasePage] = field(default_factory=dict, init=False)
-    of_remote_clients: dict[ClientNumber, set[LeaseNumber]] = field(default_factory=dict, init=False)
+    here: dict[LeaseNumber, WorkerLease] = field(default_factory=dict)
+    pages: dict[LeaseNumber, LeasePage] = field(default_factory=dict)
+    of_remote_clients: dict[ClientNumber, set[LeaseNumber]] = field(default_factory=dict)
     """The leases of each client of another node."""
-    _retries: dict[int, asyncio.TimerHandle] = field(default_factory=dict, init=False)
+    _retries: dict[int, asyncio.TimerHandle] = field(default_factory=dict)
     """Leases whose workers are to be suspended when they have unlocked their files."""
-    _job_times: tuple[int, int] | None = field(default_factory=batch_jobs.times, init=False)
-    _started: float = field(default_factory=time.monotonic, init=False)
+    _job_times: tuple[int, int] | None = field(default_factory=batch_jobs.times)
+    _started: float = field(default_factory=time.monotonic)
 
     @property
     def are_active(self) -> bool:
@@ -365,10 +365,10 @@ EARLY_REVOKES = 1_000
 class RemoteLeases:
     _clients: Clients
     _neighbours: Neighbours
-    leases: dict[LeaseNumber, tuple[NodeNumber, ClientNumber]] = field(default_factory=dict, init=False)
+    leases: dict[LeaseNumber, tuple[NodeNumber, ClientNumber]] = field(default_factory=dict)
     """(node, client) of each lease."""
-    _names: dict[int, str] = field(default_factory=dict, init=False)
-    _revoked_early: dict[int, None] = field(default_factory=dict, init=False)
+    _names: dict[int, str] = field(default_factory=dict)
+    _revoked_early: dict[int, None] = field(default_factory=dict)
     """Unknown leases that the head has revoked. They have not arrived yet, or were already returned."""
 
     def deliver(

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
 from functools import partial
 
 from rustray.errors.error_packing import pack_owner_died, unpack_error
@@ -34,6 +35,7 @@ UNNEEDED_CHECKS = 5
 """An object without an owner node is removed after this number of checks in a row in which no node needed it."""
 
 
+@dataclass(eq=False)
 class NamedObjects:
     """The objects that this node keeps for named values.
 
@@ -44,23 +46,16 @@ class NamedObjects:
     head: sends a message to the head.
     """
 
-    def __init__(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        clients: Clients,
-        store: StoreService,
-        is_gateway: bool,
-        neighbours: Neighbours,
-        head: Callable[[NodeToHead], None],
-    ) -> None:
-        self._loop = loop
-        self._clients = clients
-        self._store = store
-        self._is_gateway = is_gateway
-        self._neighbours = neighbours
-        self._head = head
-        self._number = store.keeper
-        clients.internal[store.keeper] = self._receive
+    _loop: asyncio.AbstractEventLoop
+    _clients: Clients
+    _store: StoreService
+    _is_gateway: bool
+    _neighbours: Neighbours
+    _head: Callable[[NodeToHead], None]
+
+    def __post_init__(self) -> None:
+        self._number = self._store.keeper
+        self._clients.internal[self._store.keeper] = self._receive
         self._kept: dict[bytes, int] = {}
         """For each object, the client of this node that may still name it, or 0 if there is none."""
         self._unkeeping: dict[bytes, asyncio.TimerHandle] = {}

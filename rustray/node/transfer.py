@@ -94,13 +94,13 @@ class Puller:
     _dial: Callable[[], Awaitable[Channel]]
     _finished: Callable[[bytes, str | None], None]
     _is_patient: bool = False
-    _pulls: dict[int, _Download] = field(default_factory=dict, init=False)
-    _numbers: int = field(default=0, init=False)
-    _failures: int = field(default=0, init=False)
+    _pulls: dict[int, _Download] = field(default_factory=dict)
+    _numbers: int = 0
+    _failures: int = 0
     """Attempts in a row that have received no byte."""
-    _channel: Channel | None = field(default=None, init=False)
-    _dialing: asyncio.Task[None] | None = field(default=None, init=False)
-    _idle_timer: asyncio.TimerHandle | None = field(default=None, init=False)
+    _channel: Channel | None = None
+    _dialing: asyncio.Task[None] | None = None
+    _idle_timer: asyncio.TimerHandle | None = None
 
     def pull(self, oid: bytes, place: Place) -> None:
         self._numbers += 1
