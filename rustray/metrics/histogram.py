@@ -27,8 +27,6 @@ class Histogram:
     count, sum: number and sum of all values.
     """
 
-    __slots__ = ("bounds", "count", "counts", "sum")
-
     def __init__(self, bounds: Sequence[float] = SECONDS) -> None:
         self.bounds = bounds
         self.counts = [0] * (len(bounds) + 1)

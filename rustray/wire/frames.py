@@ -60,8 +60,6 @@ class FrameReader:
     The buffer grows only with the bytes that have arrived, not with the size that the peer announces.
     """
 
-    __slots__ = ("_buffer", "_decode", "_needed", "receipts")
-
     def __init__(self, accepts: type[Message]) -> None:
         self._decode = codec.decoder_of(accepts).decode
         self.receipts = 0  # how many have arrived
@@ -119,22 +117,6 @@ class Connection:
         writable, so the event loop must wait for `SHORTAGE_PAUSE_S` before the next attempt.
     error: set if the connection became unusable because this process may not open more files.
     """
-
-    __slots__ = (
-        "_backlog",
-        "_backlog_bytes",
-        "_lock",
-        "_passed",
-        "_reader",
-        "_takes_fds",
-        "closed",
-        "error",
-        "fd",
-        "fds",
-        "on_backlog",
-        "short",
-        "sock",
-    )
 
     def __init__(self, sock: socket.socket, accepts: type[Message], takes_fds: bool = False) -> None:
         sock.setblocking(False)

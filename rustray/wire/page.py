@@ -45,8 +45,6 @@ def new_page() -> int:
 class LeasePage:
     """A mapped page. The caller closes `fd`, the descriptor from `new_page`. Clients cannot write to the page."""
 
-    __slots__ = ("_kept", "_memory")
-
     def __init__(self, fd: int, writable: bool) -> None:
         prot = mmap.PROT_READ | (mmap.PROT_WRITE if writable else 0)
         self._memory = mmap.mmap(fd, _BYTES, prot=prot)
