@@ -214,7 +214,6 @@ class ActorRegistry(Part):
 
     def on_kill_actor(self, message: client_node.KillActor, _node: str) -> None:
         actor = message.actor
-        no_restart = message.no_restart
         record = self._state.actors.get(actor)
         if record is None:
             return
@@ -230,7 +229,7 @@ class ActorRegistry(Part):
                     self._nodes.to_all(node_head.StopActor(actor, "kill", cause))
                 self.after_failure(actor, kill=True)
 
-        self._starts.submit_end(actor, commands.kill_actor(actor, cause, no_restart), killed)
+        self._starts.submit_end(actor, commands.kill_actor(actor, cause, message.no_restart), killed)
 
     def on_actor_unreferenced(self, message: client_node.ActorUnreferenced, _node: str) -> None:
         """No process has a handle to the actor. It ends after its current calls, unless it is detached."""

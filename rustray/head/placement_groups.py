@@ -65,13 +65,12 @@ class PlacementGroups(Part):
 
     def _create(self, query: CreateGroup, answer: Responder) -> None:
         group = query.group
-        job = query.job
         spec = query.spec
         for selector in spec["selectors"]:
             parse_selector(selector)
         command = commands.create_group(
             group,
-            job,
+            query.job,
             [{name: round(amount * UNIT) for name, amount in bundle.items()} for bundle in spec["bundles"]],
             spec["strategy"],
             selectors=spec["selectors"],

@@ -132,24 +132,20 @@ class VersionQueries(Part):
 
     def _list_names(self, query: queries.ListNames, answer: Responder) -> None:
         namespace = query.namespace
-        prefix = query.prefix
 
         def find() -> list[queries.VersionRow]:
             self._check_stores()
             index = self._state.versions
             return [
                 {**row, "origins": index.names[namespace, row["name"]].origins()}
-                for row in self._rows(index.list_names(namespace, prefix), 0)
+                for row in self._rows(index.list_names(namespace, query.prefix), 0)
             ]
 
         self._read(answer, find)
 
     def _find_safety(self, query: queries.FindSafety, answer: Responder) -> None:
-        namespace = query.namespace
-        names = query.names
-
         def find() -> list[queries.Safety]:
-            newest = [self._state.versions.find(namespace, name) for name in names]
+            newest = [self._state.versions.find(query.namespace, name) for name in query.names]
             if any(each is None for each in newest):
                 self._check_stores()  # the name may be durable
             found = [each for each in newest if each is not None]

@@ -304,7 +304,6 @@ class Neighbours:
 
     def on_channel(self, channel: Channel, hello: NeighbourHello) -> None:
         number = hello.number
-        epoch = hello.epoch
         expected = hello.expected
         if expected != self.number:
             channel.close(f"this is node {self.number}, not node {expected}")
@@ -320,7 +319,7 @@ class Neighbours:
         channel.on_closed = lambda _reason: self._on_incoming_closed(node, channel)
         node.acknowledged = node.received
         channel.send(Accepted(node.received), Epoch(self.epoch))
-        self._check_epoch(epoch)
+        self._check_epoch(hello.epoch)
 
     def _on_incoming_closed(self, node: _Neighbour, channel: Channel) -> None:
         if node.incoming is channel:

@@ -70,11 +70,12 @@ class Relays:
         self._receive_first = receive_first
         self._relays: dict[int, _Relay] = {}
         self._last = neighbours.number << 28
-        neighbours.handlers.on(OpenRelay, self._on_open)
-        neighbours.handlers.on(RelayData, self._on_data)
-        neighbours.handlers.on(RelayCredit, self._on_credit)
-        neighbours.handlers.on(RelayStarted, self._on_started)
-        neighbours.handlers.on(EndRelay, self._on_end)
+        on = neighbours.handlers.on
+        on(OpenRelay, self._on_open)
+        on(RelayData, self._on_data)
+        on(RelayCredit, self._on_credit)
+        on(RelayStarted, self._on_started)
+        on(EndRelay, self._on_end)
 
     # -- on the worker's node --------------------------------------------------------------------------
 

@@ -33,8 +33,8 @@ def may_run_beside(cls: SchedulingClass, lease: Lease) -> bool:
 def grant_extra(ledger: Ledger, demand: Demand, node: Node) -> bool:
     """Grant the demand an extra slot on the node, if the rules allow it. It replaces a reservation there."""
     cls = demand.cls
-    shape = demand.cls.shape
-    job = demand.cls.job
+    shape = cls.shape
+    job = cls.job
     if cls.level == LOWEST or (cls.running and not has_short_tasks(cls)):
         return False  # a class gets more than one slot only if it is known to be short
     reservation = next((each for each in demand.reservations if each.node is node), None)

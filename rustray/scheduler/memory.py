@@ -129,7 +129,7 @@ class MemoryPlanner:
     def _report_limit(self, demand: Demand, node: Node) -> None:
         """Report once that the demand waits although the node has free slots, when its numbers are stable."""
         cls = demand.cls
-        shape = demand.cls.shape
+        shape = cls.shape
         if demand.reported_memory or demand.need <= 0 or not shape.memory or node.has_memory(shape):
             return
         is_changing = any(

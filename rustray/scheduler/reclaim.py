@@ -217,7 +217,7 @@ class Reclaimer:
     def _request_turns(self) -> None:
         """Request a turn for each due demand or lease. Starved ones are first, then jobs with the least service."""
         ledger = self._ledger
-        starved = self._ledger.queues.starved
+        starved = ledger.queues.starved
         due: list[tuple[bool, float, float, Demand | Lease]] = []
         while len(due) < MAX_TURNS and starved.next_time() <= ledger.now:
             item = starved.first()
@@ -364,7 +364,7 @@ class Reclaimer:
         only after `TURN_S`, because that worker may soon wait again.
         """
         ledger = self._ledger
-        overcommitted = self._ledger.overcommitted
+        overcommitted = ledger.overcommitted
         for node in (*ledger.nodes.by_name.values(), *ledger.nodes.bundles):
             if node.draining and node.host is None:
                 self.empty(node)
@@ -375,14 +375,14 @@ class Reclaimer:
                 del overcommitted[node]
                 for lease in node.all_leases():
                     lease.is_extra = False
-            elif self._ledger.now - since >= TURN_S:
+            elif ledger.now - since >= TURN_S:
                 for lease in list(node.leases.values()):
                     if lease.is_extra and lease.revocable and lease.demand.cls.level == LOWEST:
                         ledger.revoke(lease)
                 missing = Resources({name: -units for name, units in node.expected().items() if units < 0})
                 leases = [lease for lease in node.leases.values() if lease.revocable]
                 for lease in choose_victims(missing, leases) or ():
-                    self._ledger.revoke(lease)
+                    ledger.revoke(lease)
 
     def _keep_unneeded(self, node: Node) -> None:
         """A revoked lease may run for hours. If no reservation needs it, it counts for the share of its job again."""

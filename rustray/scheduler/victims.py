@@ -421,7 +421,7 @@ class VictimSearch:
         if self._lost_by_demand and not self._may_revoke(lease):
             return False
         demand = lease.demand
-        job = lease.demand.cls.job
+        job = demand.cls.job
         self._lost_by_demand[demand] = self._lost_by_demand.get(demand, 0) + 1
         self._lost_by_job[job] = self._lost_by_job.get(job, NOTHING) + lease.takes
         return True

@@ -58,9 +58,7 @@ class Lifecycle:
         if table.disk.idle or table.memory.retired:
             self.room.drop_unusable()
         if self._freed:
-            self.table.out.extend(
-                SendToClient(owner, ObjectsFreed(oids)) for owner, oids in self._freed.items()
-            )
+            table.out.extend(SendToClient(owner, ObjectsFreed(oids)) for owner, oids in self._freed.items())
             self._freed = {}
         if table.nodes.own:
             self.holders.send_registrations()

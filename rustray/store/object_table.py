@@ -258,7 +258,7 @@ class Holders:
             if remote.owner_node != node:
                 to_take_over.setdefault(remote.owner_node, []).append(oid)
         for owner_node, taken in to_take_over.items():
-            self._table.out.append(SendToNode(owner_node, TakeOver(node, taken)))
+            table.out.append(SendToNode(owner_node, TakeOver(node, taken)))
 
     def hold_for(self, client: ClientNumber, oids: Iterable[bytes]) -> None:
         oids = list(oids)

@@ -500,12 +500,11 @@ class Pulls:
 
     def on_value(self, message: node_node.SmallValue, node: NodeNumber) -> None:
         table = self._table
-        oid = message.object
         status = message.status
         contains = message.contains
         payload = message.payload if message.reason is None else message.reason
         self._lifecycle.holders.take(node, contains)
-        entry = table.entries.get(oid)
+        entry = table.entries.get(message.object)
         if entry is None:
             return
         table.recheck(entry)

@@ -186,7 +186,7 @@ class Room:
 
     def on_spilled(self, oid: bytes) -> None:
         table = self._table
-        entry = self._table.entries[oid]
+        entry = table.entries[oid]
         block, entry.spill_block = entry.spill_block, None
         assert block is not None
         if entry.readers or entry.waiting or not table.is_held(entry):

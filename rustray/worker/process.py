@@ -110,14 +110,15 @@ class Worker:
             publish=self._output.publish,
             on_background=self._flush,
         )
-        hooks.handlers.on(client_node.Serve, self._on_serve)
-        hooks.handlers.on(client_node.HostActor, lambda message: self._on_host(message.actor, message.spec))
-        hooks.handlers.on(client_node.Terminate, lambda _message: self._on_terminate())
-        hooks.handlers.on(client_node.ClassesUnused, lambda message: self._functions.forget(message.keys))
-        hooks.handlers.on(client_node.EndLease, self._on_end_lease)
-        hooks.handlers.on(client_node.RetireWorker, lambda _message: self._on_retire())
-        hooks.handlers.on(client_node.ShowStacks, self._on_show_stacks)
-        hooks.handlers.on(client_node.ExitWhenIdle, lambda _message: self._on_exit_when_idle())
+        on = hooks.handlers.on
+        on(client_node.Serve, self._on_serve)
+        on(client_node.HostActor, lambda message: self._on_host(message.actor, message.spec))
+        on(client_node.Terminate, lambda _message: self._on_terminate())
+        on(client_node.ClassesUnused, lambda message: self._functions.forget(message.keys))
+        on(client_node.EndLease, self._on_end_lease)
+        on(client_node.RetireWorker, lambda _message: self._on_retire())
+        on(client_node.ShowStacks, self._on_show_stacks)
+        on(client_node.ExitWhenIdle, lambda _message: self._on_exit_when_idle())
         self._node = NodeBackend(sock)
         output = Output(self._output.forward)
         session = self._session = Session(self._node, output, hooks)
