@@ -33,14 +33,14 @@ def may_run_beside(cls: SchedulingClass, lease: Lease) -> bool:
 def grant_extra(ledger: Ledger, demand: Demand, node: Node) -> bool:
     """Grant the demand an extra slot on the node, if the rules allow it. It replaces a reservation there."""
     cls = demand.cls
-    shape = demand.cls.shape
-    job = demand.cls.job
+    shape = cls.shape
+    job = cls.job
     if cls.level == LOWEST or (cls.running and not has_short_tasks(cls)):
         return False  # a class gets more than one slot only if it is known to be short
     reservation = next((each for each in demand.reservations if each.node is node), None)
     if reservation is None and demand.need <= 0:
         return False
-    leases = [*node.leases.values(), *node.revoked.values()]
+    leases = node.unsuspended_leases()
     if not (
         shape.kept.fits(node.available if reservation is None else node.free)
         and not (job.exceeds_limit(shape.cpus) if reservation is None else exceeds_limit(reservation))

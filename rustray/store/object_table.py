@@ -13,8 +13,6 @@ from rustray.store.records import (
     BLOCK,
     INLINE,
     REMOTE,
-    STATE_COUNT,
-    UNKNOWN,
     Action,
     Block,
     RemoteInfo,
@@ -51,7 +49,6 @@ class StoreTable:
         self.entries: dict[bytes, StoredObject] = {}
         self.clients: dict[ClientNumber, StoreClient] = {}
         self.nodes = StoreNodes(self.clients)
-        self.state_counts = [0] * STATE_COUNT
         self.to_recheck: list[StoredObject] = []
         self.recheck = self.to_recheck.append
         self._uses = 0
@@ -65,7 +62,6 @@ class StoreTable:
         if entry is None:
             number = owner_of(oid)
             entry = self.entries[oid] = StoredObject(oid, number)
-            self.state_counts[UNKNOWN] += 1
             owner = self.clients.get(number)
             if owner is not None:
                 owner.without_value[entry] = None
@@ -77,8 +73,6 @@ class StoreTable:
     def set_state(self, entry: StoredObject, state: int) -> None:
         old = entry.state
         entry.state = state
-        self.state_counts[old] -= 1
-        self.state_counts[state] += 1
         if (old < INLINE) != (state < INLINE) and (owner := self.clients.get(entry.owner)) is not None:
             if state < INLINE:
                 owner.without_value[entry] = None
@@ -264,7 +258,7 @@ class Holders:
             if remote.owner_node != node:
                 to_take_over.setdefault(remote.owner_node, []).append(oid)
         for owner_node, taken in to_take_over.items():
-            self._table.out.append(SendToNode(owner_node, TakeOver(node, taken)))
+            table.out.append(SendToNode(owner_node, TakeOver(node, taken)))
 
     def hold_for(self, client: ClientNumber, oids: Iterable[bytes]) -> None:
         oids = list(oids)
@@ -300,26 +294,23 @@ class Holders:
         for oid in oids:
             self._table.add_holds(self._table.entry(oid), node_client(node), 1)
 
-    def on_release(self, node: NodeNumber, oids: list[bytes]) -> None:
-        for oid in oids:
+    def on_release(self, message: Release, node: NodeNumber) -> None:
+        for oid in message.objects:
             self._table.add_holds(self._table.entry(oid), node_client(node), -1)
 
-    def on_hold_for(self, node: NodeNumber, client: ClientNumber, oids: list[bytes]) -> None:
-        self.take(node, oids)
-        if client in self._table.clients:
-            for oid in oids:
-                self._table.add_holds(self._table.entry(oid), client, 1)
+    def on_hold_for(self, message: HoldFor, node: NodeNumber) -> None:
+        self.take(node, message.objects)
+        if message.client in self._table.clients:
+            for oid in message.objects:
+                self._table.add_holds(self._table.entry(oid), message.client, 1)
 
-    def on_take_over(self, node: NodeNumber, giver: NodeNumber, oids: list[bytes]) -> None:
-        self.on_hold(node, oids)
-        self._table.send(giver, TakenOver(node, oids))
+    def on_take_over(self, message: TakeOver, node: NodeNumber) -> None:
+        self.on_hold(node, message.objects)
+        self._table.send(message.giver, TakenOver(node, message.objects))
 
-    def on_taken(self, _node: NodeNumber, taker: NodeNumber, oids: list[bytes]) -> None:
-        client = node_client(taker)
-        for oid in oids:
+    def on_taken(self, message: TakenOver, _node: NodeNumber) -> None:
+        client = node_client(message.taker)
+        for oid in message.objects:
             entry = self._table.entries.get(oid)
             if entry is not None and client in entry.holds:
                 self._table.add_holds(entry, client, -1)
-
-    def on_borrow(self, node: NodeNumber, client: ClientNumber, oids: list[bytes]) -> None:
-        self.hold_for(client, oids)
