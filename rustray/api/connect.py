@@ -202,8 +202,8 @@ def init(
         needs_new_cluster = (num_cpus, num_gpus, resources, object_store_memory, spill_folder, labels) != (
             None,
         ) * 6
-        if address in (None, "", "auto"):
-            address = _default_address(address or None, needs_new_cluster)
+        if address in (None, "auto"):
+            address = _default_address(address, needs_new_cluster)
         if needs_new_cluster and address not in (None, "local", *ENGINES):
             raise OptionError(
                 "num_cpus, num_gpus, resources, labels, object_store_memory and object_spilling_directory are only for "

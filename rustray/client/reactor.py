@@ -179,7 +179,7 @@ class Reactor:
         """Interrupt the poll of another thread, so that it checks its conditions."""
         try:
             os.write(self._wake_writer, b"w")
-        except (BlockingIOError, OSError):
+        except OSError:
             pass  # already awake, or closed
 
     def _drain_wake(self, _events: int) -> None:

@@ -287,7 +287,7 @@ class LeaseState(Enum):
 OPEN, STALLED, BLOCKED, REVOKED, CLOSED = LeaseState
 
 
-def num_returns_of(num_returns: NumReturns, function: object = None) -> int | str:
+def num_returns_of(num_returns: NumReturns, function: object) -> int | str:
     """Return the option `num_returns`. If it is None, the kind of `function` decides."""
     if num_returns is not None:
         return num_returns

@@ -293,12 +293,12 @@ class StartedProcess:
                 last = (file.read().strip().splitlines() or [last])[-1]
         return f"{reason}; last log line: {last}" if last else reason
 
-    def stop(self, timeout: float = STOP_TIMEOUT_S) -> None:
-        """Stop the process and its workers. After `timeout` seconds, kill it."""
+    def stop(self) -> None:
+        """Stop the process and its workers. After `STOP_TIMEOUT_S`, kill it."""
         if self.process.poll() is None:
             self.process.terminate()
             try:
-                self.process.wait(timeout)
+                self.process.wait(STOP_TIMEOUT_S)
             except subprocess.TimeoutExpired:
                 self.process.kill()
                 self.process.wait()
@@ -328,9 +328,9 @@ class AdoptedServer:
             time.sleep(0.02)
         return _registered_end(self._process.folder)
 
-    def stop(self, timeout: float = STOP_TIMEOUT_S) -> None:
-        """Stop the server and its workers. After `timeout` seconds, kill it."""
-        end_processes([self._process], signal.SIGTERM, timeout)
+    def stop(self) -> None:
+        """Stop the server and its workers. After `STOP_TIMEOUT_S`, kill it."""
+        end_processes([self._process], signal.SIGTERM, STOP_TIMEOUT_S)
         registry.remove_folder(self._process.folder)
 
 

@@ -264,7 +264,7 @@ def sweep() -> None:
             remove_folder(process.folder)
 
 
-def no_cluster(address: str | None = None) -> ClusterStartError:
+def no_cluster(address: str | None) -> ClusterStartError:
     """Return the error for an address without a cluster. None means that no cluster is running."""
     if address is None:
         return ClusterStartError(

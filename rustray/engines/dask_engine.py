@@ -68,7 +68,7 @@ def connect(address: str, options: Mapping[str, Any]) -> DaskEngine:
                 version = ".".join(report["packages"]["python"].split(".")[:3])
                 differences(installed(), {PYTHON: version}, DaskEngine.name)
             _send_package(client)
-        except (OSError, TimeoutError) as error:
+        except OSError as error:  # this includes TimeoutError
             raise errors.ClusterStartError(f"Cannot connect to Dask at {address!r}: {error}") from error
         return DaskEngine(client, started.pop_all().close)
 
@@ -232,7 +232,7 @@ class DaskEngine:
         futures = [need.future for need in needs if isinstance(need, _Ref)]
         # Dask runs the task of a lost worker again by itself. Its option `retries` is for errors of the user's code.
         whole = self._client.submit(_RUN, packed, *futures, key=key, pure=False, **options)
-        return EngineJob(_Ref(whole), ())
+        return EngineJob(_Ref(whole))
 
     def cancel(self, job: EngineJob, force: bool, recursive: bool) -> None:
         if isinstance(job.status, _Ref):

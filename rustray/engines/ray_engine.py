@@ -394,7 +394,7 @@ def _returned(values: list[object]) -> object:
 
 
 def _call(refs: Native, returns: int) -> EngineJob:
-    return EngineJob(refs[0], tuple(refs[1:])) if returns else EngineJob(refs, ())
+    return EngineJob(refs[0], tuple(refs[1:])) if returns else EngineJob(refs)
 
 
 def _options(spec: ClassSpec) -> dict[str, object]:
