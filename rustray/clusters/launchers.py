@@ -183,12 +183,7 @@ class Launcher:
 
     def explain_failure(self) -> list[str]:
         """Return sentences on why nodes have ended before they joined the cluster."""
-        return [f"See {self.output}"] if self.output else []
-
-    @property
-    def output(self) -> str:
-        """Where the output of the nodes is; "" if there is none."""
-        return ""
+        return []
 
 
 def joined_node(node_id: str, row: NodeRow) -> LaunchedNode:
@@ -333,12 +328,12 @@ class Slurm(Launcher):
                 expected = datetime.fromisoformat(start).timestamp() if start[:1].isdigit() else 0.0
                 node = node._replace(state="pending", reason=reason_text(reason), start=expected)
             else:
-                node = node._replace(reason=_last_line(self.output.replace("*", job)))
+                node = node._replace(reason=_last_line(self._logs.replace("*", job)))
             nodes.append(node._replace(machines=machines))
         return sorted(nodes, key=lambda node: int(node.id))
 
     def explain_failure(self) -> list[str]:
-        line = _last_line(max(glob.glob(self.output), key=os.path.getmtime, default=""))
+        line = _last_line(max(glob.glob(self._logs), key=os.path.getmtime, default=""))
         texts = [f"The last job printed: {line.rstrip('.')}"] if line else []
         host = self._target.own_host()
         heads = self._membership.heads
@@ -346,10 +341,11 @@ class Slurm(Launcher):
             texts.append(
                 f"This machine has the address {host} in the network of the jobs. Start the head with --host {host}"
             )
-        return [*texts, *super().explain_failure()]
+        return [*texts, f"See {self._logs}"]
 
     @property
-    def output(self) -> str:
+    def _logs(self) -> str:
+        """The pattern of the files with the output of the jobs."""
         return f"{self._membership.folder}/slurm-*.log"
 
     def stop(self, nodes: Sequence[LaunchedNode], drain: bool) -> None:
