@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
-from typing import Generic, Self
+from typing import Generic
 
 from rustray import serialization
 from rustray.client.borrowing import Sharing
@@ -219,18 +219,12 @@ class ObjectRefGenerator(Iterator[ObjectRef[T_co]], AsyncIterator[ObjectRef[T_co
         # Called in any thread at any moment, so it must not take a lock.
         self.stream.abandon()
 
-    def __iter__(self) -> Self:
-        return self
-
     def __next__(self) -> ObjectRef[T_co]:
         while not self.stream.exhausted:
             self.stream.wait()
             if (ref := self.stream.take()) is not None:
                 return ref
         raise StopIteration
-
-    def __aiter__(self) -> Self:
-        return self
 
     async def __anext__(self) -> ObjectRef[T_co]:
         while not self.stream.exhausted:
