@@ -543,8 +543,7 @@ def _node(row: NodeRow | GoneNodeRow) -> dict[str, object]:
 
 def cluster_resources() -> dict[str, float]:
     """Return the total resources of the cluster, such as {"CPU": 16.0}. Memory is in bytes."""
-    total: dict[str, float] = auto_init().requests.query(GetResources()).total
-    return total
+    return auto_init().requests.query(GetResources()).total
 
 
 def available_resources() -> dict[str, float]:

@@ -35,8 +35,7 @@ def _drawing(serialized: Serialized[object]) -> object:
 
 
 def _state() -> State:
-    state: State = sys.modules["bokeh.io.state"].curstate()
-    return state
+    return sys.modules["bokeh.io.state"].curstate()
 
 
 def _apply_settings(settings: Settings) -> None:

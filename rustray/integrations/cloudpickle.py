@@ -40,14 +40,12 @@ identity_of: Callable[[object], str] = cloudpickle._get_or_create_tracker_id
 
 def known_identity(value: object) -> str | None:
     """Return the identity of an object, or None if it was never sent or received."""
-    identity: str | None = cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS.get(value)
-    return identity
+    return cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS.get(value)
 
 
 def track(identity: str, value: T) -> T:
     """Return the object with this identity. If there is none, `value` gets the identity."""
-    first: T = cloudpickle._lookup_class_or_track(identity, value)
-    return first
+    return cloudpickle._lookup_class_or_track(identity, value)
 
 
 # -- functions -----------------------------------------------------------------------------------------------
@@ -64,8 +62,7 @@ def reduce_code(code: CodeType) -> Reduced:
 
 def reduce_function(pickler: Any, function: FunctionType) -> tuple[Any, ...]:
     """Reduce a function with its code, even if it can be imported."""
-    reduced: tuple[Any, ...] = pickler._dynamic_function_reduce(function)
-    return reduced
+    return pickler._dynamic_function_reduce(function)
 
 
 def function_slots(reduced: tuple[Any, ...]) -> dict[str, Any]:
@@ -90,8 +87,7 @@ def with_cells(reduced: tuple[Any, ...], cells: tuple[CellType, ...]) -> tuple[o
 
 def names_in_instructions(code: CodeType) -> Collection[str]:
     """Return the global names that cloudpickle finds in this code and in the code inside it."""
-    names: Collection[str] = cloudpickle._extract_code_globals(code).keys()
-    return names
+    return cloudpickle._extract_code_globals(code).keys()
 
 
 # -- classes -------------------------------------------------------------------------------------------------
@@ -105,8 +101,7 @@ def class_arguments(cls: type) -> tuple[type, str, tuple[type, ...], dict[str, o
 
 def class_attributes(cls: type) -> dict[str, object]:
     """Return the attributes of a class, sorted by name. An attribute is missing if a base has the same object."""
-    attributes: dict[str, object] = cloudpickle._class_getstate(cls)[0]
-    return attributes
+    return cloudpickle._class_getstate(cls)[0]
 
 
 def set_class_attributes(cls: type, attributes: dict[str, object]) -> None:

@@ -90,8 +90,7 @@ def _numbers() -> _Numbers:
     with _lock:
         if not isinstance(lin_utils.ID_COUNTER, _Numbers):
             lin_utils.ID_COUNTER = _Numbers(lin_utils.ID_COUNTER.count)
-        numbers: _Numbers = lin_utils.ID_COUNTER
-    return numbers
+        return lin_utils.ID_COUNTER
 
 
 def set_up_worker() -> None:

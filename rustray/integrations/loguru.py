@@ -27,8 +27,7 @@ def find_reducer(kind: type) -> Reducer | None:
 def _reduce_logger(logger: Any) -> Reduced:
     """Reduce the logger, or a result of its `bind`, `opt` or `patch`."""
     if logger._core is not _logger()._core:  # a deep copy has its own sinks
-        reduced: Reduced = logger.__reduce_ex__(5)
-        return reduced
+        return logger.__reduce_ex__(5)
     return _with_options, (logger._options, {level.name: level.no for level in logger._core.levels.values()})
 
 

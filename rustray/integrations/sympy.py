@@ -21,8 +21,7 @@ def _reduce_symbol(symbol: Any) -> Reduced:
     name = symbol.name.strip("()")  # the symbol of `unyt.dimensions.angle` has the name "(angle)"
     if getattr(sys.modules.get("unyt.dimensions"), name, None) is symbol:
         return _dimension, (name,)
-    reduced: Reduced = symbol.__reduce_ex__(5)
-    return reduced
+    return symbol.__reduce_ex__(5)
 
 
 def _dimension(name: str) -> object:

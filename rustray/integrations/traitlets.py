@@ -24,8 +24,7 @@ def _reduce_descriptor(descriptor: Any) -> Reduced:
     name = descriptor.name
     if owner is not None and vars(owner).get(name) is descriptor and travels_by_name(owner):
         return _descriptor, (owner, name)
-    reduced: Reduced = descriptor.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
-    return reduced
+    return descriptor.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
 
 
 def _descriptor(owner: type, name: str) -> object:

@@ -233,8 +233,7 @@ def _new_client(session: Session) -> CellClient:
 def _home_node(session: Session) -> str:
     """Return the kernel's node. A gateway cannot host actors, so use the oldest node, which scaling stops last."""
     nodes = session.requests.query(ListNodes()) if session.info.get("on_gateway") else []
-    name: str = nodes[0]["name"] if nodes else session.info["node"]
-    return name
+    return nodes[0]["name"] if nodes else session.info["node"]
 
 
 def _leave(client: CellClient) -> None:

@@ -29,8 +29,7 @@ _noted: set[str] = set()
 
 def _access(name: str) -> SettingsAccess:
     if name in WITH_SETTINGS:
-        access: SettingsAccess = integration(name).SETTINGS
-        return access
+        return integration(name).SETTINGS
     library = call_settings.LIBRARIES[name](sys.modules[name])
     return SettingsAccess(
         library.read, lambda settings: library.apply(**library.read() | settings), library.defaults.copy
