@@ -9,9 +9,12 @@ from heapq import nlargest
 from rustray.dashboard.columns import (
     BYTES,
     UNKNOWN,
+    Bar,
     Columns,
     PanelTable,
     axis,
+    bar_labels,
+    bar_parts,
     byte_rate,
     cluster_columns,
     columns,
@@ -53,27 +56,11 @@ def cluster_table(answers: Answers, now: float) -> PanelTable:
     times = [row["rtt_s"] or 0.0 for row in slowest]
     traffic = sum(row["bytes_per_s"] or 0.0 for row in answers["network"])
     return {
-        "head_parts": columns(
-            ("y", "left", "right", "color", "state"),
-            (part for y, row in enumerate(heads) for part in _log_bar(y, row, leader)),
-        ),
-        "head_rows": columns(
-            ("y", "name", "details"),
-            ((y, row["address"] or "built-in head", _head_details(row)) for y, row in enumerate(heads)),
-        ),
-        "slowest_parts": {
-            "y": [*range(len(slowest))],
-            "left": [0.0 for _row in slowest],
-            "right": [seconds / times[0] for seconds in times],
-            "color": [BLUE for _row in slowest],
-            "from": [row["from"] for row in slowest],
-            "to": [row["to"] for row in slowest],
-            "traffic": [byte_rate(row["bytes_per_s"] or 0.0) for row in slowest],
-        },
-        "slowest_rows": columns(
-            ("y", "name", "details"),
-            [(y, _connection(row), duration(float(f"{row['rtt_s']:.2g}"))) for y, row in enumerate(slowest)]
-            or [(0, "None", "")],
+        "head_parts": bar_parts((_log_bar(row, leader) for row in heads), "state"),
+        "head_rows": bar_labels((row["address"] or "built-in head", _head_details(row)) for row in heads),
+        "slowest_parts": bar_parts((_link_bar(row, times[0]) for row in slowest), "from", "to", "traffic"),
+        "slowest_rows": bar_labels(
+            [(_connection(row), duration(float(f"{row['rtt_s']:.2g}"))) for row in slowest] or [("None", "")]
         ),
         "values": values(
             ("leader", "Leader", (leader["address"] or "built-in") if leader else "none", "", None),
@@ -106,13 +93,18 @@ def _connection(row: LinkRow) -> str:
     return f"{short_node(row['from'], 18)} → {short_node(row['to'], 18)}"
 
 
-def _log_bar(y: int, row: HeadRow, leader: HeadRow | None) -> list[tuple[object, ...]]:
+def _link_bar(row: LinkRow, longest_s: float) -> Bar:
+    share = (row["rtt_s"] or 0.0) / longest_s
+    return [(0.0, share, BLUE, row["from"], row["to"], byte_rate(row["bytes_per_s"] or 0.0))]
+
+
+def _log_bar(row: HeadRow, leader: HeadRow | None) -> Bar:
     """Show how much of the leader's log a head has."""
     label = row["state"]
     color = HEAD_COLOURS[row["state"]]
     total = leader["committed"] if leader else 0
     share = 1.0 if row is leader else min(1.0, (row["committed"] or 0) / max(1, total))
-    return stacked_bar(y, 1.0, [(share, color, label), (1.0 - share, TRACK, label)])
+    return stacked_bar(1.0, [(share, color, label), (1.0 - share, TRACK, label)])
 
 
 def _head_details(row: HeadRow) -> str:
@@ -364,13 +356,8 @@ def store_table(answers: Answers, now: float) -> PanelTable:
     fullest = sorted(nodes, key=lambda row: -row["used"])[:STORES_SHOWN]
     return {
         "samples": history,
-        "node_parts": columns(
-            ("y", "left", "right", "color", "state", "size"),
-            (part for y, row in enumerate(fullest) for part in _store_bar(y, row)),
-        ),
-        "node_rows": columns(
-            ("y", "name", "details"), ((y, row["node"], _store_details(row)) for y, row in enumerate(fullest))
-        ),
+        "node_parts": bar_parts(map(_store_bar, fullest), "state", "size"),
+        "node_rows": bar_labels((row["node"], _store_details(row)) for row in fullest),
         "object_parts": {
             "y": [*range(len(objects))],
             "left": [0.0 for _object in objects],
@@ -382,17 +369,15 @@ def store_table(answers: Answers, now: float) -> PanelTable:
                 for name in ("place", "id", "origin", "references", "nodes")
             },
         },
-        "object_rows": columns(
-            ("y", "name", "details"),
+        "object_rows": bar_labels(
             [
                 (
-                    y,
                     item["name"] or item["origin"] or f"…{item['id'][-12:]}",
                     f"{byte_size(item['size'])} · {item['where']}",
                 )
-                for y, item in enumerate(objects)
+                for item in objects
             ]
-            or [(0, "No objects", "")],
+            or [("No objects", "")]
         ),
         "values": values(
             ("used", "Used", byte_size(used), f"of {byte_size(capacity)}", used),
@@ -433,11 +418,11 @@ def _with_copies(copies: Sequence[tuple[str, ObjectRow]]) -> _Copies:
     }
 
 
-def _store_bar(y: int, row: StoreRow) -> list[tuple[object, ...]]:
+def _store_bar(row: StoreRow) -> Bar:
     total = max(1, row["capacity"], row["used"] + row["spilled"])
     sizes = (row["used"], row["spilled"], total - row["used"] - row["spilled"])
     parts = zip(sizes, (IN_MEMORY, SPILLED, FREE), strict=True)
-    return stacked_bar(y, total, ((size, color, state, byte_size(size)) for size, (state, color) in parts))
+    return stacked_bar(total, ((size, color, state, byte_size(size)) for size, (state, color) in parts))
 
 
 def _store_details(row: StoreRow) -> str:

@@ -23,6 +23,8 @@ PanelTable = dict[str, Mapping[str, object]]
 """`Columns` by the name of their source, and `Properties` under "set"."""
 Value = tuple[str, str, str, str, float | None]
 """(key, label, text, details, number)"""
+Bar = list[tuple[object, ...]]
+"""The parts of a horizontal bar: (left, right, colour, ...). The ends are from 0 to 1."""
 UNKNOWN = "–"
 NAME_LENGTH = 28
 """Maximum number of characters of a function's name."""
@@ -58,21 +60,30 @@ def columns(names: Sequence[str], rows: Iterable[Sequence[object]]) -> Columns:
     return {name: [row[index] for row in rows] for index, name in enumerate(names)}
 
 
-def stacked_bar(
-    row: int, total: float, parts: Iterable[tuple[float, *tuple[object, ...]]]
-) -> list[tuple[object, ...]]:
-    """Divide the bar of one row into parts; return (row, left, right, ...) for each part that is not empty.
+def stacked_bar(total: float, parts: Iterable[tuple[float, *tuple[object, ...]]]) -> Bar:
+    """Divide a bar into parts. Empty parts are left out.
 
-    Each part is (amount, ...), and `total` fills the bar. The other items of a part are copied to the result.
+    Each part is (amount, colour, ...), and `total` fills the bar. The items after the amount are copied to the result.
     """
     left = 0.0
-    bar = []
+    bar: Bar = []
     for amount, *details in parts:
         if amount > 0:
             right = left + amount / total
-            bar.append((row, left, right, *details))
+            bar.append((left, right, *details))
             left = right
     return bar
+
+
+def bar_parts(bars: Iterable[Bar], *tooltip: str) -> Columns:
+    """Return the source "parts" of `plots.bar_rows`. `tooltip` names the items of a part after its colour."""
+    parts = ((y, *part) for y, bar in enumerate(bars) for part in bar)
+    return columns(("y", "left", "right", "color", *tooltip), parts)
+
+
+def bar_labels(rows: Iterable[tuple[str, str]]) -> Columns:
+    """Return the source "rows" of `plots.bar_rows` from the name and the details of each bar."""
+    return columns(("y", "name", "details"), ((y, *row) for y, row in enumerate(rows)))
 
 
 def ranked_bars(
@@ -85,10 +96,7 @@ def ranked_bars(
     full = full or max((row[0] for row in rows), default=0.0) or 1.0
     parts = (((row[0], row[1]), (full - row[0], TRACK)) for row in rows)
     return {
-        f"{prefix}parts": columns(
-            ("y", "left", "right", "color"),
-            (part for y, bar in enumerate(parts) for part in stacked_bar(y, full, bar)),
-        ),
+        f"{prefix}parts": bar_parts(stacked_bar(full, bar) for bar in parts),
         f"{prefix}rows": columns(
             ("y", "name", "whole_name", "details", "target"),
             ((y, row[2], *row[2:]) for y, row in enumerate(rows)),

@@ -7,10 +7,13 @@ from heapq import nlargest
 
 from rustray.dashboard.columns import (
     UNKNOWN,
+    Bar,
     Columns,
     PanelTable,
     Value,
     axis,
+    bar_labels,
+    bar_parts,
     cluster_columns,
     columns,
     count_value,
@@ -158,14 +161,8 @@ def progress_table(answers: Answers, now: float) -> PanelTable:
     rows = [row for row in answers["function_metrics"] if row.total != 0]
     shown = rows[:FUNCTIONS_SHOWN]
     return {
-        "parts": columns(
-            ("y", "left", "right", "color", "state", "count", "function"),
-            (part for y, row in enumerate(shown) for part in _task_bar(y, row)),
-        ),
-        "rows": columns(
-            ("y", "name", "details"),
-            ((y, row.name, _progress_details(row)) for y, row in enumerate(shown)),
-        ),
+        "parts": bar_parts(map(_task_bar, shown), "state", "count", "function"),
+        "rows": bar_labels((row.name, _progress_details(row)) for row in shown),
         "values": values(
             count_value("functions", "Functions", len(rows), shown_of(len(shown), len(rows))),
             *_state_values(rows, TASK_STATES),
@@ -176,10 +173,9 @@ def progress_table(answers: Answers, now: float) -> PanelTable:
     }
 
 
-def _task_bar(y: int, row: ProgressRow) -> list[tuple[object, ...]]:
+def _task_bar(row: ProgressRow) -> Bar:
     counts = {state: getattr(row, state) for state in TASK_STATES}
     return stacked_bar(
-        y,
         row.total or sum(counts.values()),
         ((count, TASK_STATES[state], state, f"{count:,}", row.name) for state, count in counts.items()),
     )
@@ -218,16 +214,9 @@ def queues_table(answers: Answers, now: float) -> PanelTable:
             **cluster_columns(samples, now, ["suspended"]),
             **columns(LEVEL_NAMES, (sample["levels"] for sample in samples)),
         },
-        "parts": columns(
-            ("y", "left", "right", "color", "state", "count", "tasks"),
-            (part for row in levels for part in _level_bar(row, largest)),
-        ),
-        "rows": columns(
-            ("y", "name", "details"),
-            (
-                (row["level"], f"Level {row['level']}: {_task_length(row)}", _level_details(row))
-                for row in levels
-            ),
+        "parts": bar_parts((_level_bar(row, largest) for row in levels), "state", "count", "tasks"),
+        "rows": bar_labels(
+            (f"Level {row['level']}: {_task_length(row)}", _level_details(row)) for row in levels
         ),
         "values": values(
             *(
@@ -246,9 +235,8 @@ def queues_table(answers: Answers, now: float) -> PanelTable:
     }
 
 
-def _level_bar(row: LevelRow, largest: float) -> list[tuple[object, ...]]:
+def _level_bar(row: LevelRow, largest: float) -> Bar:
     return stacked_bar(
-        row["level"],
         largest,
         (
             (numbers(row)[state], color, label, numbers(row)[state], _task_length(row))
