@@ -78,7 +78,8 @@ def scale(
 
     Raises OptionError for wrong arguments, and ClusterStartError if a node cannot be started.
     """
-    folder = _folder(_id(name, group))
+    cluster_id = _id(name, group)
+    folder = _folder(cluster_id)
     with _locked(name), reach(name) as contact, contextlib.ExitStack() as on_failure:
         settings = _read_wanted(folder)
         is_first = not settings
@@ -93,10 +94,10 @@ def scale(
             del settings[other]
         # No launcher process knows a new place, so none would remove its secrets. The hosts may share this home folder.
         if is_first:
-            on_failure.callback(_remove_secrets, _id(name, group))
+            on_failure.callback(_remove_secrets, cluster_id)
         else:
-            on_failure.callback(_write_secrets, _id(name, group), group)
-        _write_secrets(_id(name, group), group)
+            on_failure.callback(_write_secrets, cluster_id, group)
+        _write_secrets(cluster_id, group)
         if is_first or on not in settings and launcher.hosts:
             on_failure.callback(_attempt, launcher.close)
         os.makedirs(folder, mode=0o700, exist_ok=True)

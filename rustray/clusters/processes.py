@@ -34,20 +34,19 @@ from rustray.system.files import is_in_memory
 from rustray.system.limits import count_gpus, gpu_type, memory, usable_cpus
 from rustray.system.memory import warn_without_memfd
 from rustray.system.processes import create_time, this_place
-from rustray.wire.builds import PYTHON
+from rustray.wire.builds import FOLDER, PYTHON
 
 STOP_TIMEOUT_S = 10.0
 EXIT_TIMEOUT_S = 3.0
 """Seconds within which a process must end after its connection was closed."""
 JOIN_TIMEOUT_S = 20.0
 PARALLEL_STARTS = 4
-_PACKAGE = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 _RUN = f"""
 import gc, importlib.util, runpy, sys
 gc.disable()
 module = sys.argv.pop(1)
 sys.path += (path for path in sys.argv[1:] if path not in sys.path)
-spec = importlib.util.spec_from_file_location("rustray", {os.path.join(_PACKAGE, "__init__.py")!r})
+spec = importlib.util.spec_from_file_location("rustray", {os.path.join(FOLDER, "__init__.py")!r})
 sys.modules["rustray"] = importlib.util.module_from_spec(spec)
 if module != 'rustray.node.embedded':
     spec.loader.exec_module(sys.modules["rustray"])

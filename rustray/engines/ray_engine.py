@@ -28,6 +28,7 @@ from rustray.engines import package_files, unsupported
 from rustray.engines.records import EngineJob, EngineNode, Events, Native, Request
 from rustray.engines.worker import HostedActor, run_task, with_separate_values
 from rustray.runtime_env.versions import installed
+from rustray.system.programs import send_signal
 from rustray.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
 from rustray.worker.executor import Exit
 
@@ -111,9 +112,7 @@ def _start(given: Mapping[str, object]) -> None:
             return
         except Exception:
             for process in set(this.children()) - set(present):  # otherwise they run until this program ends
-                for one in (*process.children(recursive=True), process):
-                    with contextlib.suppress(psutil.NoSuchProcess):
-                        one.kill()
+                send_signal([*process.children(recursive=True), process], signal.SIGKILL)
             if attempt == START_ATTEMPTS:
                 raise
 

@@ -192,16 +192,13 @@ class WorkerFiles:
         unsent = {
             path: file.note for path, (file, _stamp) in self._copy.record.files.items() if not file.digest
         }
-        if type(error.filename) is str:
-            named = os.path.abspath(error.filename).removeprefix(self._copy.top)
-        else:
-            named = ""
+        top = self._copy.top
+        absolute = os.path.abspath(error.filename) if type(error.filename) is str else ""
+        named = absolute.removeprefix(top)
         # Many libraries name the file only in the text of their error.
         paths = [
             path for path in unsent if (path == named if named else os.path.basename(path) in str(error))
         ]
-        top = self._copy.top
-        absolute = os.path.abspath(error.filename) if type(error.filename) is str else ""
         if paths:
             advice = f"{paths[0]} {unsent[paths[0]]}."
         elif absolute and not files.is_inside(absolute, top):

@@ -14,7 +14,7 @@ from typing import Any
 
 from rustray.integrations.cloudpickle import travels_by_name
 from rustray.serialization.annotations import CLASS_ANNOTATIONS, identify_annotations
-from rustray.serialization.global_names import global_names
+from rustray.serialization.global_names import global_names, with_inner
 
 Snapshot = list[object]
 """Objects and ids. Two snapshots of an unchanged class are equal."""
@@ -160,6 +160,5 @@ def _add_constant(value: object, items: Snapshot) -> bool:
 
 @functools.lru_cache(maxsize=10_000)
 def _writes_globals(code: types.CodeType) -> bool:
-    if any(one.opname in ("STORE_GLOBAL", "DELETE_GLOBAL") for one in dis.get_instructions(code)):
-        return True
-    return any(_writes_globals(const) for const in code.co_consts if isinstance(const, types.CodeType))
+    instructions = (one for part in with_inner(code) for one in dis.get_instructions(part))
+    return any(one.opname in ("STORE_GLOBAL", "DELETE_GLOBAL") for one in instructions)

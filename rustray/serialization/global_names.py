@@ -127,11 +127,12 @@ def _names_in_classes(code: CodeType) -> Iterator[str]:
             yield from _names_in_classes(constant)
 
 
-def _with_inner(code: CodeType) -> Iterator[CodeType]:
+def with_inner(code: CodeType) -> Iterator[CodeType]:
+    """Yield the code, and then all functions and classes inside it."""
     yield code
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
-            yield from _with_inner(constant)
+            yield from with_inner(constant)
 
 
 def _instructions(code: CodeType) -> list[dis.Instruction]:
@@ -141,14 +142,14 @@ def _instructions(code: CodeType) -> list[dis.Instruction]:
 @functools.lru_cache(maxsize=20_000)
 def code_names(code: CodeType) -> frozenset[str]:
     """Return the names of all global variables, attributes and modules in this code."""
-    return frozenset(name for part in _with_inner(code) for name in part.co_names)
+    return frozenset(name for part in with_inner(code) for name in part.co_names)
 
 
 @functools.lru_cache(maxsize=20_000)
 def attribute_chains(code: CodeType) -> dict[str, list[tuple[str, ...]]]:
     """Return, for each use of each global variable, the attributes that follow it. `a.b.c()` gives ("b", "c")."""
     chains: dict[str, list[tuple[str, ...]]] = {}
-    for part in _with_inner(code):
+    for part in with_inner(code):
         uses = None
         for step in _instructions(part):
             if step.opname in ("LOAD_GLOBAL", "LOAD_NAME"):
@@ -165,7 +166,7 @@ def attribute_chains(code: CodeType) -> dict[str, list[tuple[str, ...]]]:
 def imported_modules(code: CodeType, package: str) -> list[tuple[str, tuple[str, ...]]]:
     """Return the module of each `import` statement in this code, with the names after `from ... import`."""
     imports = []
-    for part in _with_inner(code):
+    for part in with_inner(code):
         if dis.opmap["IMPORT_NAME"] not in part.co_code[::2]:
             continue
         steps = _instructions(part)
