@@ -89,30 +89,25 @@ def serialize(value: object, name: str = "value") -> Packed:
     if is_bare_array(value, kind) and kind not in reducers and is_common(value):
         data = _dumps(CommonArray(value), 5, buffer_callback=buffers.append)
         return _new(Packed, (data, [buffer.raw() for buffer in buffers], ()))
-    return _serialize(_by_value_dumps or preload(), value, name, [])
+    return serialize_with(_by_value_dumps or preload(), value, name)
 
 
-def serialize_with(dumps: Callable[..., bytes], value: object, name: str) -> Packed:
+def serialize_with(dumps: Callable[..., bytes], value: object, name: str, has_buffers: bool = True) -> Packed:
     """Do the same as `serialize`, with another function in place of `pickler.dumps`."""
-    return _serialize(dumps, value, name, [])
-
-
-def _serialize(
-    dumps: Callable[..., bytes], value: object, name: str, buffers: list[pickle.PickleBuffer] | None
-) -> Packed:
+    buffers: list[pickle.PickleBuffer] = []
     with collecting() as refs:
         try:
-            data = dumps(value, None if buffers is None else buffers.append)
+            data = dumps(value, buffers.append if has_buffers else None)
         except Exception as error:
             from rustray.serialization.unpicklable import serialization_error, visible_cause
 
             raise serialization_error(value, name, error) from visible_cause(error)
-    return Packed(data, [buffer.raw() for buffer in buffers or ()], refs)
+    return Packed(data, [buffer.raw() for buffer in buffers], refs)
 
 
 def serialize_code(value: object, name: str) -> Packed:
     """Do the same as `serialize`, but put the buffers into the pickle."""
-    return _serialize(_by_value_dumps or preload(), value, name, None)
+    return serialize_with(_by_value_dumps or preload(), value, name, has_buffers=False)
 
 
 def serialize_call(

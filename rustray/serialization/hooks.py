@@ -13,7 +13,6 @@ import threading
 from collections.abc import Callable
 from itertools import pairwise
 from pickle import PickleBuffer
-from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeGuard, TypeVar
 
 if TYPE_CHECKING:
@@ -59,9 +58,7 @@ class collecting:
         _thread.collector = self.refs
         return self.refs
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_error: object) -> None:
         _thread.collector = self._before
 
 
