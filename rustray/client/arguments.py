@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from rustray import serialization
@@ -49,29 +50,21 @@ class PackedArguments(NamedTuple):
     """See `Entry.definitions`. These are for the results."""
 
 
+@dataclass(eq=False, repr=False)
 class Arguments:
     """Packs the arguments of one session's tasks, and holds back tasks until their arguments are ready.
 
     `waiting` has the tasks that wait for arguments, by number. Calls of actors wait in the queue of their actor.
     """
 
-    def __init__(
-        self,
-        objects: ObjectTable,
-        sharing: Sharing,
-        parts: RepeatedParts,
-        snapshots: Snapshots,
-        fail: Callable[[Task, bytes], None],
-        is_awaited_by_backend: Callable[[Task], bool],
-    ) -> None:
-        self._is_awaited_by_backend = is_awaited_by_backend
-        self._objects = objects
-        self._sharing = sharing
-        self._parts = parts
-        self._snapshots = snapshots
-        self._fail = fail
-        self._ready: deque[Task] = deque()
-        self.waiting: dict[int, Task] = {}
+    _objects: ObjectTable
+    _sharing: Sharing
+    _parts: RepeatedParts
+    _snapshots: Snapshots
+    _fail: Callable[[Task, bytes], None]
+    _is_awaited_by_backend: Callable[[Task], bool]
+    _ready: deque[Task] = field(default_factory=deque)
+    waiting: dict[int, Task] = field(default_factory=dict)
 
     def pack(
         self,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import signal
 from collections.abc import Callable, Container, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import islice
 
@@ -80,27 +80,20 @@ class Submission:
     timed: Timed | None = None
 
 
+@dataclass(eq=False, repr=False)
 class Calls:
-    """The submissions of one session that have no result yet. `when_done` and `listen` belong to `EngineBackend`."""
+    """The submissions of one session that have no result yet. `_when_done` and `_listen` belong to `EngineBackend`."""
 
-    def __init__(
-        self,
-        session: Session,
-        engine: Engine,
-        store: EngineStore,
-        activity: Activity,
-        when_done: Callable[[Native, Callable[[object], object]], None],
-        listen: Callable[[], None],
-    ) -> None:
-        self._listen = listen
-        self._checks: dict[Submission, float] = {}  # when to look whether each one has ignored its time limit
-        self.session = session
-        self.engine = engine
-        self.store = store
-        self._activity = activity
-        self._when_done = when_done
-        self.open: dict[int, Submission] = {}
-        self._early: set[Submission] = set()  # their status has arrived before their events
+    session: Session
+    engine: Engine
+    store: EngineStore
+    _activity: Activity
+    _when_done: Callable[[Native, Callable[[object], object]], None]
+    _listen: Callable[[], None]
+    open: dict[int, Submission] = field(default_factory=dict)
+    _checks: dict[Submission, float] = field(default_factory=dict)
+    """When to look whether each one has ignored its time limit."""
+    _early: set[Submission] = field(default_factory=set)  # their status has arrived before their events
 
     def awaited(self) -> list[Native]:
         """Return references to the statuses of all tasks that this process is waiting for."""

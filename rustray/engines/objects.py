@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pickle
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import SupportsIndex
 
 from rustray import serialization
@@ -39,27 +39,21 @@ class LargeValue:
     sources: Sources
 
 
+@dataclass(eq=False, repr=False)
 class EngineStore:
     """The `Store` of a session on an engine. It also keeps the sources of objects that came from other processes.
 
     Parameters
     ----------
-    when_done: see `EngineBackend.when_done`.
-    job_of: returns the job of an unfinished task, or None if the task cannot be sent yet.
+    _when_done: see `EngineBackend.when_done`.
+    _job_of: returns the job of an unfinished task, or None if the task cannot be sent yet.
     """
 
-    def __init__(
-        self,
-        engine: Engine,
-        objects: ObjectTable,
-        when_done: Callable[[Native, Callable[[object], object]], None],
-        job_of: Callable[[Task], EngineJob | None],
-    ) -> None:
-        self._engine = engine
-        self._objects = objects
-        self._when_done = when_done
-        self._job_of = job_of
-        self.sources: dict[bytes, Source] = {}
+    _engine: Engine
+    _objects: ObjectTable
+    _when_done: Callable[[Native, Callable[[object], object]], None]
+    _job_of: Callable[[Task], EngineJob | None]
+    sources: dict[bytes, Source] = field(default_factory=dict)
 
     # -- large values ----------------------------------------------------------------------------------
 
