@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import ExitStack
 from typing import TypeVar
 
 from rustray.client.node_backend import NodeBackend
@@ -38,21 +39,20 @@ class Contact:
 
     def __init__(self, path: str, gateway: processes.StartedProcess | None = None) -> None:
         self.folder = os.path.dirname(path)
-        self._gateway = gateway
-        self._session: Session | None = None
-        try:
+        with ExitStack() as stack:
+            if gateway is not None:
+                stack.callback(gateway.stop)
             self._session = Session(
                 NodeBackend(discovery.connect_to_node(path), Hello(VERSIONS, "asker", {"pid": os.getpid()}))
             )
+            stack.callback(self._session.close)
             self._session.start(CONNECT_TIMEOUT_S)
-        except BaseException:
-            self.close()
-            raise
+            self._opened = stack.pop_all()
 
     @property
     def alive(self) -> bool:
         """Whether the connection is still open."""
-        return self._session is not None and self._session.ended is None
+        return self._session.ended is None
 
     def query(self, query: Query[T]) -> T:
         """Send a query to the node or the head.
@@ -60,20 +60,14 @@ class Contact:
         Raises SessionError if the cluster has stopped or no head answers in
         time.
         """
-        assert self._session is not None
         return self._session.requests.query(query)
 
     def query_within(self, timeout: float, query: Query[T]) -> T:
         """Do the same as `query`, but raise SessionError after `timeout` seconds."""
-        assert self._session is not None
         return self._session.requests.query_within(timeout, query)
 
     def close(self) -> None:
-        if self._session is not None:
-            self._session.close()
-        gateway, self._gateway = self._gateway, None
-        if gateway is not None:
-            gateway.stop()
+        self._opened.close()
 
     def __enter__(self) -> Contact:
         return self
