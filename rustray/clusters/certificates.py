@@ -10,6 +10,7 @@ import ipaddress
 import os
 import socket
 from collections.abc import Iterable, Sequence
+from pathlib import Path
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
@@ -61,15 +62,13 @@ def make(folder: str, hosts: Sequence[str]) -> list[str]:
 
 
 def _authority(folder: str) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
-    if os.path.exists(os.path.join(folder, CA_KEY_FILE)):
-        with open(os.path.join(folder, CA_KEY_FILE), "rb") as file:
-            key = serialization.load_pem_private_key(file.read(), None)
-        with open(os.path.join(folder, CA_FILE), "rb") as file:
-            authority = x509.load_pem_x509_certificate(file.read())
+    if os.path.exists(Path(folder, CA_KEY_FILE)):
+        key = serialization.load_pem_private_key(Path(folder, CA_KEY_FILE).read_bytes(), None)
+        authority = x509.load_pem_x509_certificate(Path(folder, CA_FILE).read_bytes())
         if not isinstance(key, ec.EllipticCurvePrivateKey):
             raise ValueError(f"{CA_KEY_FILE} was not made by 'rustray certs'")
         return authority, key
-    if os.path.exists(os.path.join(folder, CA_FILE)):
+    if os.path.exists(Path(folder, CA_FILE)):
         raise ValueError(
             f"the folder has {CA_FILE} but not {CA_KEY_FILE}, which signs certificates. Run 'rustray certs' on the "
             f"machine that has {CA_KEY_FILE}"

@@ -25,6 +25,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping, Sequence, Set
 from functools import partial
+from pathlib import Path
 from typing import NamedTuple, TypeVar
 
 import msgspec
@@ -159,8 +160,7 @@ def _write_secrets(cluster_id: str, group: Sequence[Process]) -> None:
             os.makedirs(path, mode=0o700, exist_ok=True)
         write_private(os.path.join(folder, "token"), head.token)
         for file in (CA_FILE, CERTIFICATE_FILE, KEY_FILE) if head.tls_folder else ():
-            with open(os.path.join(head.tls_folder, file), "rb") as source:
-                write_private(os.path.join(folder, "tls", file), source.read())
+            write_private(os.path.join(folder, "tls", file), Path(head.tls_folder, file).read_bytes())
     except OSError as error:
         raise ClusterStartError(f"Cannot write the secrets of the cluster to {folder}: {error}.") from error
 
@@ -236,8 +236,7 @@ def _read_states(folder: str) -> dict[str, Launch]:
 
 def _read(folder: str, file: str, kind: type[dict[str, T]]) -> dict[str, T]:
     try:
-        with open(os.path.join(folder, file)) as source:
-            return msgspec.json.decode(source.read(), type=kind)
+        return msgspec.json.decode(Path(folder, file).read_text(), type=kind)
     except (OSError, msgspec.DecodeError):
         return {}
 

@@ -23,6 +23,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence, Set
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from datetime import datetime
+from pathlib import Path
 from typing import Any, TypeVar
 
 from rustray.clusters.registry import LABEL
@@ -434,15 +435,13 @@ def _archive(folder: str) -> bytes:
     """Return a tar archive of the token and the certificates."""
     out = io.BytesIO()
     with tarfile.open(fileobj=out, mode="w") as archive:
-        for path, _folders, files in os.walk(folder):
-            for name in files:
-                if name == "token" or name.endswith(".pem"):
-                    with open(os.path.join(path, name), "rb") as file:
-                        content = file.read()
-                    entry = tarfile.TarInfo(os.path.relpath(os.path.join(path, name), folder))
-                    entry.size = len(content)
-                    entry.mode = 0o600
-                    archive.addfile(entry, io.BytesIO(content))
+        for path in Path(folder).rglob("*"):
+            if path.name == "token" or path.name.endswith(".pem"):
+                content = path.read_bytes()
+                entry = tarfile.TarInfo(os.path.relpath(path, folder))
+                entry.size = len(content)
+                entry.mode = 0o600
+                archive.addfile(entry, io.BytesIO(content))
     return out.getvalue()
 
 

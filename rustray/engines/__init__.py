@@ -11,6 +11,7 @@ import struct
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from importlib import util
+from pathlib import Path
 from typing import Protocol
 
 from rustray.engines.records import EngineJob, EngineNode, Events, Native, Request
@@ -133,24 +134,16 @@ def package_files(package: str) -> Iterator[tuple[str, bytes]]:
 
     Without the compiled code, the first task of each worker would take seconds longer.
     """
-    for folder, _folders, files in os.walk(package):
-        for file in sorted(files):
-            if file.endswith(".py"):
-                path = os.path.join(folder, file)
-                source = _read(path)
-                compiled = _read(util.cache_from_source(path))
-                place = os.path.relpath(path, os.path.dirname(package))
-                yield place, source
-                time = int(os.stat(path).st_mtime) & 0xFFFFFFFF
-                if compiled[4:16] == struct.pack("<III", 0, time, len(source) & 0xFFFFFFFF):
-                    # With the flag 1, Python uses the compiled code without checking the source file.
-                    header = compiled[:4] + struct.pack("<I", 1) + util.source_hash(source)
-                    yield util.cache_from_source(place), header + compiled[16:]
-
-
-def _read(path: str) -> bytes:
-    try:
-        with open(path, "rb") as file:
-            return file.read()
-    except FileNotFoundError:
-        return b""
+    for path in sorted(Path(package).rglob("*.py")):
+        source = path.read_bytes()
+        place = os.path.relpath(path, os.path.dirname(package))
+        yield place, source
+        try:
+            compiled = Path(util.cache_from_source(path)).read_bytes()
+        except FileNotFoundError:
+            continue
+        time = int(path.stat().st_mtime) & 0xFFFFFFFF
+        if compiled[4:16] == struct.pack("<III", 0, time, len(source) & 0xFFFFFFFF):
+            # With the flag 1, Python uses the compiled code without checking the source file.
+            header = compiled[:4] + struct.pack("<I", 1) + util.source_hash(source)
+            yield util.cache_from_source(place), header + compiled[16:]
