@@ -15,6 +15,7 @@ source. If a task ends in the middle of a line, the line ends with "\\r\\n".
 
 from __future__ import annotations
 
+import re
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -35,6 +36,8 @@ LAST_SHOWN = 10
 """How many of the hidden lines and displays are shown with the report."""
 MAX_REPEATED = 1000
 """Maximum number of lines that are compared at once. Further lines are shown as they arrive."""
+_LINE = re.compile(r".*\n|.+")
+"""A line with its end, or an unfinished last line."""
 
 Shown = list[tuple[str, str]]
 """Kind and text, in order."""
@@ -131,7 +134,7 @@ class Transcript:
         self._latest = now
         shown = self._reports(now)
         if kind in STREAMS:
-            for piece in _lines(text):
+            for piece in _LINE.findall(text):
                 self._add_piece(now, kind, piece, source, shown)
         elif kind == UPDATE:
             shown.append((kind, text))  # it changes an earlier display, so an unfinished line can continue
@@ -284,15 +287,6 @@ def counted(lines: int, chars: int, what: str = "line") -> str:
     """Describe an amount of output, for example "40,123 lines (1.2 MB)"."""
     size = f"{chars / 1e6:.1f} MB" if chars >= 1e6 else f"{max(1, chars // 1000)} kB"
     return f"{lines:,} {what}{'' if lines == 1 else 's'} ({size})"
-
-
-def _lines(text: str) -> Iterable[str]:
-    """Split text into lines, which keep their "\\n"."""
-    lines = text.split("\n")
-    last = lines.pop()
-    yield from (line + "\n" for line in lines)
-    if last:
-        yield last
 
 
 def _joined(shown: Iterable[tuple[str, str]]) -> Shown:

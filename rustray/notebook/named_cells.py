@@ -24,13 +24,11 @@ class NamedCells(UserDict[str, Any]):
         while len(self.data) > MAX_NAMED_CELLS:
             del self.data[next(iter(self.data))]
 
-    def __getitem__(self, name: str) -> Any:
-        if name not in self.data:
-            raise KeyError(
-                f"There is no result of a cell named {name!r}. Either the cell has not run, or its last run failed or "
-                "was stopped."
-            )
-        return self.data[name]
+    def __missing__(self, name: str) -> Any:
+        raise KeyError(
+            f"There is no result of a cell named {name!r}. Either the cell has not run, or its last run failed or "
+            "was stopped."
+        )
 
 
 def named_cells(space: dict[str, object]) -> NamedCells:
