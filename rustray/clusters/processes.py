@@ -93,9 +93,8 @@ class HeadSettings:
     lifeline: bool = False  # stop when the starting program ends or closes the standard input
     stops_nodes: bool = False  # when this head stops, it stops all nodes
     cluster: str = ""  # the cluster's name
-    idle_s: float = (
-        0.0  # a single head stops the cluster after this idle time (`head.idle_stop`); 0 for never
-    )
+    # A single head stops the cluster after this idle time (`head.idle_stop`); 0 for never.
+    idle_s: float = 0.0
     node: registry.NodeTemplate = field(default_factory=registry.NodeTemplate)
     within: Sequence[str] = ()  # a command that runs the process without a fork, such as "ip netns exec NAME"
     folder: str = ""

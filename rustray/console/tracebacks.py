@@ -175,9 +175,8 @@ def format_frames(
     frames: list[SourceLine],
     offset: int | None = None,
 ) -> list[str]:
-    format: Callable[..., list[str]] = (
-        shell.SyntaxTB.structured_traceback
-    )  # its annotation has no list of frames
+    # Its annotation has no list of frames.
+    format: Callable[..., list[str]] = shell.SyntaxTB.structured_traceback
     return format(kind, error, [frame[:4] for frame in frames], offset)
 
 

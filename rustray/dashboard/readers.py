@@ -251,7 +251,7 @@ class TaskTimeline(AnswerReader[EventPage]):
             last = bars[-1]
             last.start, last.end = min(last.start, start), max(last.end, start + seconds)
             last.busy += seconds
-            last.tasks = last.tasks + 1
+            last.tasks += 1
             last.task = task
         else:
             bars.append(TaskBar(start, start + seconds, seconds, function, outcome, 1, task))

@@ -298,9 +298,8 @@ class DaskEngine:
     # -- objects ---------------------------------------------------------------------------------------
 
     def put(self, value: object) -> Native:
-        return _Ref(
-            self._client.scatter([value], hash=False)[0]
-        )  # Dask would store each element of a list separately
+        # Dask would store each element of a list separately.
+        return _Ref(self._client.scatter([value], hash=False)[0])
 
     def get(self, ref: Native) -> object:
         if isinstance(ref, _CallResultItem):

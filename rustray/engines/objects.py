@@ -92,9 +92,8 @@ class EngineStore:
             return {entry.id: self.sources.get(entry.id) or self._own_source(entry) for entry in entries}
 
     def _own_source(self, entry: Entry) -> Source:
-        if (
-            entry.state == VALUE and entry.payload is not None
-        ):  # otherwise it is an actor that does not exist yet
+        # Without a payload, it is an actor that does not exist yet.
+        if entry.state == VALUE and entry.payload is not None:
             return Known(small_value(entry.payload), self.sources_of(entry.contains))
         if entry.state in (BLOCK, ERROR):
             return Known(InStore(entry.payload) if entry.state == BLOCK else Failure(entry.payload), {})
@@ -122,11 +121,10 @@ class EngineStore:
             self._objects.on_object(oid, BLOCK, entry.payload)
         elif isinstance(source, Promised):
             self._when_done(source.job.status, lambda outcome: self.deliver(oid, self.kept(source, outcome)))
+        elif isinstance(source, Known):
+            self.deliver(oid, source)
         else:
-            if isinstance(source, Known):
-                self.deliver(oid, source)
-            else:
-                self.deliver(oid, Known(Failure(error_packing.pack_object_lost(oid)), {}))
+            self.deliver(oid, Known(Failure(error_packing.pack_object_lost(oid)), {}))
 
     def kept(self, promise: Promised, outcome: object) -> Known:
         """Return the result that was promised. `outcome` is the value or the exception of the job's status."""

@@ -25,28 +25,29 @@ from rustray.serialization.pickler import DigestPickler
 
 _UNCHANGING = frozenset(
     {
-        *(
-            "builtins.code",
-            "builtins.object",
-            "decimal.Decimal",
-            "logging.Logger",
-            "numpy.ufunc",
-            "re.Pattern",
-        ),
-        *("rustray.api.actors.ActorHandle", "rustray.client.objects.ObjectRef", "pathlib.PosixPath"),
+        "builtins.code",
+        "builtins.object",
+        "decimal.Decimal",
+        "logging.Logger",
+        "numpy.ufunc",
+        "pathlib.PosixPath",
+        "re.Pattern",
+        "rustray.api.actors.ActorHandle",
+        "rustray.client.objects.ObjectRef",
     }
 )
 """The pickles of these values never change. The list only saves time."""
 _PLAIN = frozenset(
     {
-        *("collections.Counter", "collections.OrderedDict", "collections.defaultdict", "collections.deque"),
-        *(
-            "functools.partial",
-            "builtins.method",
-            "numpy.ndarray",
-            "types.SimpleNamespace",
-            "argparse.Namespace",
-        ),
+        "argparse.Namespace",
+        "builtins.method",
+        "collections.Counter",
+        "collections.OrderedDict",
+        "collections.defaultdict",
+        "collections.deque",
+        "functools.partial",
+        "numpy.ndarray",
+        "types.SimpleNamespace",
     }
 )
 """The classes of libraries whose instances do not change themselves when they are read."""

@@ -168,9 +168,8 @@ def received_classes() -> list[type]:
 
 def travels_by_value(cls: type) -> bool:
     if modules.home_of(cls) is None and modules.find(cls.__module__):
-        return (
-            True  # the worker's import of this own module gives another class, even if the name is the same
-        )
+        # The worker's import of this own module gives another class, even if the name is the same.
+        return True
     return cls.__module__ != "builtins" and not travels_by_name(cls)
 
 
@@ -205,7 +204,7 @@ def reduce_class(cls: type, complete: bool) -> Reduced:
             methods = identify_methods(state)
             versions = _new_versions(entry, state)
             if methods != entry.methods or before != entry.attributes:
-                entry.revision = entry.revision + 1
+                entry.revision += 1
                 entry.methods = methods
             revision = entry.revision
     make: Callable[..., type]

@@ -51,9 +51,8 @@ class Parser(argparse.ArgumentParser):
             formatter_class=_HelpFormatter,
             allow_abbrev=False,
         )
-        self.color = (
-            False  # Python 3.14 would colour all help in a kernel, because ipykernel sets FORCE_COLOR
-        )
+        # Python 3.14 would colour all help in a kernel, because ipykernel sets FORCE_COLOR.
+        self.color = False
         self.commands: Mapping[str, Parser] = {}
         self.live_names: Mapping[str, str] = {}
         self.takes_expression = False

@@ -118,9 +118,8 @@ class RanksJob:
         del self._request  # it has the variables
         count = 1 + len(self.layout.outputs)
         elements = Elements(request.id, [0], [None], is_plain=True, added=None, seconds=0.0, is_trial=False)
-        with (
-            session.reactor.shield
-        ):  # after Ctrl-C, all ranks must have the call, and the thread must stop them
+        # After Ctrl-C, all ranks must have the call, and the thread must stop them.
+        with session.reactor.shield:
             for rank, actor in enumerate(self._ranks.actors):
                 refs = session.tasks.submit(
                     actor._channel,

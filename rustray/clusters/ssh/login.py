@@ -224,5 +224,5 @@ class SshCluster:
             with contextlib.closing(Login(self.target)) as login:
                 login.ask("install", installed, processes.show_progress)
             self._packages = installed
-            self._updates = self._updates + 1
+            self._updates += 1
         return self._updates

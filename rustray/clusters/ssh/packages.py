@@ -31,13 +31,11 @@ REQUIREMENTS = (
 class Plan(TypedDict):
     """What the server installs."""
 
-    pins: dict[
-        str, str
-    ]  # the requirement of each package, without dependencies. "" if no index has the package
+    # The requirement of each package, without dependencies. "" if no index has the package.
+    pins: dict[str, str]
     origins: dict[str, str]  # for some packages, the probable reason why an index does not have them
-    additions: list[
-        str
-    ]  # requirements that this machine may lack. They are installed with their dependencies
+    # Requirements that this machine may lack. They are installed with their dependencies.
+    additions: list[str]
 
 
 def installed() -> dict[str, str]:
