@@ -25,6 +25,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping, Sequence, Set
 from functools import partial
+from pathlib import Path
 from typing import NamedTuple, TypeVar
 
 import msgspec
@@ -78,7 +79,8 @@ def scale(
 
     Raises OptionError for wrong arguments, and ClusterStartError if a node cannot be started.
     """
-    folder = _folder(_id(name, group))
+    cluster_id = _id(name, group)
+    folder = _folder(cluster_id)
     with _locked(name), reach(name) as contact, contextlib.ExitStack() as on_failure:
         settings = _read_wanted(folder)
         is_first = not settings
@@ -93,10 +95,10 @@ def scale(
             del settings[other]
         # No launcher process knows a new place, so none would remove its secrets. The hosts may share this home folder.
         if is_first:
-            on_failure.callback(_remove_secrets, _id(name, group))
+            on_failure.callback(_remove_secrets, cluster_id)
         else:
-            on_failure.callback(_write_secrets, _id(name, group), group)
-        _write_secrets(_id(name, group), group)
+            on_failure.callback(_write_secrets, cluster_id, group)
+        _write_secrets(cluster_id, group)
         if is_first or on not in settings and launcher.hosts:
             on_failure.callback(_attempt, launcher.close)
         os.makedirs(folder, mode=0o700, exist_ok=True)
@@ -158,8 +160,7 @@ def _write_secrets(cluster_id: str, group: Sequence[Process]) -> None:
             os.makedirs(path, mode=0o700, exist_ok=True)
         write_private(os.path.join(folder, "token"), head.token)
         for file in (CA_FILE, CERTIFICATE_FILE, KEY_FILE) if head.tls_folder else ():
-            with open(os.path.join(head.tls_folder, file), "rb") as source:
-                write_private(os.path.join(folder, "tls", file), source.read())
+            write_private(os.path.join(folder, "tls", file), Path(head.tls_folder, file).read_bytes())
     except OSError as error:
         raise ClusterStartError(f"Cannot write the secrets of the cluster to {folder}: {error}.") from error
 
@@ -235,8 +236,7 @@ def _read_states(folder: str) -> dict[str, Launch]:
 
 def _read(folder: str, file: str, kind: type[dict[str, T]]) -> dict[str, T]:
     try:
-        with open(os.path.join(folder, file)) as source:
-            return msgspec.json.decode(source.read(), type=kind)
+        return msgspec.json.decode(Path(folder, file).read_text(), type=kind)
     except (OSError, msgspec.DecodeError):
         return {}
 

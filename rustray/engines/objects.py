@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pickle
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import SupportsIndex
 
 from rustray import serialization
@@ -39,27 +39,21 @@ class LargeValue:
     sources: Sources
 
 
+@dataclass(eq=False, repr=False)
 class EngineStore:
     """The `Store` of a session on an engine. It also keeps the sources of objects that came from other processes.
 
     Parameters
     ----------
-    when_done: see `EngineBackend.when_done`.
-    job_of: returns the job of an unfinished task, or None if the task cannot be sent yet.
+    _when_done: see `EngineBackend.when_done`.
+    _job_of: returns the job of an unfinished task, or None if the task cannot be sent yet.
     """
 
-    def __init__(
-        self,
-        engine: Engine,
-        objects: ObjectTable,
-        when_done: Callable[[Native, Callable[[object], object]], None],
-        job_of: Callable[[Task], EngineJob | None],
-    ) -> None:
-        self._engine = engine
-        self._objects = objects
-        self._when_done = when_done
-        self._job_of = job_of
-        self.sources: dict[bytes, Source] = {}
+    _engine: Engine
+    _objects: ObjectTable
+    _when_done: Callable[[Native, Callable[[object], object]], None]
+    _job_of: Callable[[Task], EngineJob | None]
+    sources: dict[bytes, Source] = field(default_factory=dict)
 
     # -- large values ----------------------------------------------------------------------------------
 
@@ -98,7 +92,7 @@ class EngineStore:
             return {entry.id: self.sources.get(entry.id) or self._own_source(entry) for entry in entries}
 
     def _own_source(self, entry: Entry) -> Source:
-        # Otherwise it is an actor that does not exist yet.
+        # Without a payload, it is an actor that does not exist yet.
         if entry.state == VALUE and entry.payload is not None:
             return Known(small_value(entry.payload), self.sources_of(entry.contains))
         if entry.state in (BLOCK, ERROR):
@@ -127,11 +121,10 @@ class EngineStore:
             self._objects.on_object(oid, BLOCK, entry.payload)
         elif isinstance(source, Promised):
             self._when_done(source.job.status, lambda outcome: self.deliver(oid, self.kept(source, outcome)))
+        elif isinstance(source, Known):
+            self.deliver(oid, source)
         else:
-            if isinstance(source, Known):
-                self.deliver(oid, source)
-            else:
-                self.deliver(oid, Known(Failure(error_packing.pack_object_lost(oid)), {}))
+            self.deliver(oid, Known(Failure(error_packing.pack_object_lost(oid)), {}))
 
     def kept(self, promise: Promised, outcome: object) -> Known:
         """Return the result that was promised. `outcome` is the value or the exception of the job's status."""

@@ -204,7 +204,7 @@ def reduce_class(cls: type, complete: bool) -> Reduced:
             methods = identify_methods(state)
             versions = _new_versions(entry, state)
             if methods != entry.methods or before != entry.attributes:
-                entry.revision = entry.revision + 1
+                entry.revision += 1
                 entry.methods = methods
             revision = entry.revision
     make: Callable[..., type]
