@@ -7,7 +7,7 @@ import os
 from collections.abc import Iterator
 
 from rustray.client.session import auto_init
-from rustray.console.output import PROFILE, output_of
+from rustray.console.output import output_of
 from rustray.console.profiles import Profile
 from rustray.integrations.ipykernel import kernel_shell
 from rustray.wire.messages.queries import ReportProfile
@@ -34,13 +34,12 @@ def profile(*, show: bool = True) -> Iterator[Profile]:
     result = Profile()
     number = int.from_bytes(os.urandom(6)) | 1 << 48
     profiles = output_of(session).profiles
-    kind = f"{PROFILE}{number}"
-    profiles[kind] = result._add
+    profiles[number] = result._add
     try:
         with session.tasks.observed_by(number):
             yield result
     finally:
-        del profiles[kind]
+        del profiles[number]
         if session.ended is None:
             session.requests.notify_head(ReportProfile(result._row()))
         if show and kernel_shell() is not None:

@@ -42,9 +42,9 @@ from rustray.wire.messages.tasks import (
     Call,
     CancelTask,
     ItemsTaken,
-    Printed,
     RunTasks,
     StreamItem,
+    TaskNotice,
     TasksDone,
     ToSubmitter,
 )
@@ -345,9 +345,8 @@ class ActorChannel:
                         self._on_done(message)
                     case StreamItem() if task := in_flight.get(message.number):
                         actors.tasks.take_item(task, message, self.worker)
-                    case Printed():
-                        task = in_flight.get(message.number)
-                        actors.on_output(task, message.kind, message.text, message.pid, self.name)
+                    case TaskNotice():
+                        actors.on_output(in_flight.get(message.number), message.notice, self.name)
                     case Invalid():
                         raise FieldError(message.problem)
             if self.queue or not in_flight:

@@ -31,20 +31,21 @@ class Stopped:
     left: int = 0
     functions: tuple[str, ...] = ()
 
-    def __str__(self) -> str:
+    def counts(self) -> list[str]:
+        """Return texts such as ["3 not started", "2 interrupted"]. The tasks that are `left` come last."""
         parts = {"not started": self.dropped, "interrupted": self.interrupted, "killed": self.killed}
-        count = sum(parts.values())
-        details = [f"{number:,} {outcome}" for outcome, number in parts.items() if number]
-        texts = []
-        if count:
-            stopped = f"{count:,} task{'' if count == 1 else 's'} stopped"
-            texts.append(
-                f"{stopped}: {', '.join(details)}" if len(details) > 1 else f"{stopped} ({details[0]})"
-            )
-        if self.left:
-            reason = ", ".join(self.functions) or "only rustray.kill ends a running call of an actor"
-            texts.append(f"{self.left:,} still running ({reason})")
-        return ", ".join(texts) or "no tasks were running"
+        reason = ", ".join(self.functions) or "only rustray.kill ends a running call of an actor"
+        parts[f"still running ({reason})"] = self.left
+        return [f"{number:,} {outcome}" for outcome, number in parts.items() if number]
+
+    def __str__(self) -> str:
+        details = self.counts()
+        left = [details.pop()] if self.left else []
+        count = self.dropped + self.interrupted + self.killed
+        if not count:
+            return "".join(left) or "no tasks were running"
+        how = f": {', '.join(details)}" if len(details) > 1 else f" ({details[0]})"
+        return ", ".join([f"{count:,} task{'' if count == 1 else 's'} stopped{how}", *left])
 
 
 class Stop:

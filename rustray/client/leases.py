@@ -55,6 +55,7 @@ from rustray.wire.messages.tasks import (
     RunTasks,
     StreamItem,
     TaskAnswer,
+    TaskNotice,
     TasksDone,
     TasksReturned,
     TaskWaits,
@@ -342,7 +343,7 @@ class LeaseManager:
                 f"rustray: {target.name}() needs about {byte_size(message.memory)}, so {count} "
                 f"{'runs' if count == 1 else 'run'} at a time instead of {min(message.slots, count + target.queued)}.\n"
             )
-            self._on_output(target.queue[0], "stderr", line, 0, "")
+            self._on_output(target.queue[0], Printed("stderr", line), "")
 
     def on_withdrawn(self, message: TasksWithdrawn) -> None:
         with self.lock:
@@ -383,9 +384,8 @@ class LeaseManager:
                         self._on_done(lease, message)
                     case StreamItem() if task := lease.in_flight.get(message.number):
                         self.tasks.take_item(task, message, lease.worker)
-                    case Printed():
-                        task = lease.in_flight.get(message.number)
-                        self._on_output(task, message.kind, message.text, message.pid)
+                    case TaskNotice():
+                        self._on_output(lease.in_flight.get(message.number), message.notice)
                     case TasksReturned():
                         self._requeue(lease.target, lease.returned(message.numbers))
                     case TaskWaits(waits=True) if lease.state in (OPEN, STALLED):

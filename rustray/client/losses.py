@@ -8,7 +8,6 @@ Their results have arrived, unless the node is lost or the connection was conges
 from __future__ import annotations
 
 import functools
-import os
 import traceback
 from collections.abc import Mapping, Sequence
 
@@ -25,6 +24,7 @@ from rustray.errors import (
 )
 from rustray.errors.error_packing import ErrorSummary, read_summary
 from rustray.text import duration, short_duration
+from rustray.text.code import place_text
 from rustray.wire.messages.specs import JobTime, Position
 from rustray.wire.messages.tasks import Failure
 from rustray.wire.page import LeasePage
@@ -159,8 +159,8 @@ def timeout_error(name: str, position: Position, consequence: str = "") -> TaskT
     frames = position.frames
     own = [frame for frame in frames if "-packages" not in frame.file and "/lib/python3" not in frame.file]
     summary = f"timed out after {duration(position.timeout)}"
-    for file, line, function in (own or frames)[-1:]:
-        summary += f", at {os.path.basename(file)}:{line} in {function}()"
+    for frame in (own or frames)[-1:]:
+        summary += f", at {place_text(*frame)}"
     stack = "".join(traceback.format_list([(*frame, None) for frame in frames]))
     error = TaskTimeoutError(
         f"{name}() {summary}\n{stack}{consequence}If the task needs more time, raise its option timeout."

@@ -129,7 +129,7 @@ class NodeBackend:
         on(client_node.ActorDead, actors.on_dead)
         on(
             client_node.ActorLog,
-            lambda log: session.output.take(None, log.stream, log.text, log.pid, log.name),
+            lambda log: session.output.take(None, log.notice, log.name),
         )
         session.on_end.append(lambda: self._welcome.settle(None))
         session.reactor.add(self.connection, self._on_messages, self._on_closed)

@@ -9,9 +9,6 @@ from typing import NamedTuple, Protocol
 
 from rustray.runtime_env import PreparedEnv
 
-WRITTEN = "rustray_files"
-"""A kind of output: a task has written files. It reaches the submitters before the result. Its text is `written`."""
-
 
 class ProjectState(NamedTuple):
     """The folders of a program at the moment of a call. All paths are paths of the program's machine."""
@@ -87,10 +84,10 @@ class ProjectLink:
             self.use(pickle.loads(packed))
             self._received = packed
 
-    def on_written(self, text: str) -> bool:
+    def on_written(self, time: int) -> bool:
         """Let later tasks see the files that a task has written. Return whether this process is the program."""
         if self.state is not None:
-            self.use(self.state._replace(written=int(text)))
+            self.use(self.state._replace(written=time))
         if self.program is not None:
             self.program.receive()
         return self.program is not None

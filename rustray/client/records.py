@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import os
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
@@ -25,8 +26,10 @@ from rustray.wire.messages.specs import ERROR_STATUS, ActorSpec, InGroup
 from rustray.wire.messages.tasks import (
     Call,
     Dependency,
+    Notice,
     Pickled,
     Plain,
+    Printed,
     Returns,
     Selected,
     Stored,
@@ -440,18 +443,15 @@ def packed_size(packed: serialization.Packed) -> int:
 # The parts of a session that differ between drivers and workers.
 
 
-Sink = Callable[[str, str, str, int, Task | None], None]
-"""Shows output. Called with kind, text, function name, process id, and the task if it is known."""
+Sink = Callable[[Notice, str, Task | None], None]
+"""Shows output, or passes it on. Called with the notice, the function's name, and the task if it is known."""
 
 
 class OutputReceiver(Protocol):
     """Receives the output of tasks."""
 
-    def take(self, task: Task | None, kind: str, text: str, pid: int, name: str | None = None) -> None:
-        """Receive printed text ("stdout", "stderr") or a Jupyter message as JSON.
-
-        `name` is the name of the function if the task is unknown.
-        """
+    def take(self, task: Task | None, notice: Notice, name: str | None = None) -> None:
+        """Receive a notice. `name` is the name of the function if the task is unknown."""
 
     def text_of(self, number: int) -> str:
         """Return the output that was kept for a task."""
@@ -467,7 +467,7 @@ class OutputChannel(Protocol):
     lease: int
     resources: dict[str, float]
 
-    def log(self, kind: str, text: str, number: int, pid: int = 0) -> None: ...
+    def notify(self, number: int, notice: Notice) -> None: ...
     def flush(self) -> None: ...
 
 
@@ -495,6 +495,20 @@ class Running(Struct, eq=False):
     observer: int = 0  # see `Call.observer`
     arguments: str = ""  # describes them after a failure
     elements: int = 0  # how many elements of a map it has run
+    only_element: int | None = None  # the index of the element, in a batch with only one
+    find_element: Callable[[], int | None] | None = None  # while a larger batch runs
+
+    @property
+    def element(self) -> int | None:
+        """The index of the element of a map that runs now. Only output needs it, so no loop keeps it up to date."""
+        find = self.find_element
+        return self.only_element if find is None else find()
+
+    def notify(self, notice: Notice) -> None:
+        self.channel.notify(self.number, notice)
+
+    def show(self, kind: str, text: str, element: int | None = None) -> None:
+        self.notify(Printed(kind, text, os.getpid(), element))
 
 
 class OwnActor(NamedTuple):

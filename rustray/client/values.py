@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 import time
 from collections.abc import Callable, Iterable, Sequence
@@ -22,9 +21,9 @@ from rustray.client.threads import Shield
 from rustray.client.wait_lists import Waitable, WaitList
 from rustray.errors import GetTimeoutError, error_packing
 from rustray.errors.task_error import TaskError, plain_error
-from rustray.integrations.modules import ipython_shell
 from rustray.model.waiters import Waiters
 from rustray.serialization.hooks import noted_code
+from rustray.text.code import place_text
 
 if TYPE_CHECKING:
     from rustray.client.borrowing import Sharing
@@ -395,14 +394,10 @@ class Writer:
 
 
 def _call_site() -> str:
-    """Return the user's line of code that stores a value, such as "train.py:12" or "cell 5, line 3"."""
+    """Return the user's line of code that stores a value, such as "train.py:12" or "Cell In[5]:3"."""
     frame = sys._getframe()
     while (
         frame.f_globals.get("__name__", "").startswith(("rustray.", "IPython.")) and frame.f_back is not None
     ):
         frame = frame.f_back
-    file = frame.f_code.co_filename
-    line = frame.f_lineno
-    shell = ipython_shell()
-    cell = getattr(getattr(shell, "compile", None), "_filename_map", {}).get(file)
-    return f"{os.path.basename(file)}:{line}" if cell is None else f"cell {cell}, line {line}"
+    return place_text(frame.f_code.co_filename, frame.f_lineno)

@@ -29,10 +29,11 @@ from rustray.client.cancellation import Stop, finish_stop, unfinished_tasks
 from rustray.client.records import Task
 from rustray.client.threads import numbers_alive, present
 from rustray.console import output, tracebacks
-from rustray.console.transcript import STREAMS, OutputSource, Shown, Transcript
+from rustray.console.transcript import STREAMS, OutputSource, Shown, Transcript, source_of
 from rustray.errors import SessionError
 from rustray.integrations.ipykernel import kernel_shell
 from rustray.model.ids import is_internal_code
+from rustray.wire.messages.tasks import Notice, Printed
 
 if TYPE_CHECKING:
     from ipykernel.zmqshell import ZMQInteractiveShell
@@ -50,7 +51,7 @@ SPARE = 100
 """How many cells are forgotten at once."""
 
 Write = Callable[[str, str], None]
-"""Called with kind and text: see `console.output`."""
+"""Called with kind and text: see `Printed`."""
 
 
 class CellTable(Generic[Cell]):
@@ -173,10 +174,10 @@ def attach(session: Session) -> None:
         table.begin(first, CellOutput(shell, shell.get_parent(), "rustray.logs(ref)"))
         running[present.number] = table.latest()
 
-    def show(kind: str, text: str, name: str, pid: int, task: Task | None) -> None:
+    def show(notice: Notice, name: str, task: Task | None) -> None:
         cell = table.latest() if task is None else table.cell_of(task.number, task.thread)
-        if cell is not None:
-            cell.take(kind, text, OutputSource(name, pid) if name else None)
+        if cell is not None and isinstance(notice, Printed):
+            cell.take(notice.kind, notice.text, source_of(notice, name))
 
     def end(result: ExecutionResult | None) -> None:
         CellOutput.show_due(float("inf"))

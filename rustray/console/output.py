@@ -1,8 +1,4 @@
-"""The output of tasks in the driver: where it is shown, how a terminal shows it, and what `rustray.logs` keeps.
-
-Each text has a kind, "stdout" or "stderr". For a display, the kind is the type of a Jupyter message such as
-"display_data", and the text is the message's content as JSON.
-"""
+"""The output of tasks in the driver: where it is shown, how a terminal shows it, and what `rustray.logs` keeps."""
 
 from __future__ import annotations
 
@@ -13,21 +9,19 @@ import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING
 
-from rustray.client.project import WRITTEN
 from rustray.client.records import Sink, Task
 from rustray.console import bars
-from rustray.console.transcript import STREAMS, UNENDED, OutputSource, Shown, Transcript, counted
-from rustray.integrations.logging import LOG_RECORD, handle_record
+from rustray.console.transcript import STREAMS, UNENDED, Shown, Transcript, counted, source_of
+from rustray.integrations.logging import handle_record
 from rustray.model.ids import is_internal_code
+from rustray.wire.messages.tasks import FilesWritten, Logged, Notice, Printed, Samples, size_of
 
 if TYPE_CHECKING:
     from rustray.client.session import Session
 
-PROFILE = "profile "
-"""With the number of a profile, the kind of the samples of a task: see `worker.sampler`."""
 FILE_EVERY_S = 60.0
 """Seconds between two lines of a progress bar if the output goes to a file."""
 
@@ -38,28 +32,30 @@ class Output:
     def __init__(self, sink: Sink | None = None, has_logs: bool = False) -> None:
         self.sink = sink
         self.internal_sink: Sink | None = None
-        self.on_written: Callable[[str], bool] = lambda _text: True
+        self.on_written: Callable[[int], bool] = lambda _time: True
         self.logs = TaskLogs()
         self.bars = bars.OpenBars()
-        self.profiles: dict[str, Callable[[str, int], None]] = {}  # by kind
+        self.profiles: dict[int, Callable[[Samples], None]] = {}  # by number
         self.has_logs = self._is_driver = has_logs
 
-    def take(self, task: Task | None, kind: str, text: str, pid: int, name: str | None = None) -> None:
-        """Receive output. `name` is the function's name if the task is not known, and "" for lines of RustRay."""
-        if kind == WRITTEN and self.on_written(text):
-            return
-        if kind == LOG_RECORD and self._is_driver:  # workers pass records on
-            return handle_record(text)
-        if kind.startswith(PROFILE):
-            if (add := self.profiles.get(kind)) is not None:
-                return add(text, pid)
-            if self._is_driver:  # the block has ended; only workers pass samples on
+    def take(self, task: Task | None, notice: Notice, name: str | None = None) -> None:
+        """Receive a notice. `name` is the function's name if the task is not known, and "" for lines of RustRay.
+
+        A notice that is not meant for this process goes to a sink too. The sink of a worker passes it on.
+        """
+        match notice:
+            case FilesWritten() if self.on_written(notice.time):
                 return
-        if task is not None and self.has_logs:
-            self.logs.add(task.number, kind, text, pid)
-        if task is not None and (bar := bars.read_bar(kind, text)) is not None:
-            self.bars.take(bar, task)
-        self._show(task, kind, text, pid, name)
+            case Logged() if self._is_driver:
+                return handle_record(notice.record)
+            case Samples() if add := self.profiles.get(notice.profile):
+                return add(notice)
+            case Printed() if task is not None:
+                if self.has_logs:
+                    self.logs.add(task.number, notice)
+                if (bar := bars.read_bar(notice.kind, notice.text)) is not None:
+                    self.bars.take(bar, task)
+        self._show(task, notice, name)
 
     def text_of(self, number: int) -> str:
         return str(self.logs.of(number))
@@ -69,11 +65,11 @@ class Output:
         if self.bars:
             for task in {id(task): task for task in self.bars.tasks() if task.ended}.values():
                 for text in self.bars.end(task):
-                    self._show(task, bars.UPDATE, text, 0, None)
+                    self._show(task, Printed(bars.UPDATE, text), None)
 
-    def _show(self, task: Task | None, kind: str, text: str, pid: int, name: str | None) -> None:
+    def _show(self, task: Task | None, notice: Notice, name: str | None) -> None:
         if task is not None and task.output is not None:
-            task.output(kind, text, task.target.name, pid, task)
+            task.output(notice, task.target.name, task)
             return
         is_internal = task is not None and is_internal_code(task.target.name)
         sink = self.internal_sink if is_internal else self.sink
@@ -82,7 +78,7 @@ class Output:
         if name is None:
             name = "worker" if task is None else task.target.name
         try:
-            sink(kind, text, name, pid, task)
+            sink(notice, name, task)
         except Exception as error:
             # The terminal may be closed, or the user's own stream may fail. The session must continue.
             if is_internal:
@@ -114,18 +110,18 @@ class Terminal:
         self._due: dict[str, float] = {}
         """For each progress bar, the time of its next line in a file, in monotonic seconds."""
 
-    def take(self, kind: str, text: str, name: str, pid: int, _task: Task | None) -> None:
-        if (bar := bars.read_bar(kind, text)) is not None:
+    def take(self, notice: Notice, name: str, _task: Task | None) -> None:
+        if not isinstance(notice, Printed):
+            return
+        if (bar := bars.read_bar(notice.kind, notice.text)) is not None:
             self.show_bar(bar.id, bar.text, bar.over)
             return
         with self._lock:
             if self._transcript is None:
                 self._transcript = Transcript("rustray.logs(ref)", _is_terminal())
-            if kind not in STREAMS:
-                kind, text = "stdout", plain_text(kind, text)
-            self._show(
-                self._transcript.take(time.monotonic(), kind, text, OutputSource(name, pid) if name else None)
-            )
+            kind = notice.kind if notice.kind in STREAMS else "stdout"
+            text = plain_text(notice.kind, notice.text)
+            self._show(self._transcript.take(time.monotonic(), kind, text, source_of(notice, name)))
 
     def tick(self) -> None:
         if self._transcript is not None and self._transcript.waits:
@@ -186,12 +182,10 @@ def _columns() -> int:
 
 def write(kind: str, text: str) -> None:
     """Write text to the stream of this name. For a display, write its plain text to standard output."""
-    if kind not in STREAMS:
-        kind, text = "stdout", plain_text(kind, text)
-    out = sys.stdout if kind == "stdout" else sys.stderr
+    out = sys.stderr if kind == "stderr" else sys.stdout
     if out is None:
         return  # a program without a terminal (pythonw)
-    out.write(text)
+    out.write(plain_text(kind, text))
     out.flush()
 
 
@@ -205,69 +199,61 @@ ENTRY_COSTS = 100
 """Number of characters that are counted for an entry in addition to its text."""
 
 
-class LogEntry(NamedTuple):
-    """Printed text, or a display. For a display, `kind` and `text` are a Jupyter message: see the module docstring."""
-
-    kind: str
-    text: str
-    pid: int
-
-
 class TaskLog:
     """The printed text and the displays of one task. A notebook shows both, and `str()` returns the text.
 
     If the beginning was not kept, `dropped` has its numbers of lines and characters.
     """
 
-    def __init__(self, entries: list[LogEntry], dropped: tuple[int, int] = (0, 0)) -> None:
-        self.entries = [entry for entry in entries if entry.kind not in (WRITTEN, LOG_RECORD)]
+    def __init__(self, entries: Iterable[Notice], dropped: tuple[int, int] = (0, 0)) -> None:
+        self.entries = [entry for entry in entries if isinstance(entry, Printed)]
         self.dropped = dropped
 
     def __str__(self) -> str:
         return "".join(
-            entry.text.replace(UNENDED, "\n") if entry.kind in STREAMS else plain_text(entry.kind, entry.text)
+            plain_text(entry.kind, entry.text).replace(UNENDED, "\n")
             for entry in [*self._note(), *self.entries]
         )
 
     def __repr__(self) -> str:
         return str(self).rstrip("\n") or "(no output)"
 
-    def _note(self) -> list[LogEntry]:
+    def _note(self) -> list[Printed]:
         if not self.dropped[0]:
             return []
-        return [LogEntry("stderr", f"... the first {counted(*self.dropped)} were not kept ...\n", 0)]
+        return [Printed("stderr", f"... the first {counted(*self.dropped)} were not kept ...\n")]
 
     def _ipython_display_(self) -> None:
         from rustray.console.cells import writer
 
         write = writer()
-        for kind, text, _pid in [*self._note(), *self.entries] or [LogEntry("stdout", f"{self!r}\n", 0)]:
-            write(kind, text)
+        for entry in [*self._note(), *self.entries] or [Printed("stdout", f"{self!r}\n")]:
+            write(entry.kind, entry.text)
 
 
 class RecentOutput:
     """The newest output of one task or cell, up to `TASK_CHARS`. The oldest output is dropped first."""
 
     def __init__(self) -> None:
-        self.entries: deque[LogEntry] = deque()
+        self.entries: deque[Notice] = deque()
         self.chars = 0
         self._dropped_lines = self._dropped_chars = 0
 
-    def add(self, entry: LogEntry) -> int:
+    def add(self, entry: Notice) -> int:
         """Add output, and return by how much `chars` has changed. One long entry may exceed the limit."""
         before = self.chars
         self.entries.append(entry)
-        self.chars += len(entry.text) + ENTRY_COSTS
+        self.chars += size_of(entry) + ENTRY_COSTS
         while self.chars > TASK_CHARS and len(self.entries) > 1:
             oldest = self.entries.popleft()
-            self.chars -= len(oldest.text) + ENTRY_COSTS
-            self._dropped_lines += max(1, oldest.text.count("\n")) if oldest.kind in STREAMS else 1
-            self._dropped_chars += len(oldest.text)
+            self.chars -= size_of(oldest) + ENTRY_COSTS
+            if isinstance(oldest, Printed):
+                self._dropped_lines += max(1, oldest.text.count("\n"))
+                self._dropped_chars += len(oldest.text)
         return self.chars - before
 
     def log(self) -> TaskLog:
-        entries = [entry for entry in self.entries if not entry.kind.startswith(PROFILE)]
-        return TaskLog(entries, (self._dropped_lines, self._dropped_chars))
+        return TaskLog(self.entries, (self._dropped_lines, self._dropped_chars))
 
 
 class TaskLogs:
@@ -278,9 +264,9 @@ class TaskLogs:
         self._by_task: dict[int, RecentOutput] = {}
         self._chars = 0
 
-    def add(self, number: int, kind: str, text: str, pid: int) -> None:
+    def add(self, number: int, printed: Printed) -> None:
         with self._lock:
-            self._chars += self._by_task.setdefault(number, RecentOutput()).add(LogEntry(kind, text, pid))
+            self._chars += self._by_task.setdefault(number, RecentOutput()).add(printed)
             while self._chars > ALL_CHARS and len(self._by_task) > 1:
                 self._chars -= self._by_task.pop(next(iter(self._by_task))).chars
 
@@ -291,7 +277,9 @@ class TaskLogs:
 
 
 def plain_text(kind: str, content: str) -> str:
-    """Return the text of a display for a terminal: one line, or "" if it only changes another display."""
+    """Return output as text. A display is one line, or "" if it only changes another display."""
+    if kind in STREAMS:
+        return content
     if kind != "display_data":
         return ""
     data: dict[str, object] = json.loads(content).get("data", {})

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-import os
 from collections import defaultdict
 from collections.abc import Iterator
 from html import escape
@@ -11,10 +9,11 @@ from time import time as now
 from typing import NamedTuple
 
 from rustray.errors.task_error import SourceLine, is_own_file
-from rustray.integrations.modules import ipython_shell
 from rustray.model.rows import ProfileRow
 from rustray.text import colours, counted, duration
+from rustray.text.code import place_text, short_file
 from rustray.text.table import html_table
+from rustray.wire.messages.tasks import Samples
 
 SHOWN_LINES = 10
 MIN_SHARE = 0.002
@@ -64,10 +63,10 @@ class Profile:
         self._stacks: dict[Stack, float] = {}
         self._workers: set[int] = set()
 
-    def _add(self, samples: str, pid: int) -> None:
+    def _add(self, samples: Samples) -> None:
         """Add what `worker.sampler` has sent."""
-        self._workers.add(pid)
-        for frames, seconds in json.loads(samples):
+        self._workers.add(samples.pid)
+        for frames, seconds in samples.stacks:
             stack = tuple(SourceLine(*frame) for frame in frames)
             self._stacks[stack] = self._stacks.get(stack, 0.0) + seconds
 
@@ -82,9 +81,7 @@ class Profile:
         for stack, seconds in self._stacks.copy().items():
             if own := [frame for frame in stack if is_own_file(frame.file)]:
                 times[own[-1]] += seconds
-        lines = (
-            HotLine(time, f"{short_file(one.file)}:{one.line}", one.source) for one, time in times.items()
-        )
+        lines = (HotLine(time, place_text(one.file, one.line), one.source) for one, time in times.items())
         return sorted(lines, reverse=True)
 
     def boxes(self, min_share: float = MIN_SHARE) -> list[Box]:
@@ -138,15 +135,6 @@ class Profile:
             f'<div style="position:relative;height:{height}px;color:#000;white-space:nowrap;text-indent:4px;'
             f'font:12px/{ROW_PIXELS - 1}px sans-serif">{drawn}</div></div>'
         ) + (html_table(("share", "time", "hottest lines", "code"), rows, (0, 1)) if rows else "")
-
-
-def short_file(file: str) -> str:
-    """Return the name of a file without its folder, or the name of a cell."""
-    shell = ipython_shell()
-    # The shell of a worker has no compiler, and the compiler of IPython 7 has no names for cells.
-    name_of = getattr(getattr(shell, "compile", None), "format_code_name", None)
-    cell = name_of and name_of(file)
-    return " ".join(cell) if cell else os.path.basename(file)
 
 
 def _label(box: Box) -> str:

@@ -9,6 +9,8 @@ source. If a task ends in the middle of a line, the line ends with "\\r\\n".
 - Lines of different sources never mix.
 - A progress bar stays in one line, even if other tasks print between its steps.
 - A line that several workers print within `REPORT_S` is shown once, and then once more with "[repeated 40x]".
+  This does not apply to the elements of a map, because each line names another input.
+- A display from an element of a map has a line with its input above it.
 - Output beyond the rate limit is hidden and counted. Then a line reports how much was hidden, and the last hidden
   lines follow.
 """
@@ -19,6 +21,9 @@ from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
+
+from rustray.console.bars import read_bar
+from rustray.wire.messages.tasks import Printed
 
 STREAMS = ("stdout", "stderr")
 UPDATE = "update_display_data"
@@ -41,8 +46,17 @@ Shown = list[tuple[str, str]]
 
 
 class OutputSource(NamedTuple):
+    """A function and its process. For an element of a map, `name` includes the input, and `pid` is None."""
+
     name: str
-    pid: int
+    pid: int | None
+
+
+def source_of(printed: Printed, name: str) -> OutputSource | None:
+    """Return the source of some output, or None without a `name`."""
+    if not name:
+        return None
+    return OutputSource(name, printed.pid if printed.element is None else None)
 
 
 class RateLimit:
@@ -141,7 +155,7 @@ class Transcript:
             self._hidden.clear()
             shown.append((kind, text))
         elif self._limit.allows(now, len(text), cost=DISPLAY_COST):
-            self._show_display(kind, text, shown)
+            self._show_display(kind, text, source, shown)
         else:
             self._hidden.append((kind, text, source))
         return _joined(shown)
@@ -154,7 +168,7 @@ class Transcript:
 
     def _is_repeated(self, now: float, stream: str, line: str, source: OutputSource) -> bool:
         """Return whether another process has just printed the same line, and count it if so."""
-        if not line.strip():
+        if source.pid is None or not line.strip():
             return False
         key = (stream, source.name, line)
         repeated = self._repeated.get(key)
@@ -196,7 +210,7 @@ class Transcript:
             if kind in STREAMS:
                 self._print(kind, text, source, shown)
             else:
-                self._show_display(kind, text, shown)
+                self._show_display(kind, text, source, shown)
 
     # -- lines and displays ----------------------------------------------------------------------------
 
@@ -265,7 +279,9 @@ class Transcript:
         self._open = None if whole else (stream, source)
         self._is_bar = replaces
 
-    def _show_display(self, kind: str, text: str, shown: Shown) -> None:
+    def _show_display(self, kind: str, text: str, source: OutputSource | None, shown: Shown) -> None:
+        if source is not None and source.pid is None and read_bar(kind, text) is None:
+            self._print("stdout", prefix(source).rstrip(), None, shown)
         shown.append((kind, text))
         self._open = None
 
@@ -276,8 +292,10 @@ def _cell_limit() -> RateLimit:
 
 
 def prefix(source: OutputSource | None) -> str:
-    """Return the prefix of a task's line, such as "(train pid=4711) "."""
-    return "" if source is None else f"({source.name} pid={source.pid}) "
+    """Return the prefix of a task's line, such as "(train pid=4711) " or "(fit i=5) "."""
+    if source is None:
+        return ""
+    return f"({source.name}) " if source.pid is None else f"({source.name} pid={source.pid}) "
 
 
 def counted(lines: int, chars: int, what: str = "line") -> str:

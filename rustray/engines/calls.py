@@ -50,7 +50,7 @@ from rustray.model.ids import NO_CLIENT, is_internal_code
 from rustray.system.programs import family_of, send_signal
 from rustray.wire.clock_file import GRACE_S, read_deadline, request_stack
 from rustray.wire.messages.specs import ClassSpec, HandleSpec, Position
-from rustray.wire.messages.tasks import Call, Failure, InStore, Printed, TaskAnswer
+from rustray.wire.messages.tasks import Call, Failure, InStore, TaskAnswer, TaskNotice
 
 EVENTS_S = 2.0
 """Seconds to wait for the events of a finished task that have not arrived yet."""
@@ -268,8 +268,8 @@ class Calls:
 
     def _take_events(self, task: Task | None, events: Sequence[Event]) -> None:
         for event in events:
-            if isinstance(event, Printed):
-                self.session.output.take(task, event.kind, event.text, event.pid)
+            if isinstance(event, TaskNotice):
+                self.session.output.take(task, event.notice)
             elif isinstance(event, Yielded) and task is not None and task.stream and not task.ended:
                 if event.item.index < task.stream.wanted.skip:
                     continue  # the value of a crashed run has arrived after the retry was sent

@@ -16,7 +16,7 @@ from rustray.client.records import Entry
 from rustray.engines import Engine
 from rustray.engines.objects import EngineStore
 from rustray.engines.records import Event, Events, Request, Source, Status, Yielded
-from rustray.wire.messages.tasks import InStore, Printed, Streamed, StreamItem, TaskAnswer
+from rustray.wire.messages.tasks import InStore, Notice, Streamed, StreamItem, TaskAnswer, TaskNotice
 
 SEND_ITEMS_EVERY_S = 0.01
 _HOST_NAME = socket.gethostname()
@@ -47,9 +47,9 @@ class EngineChannel:
     def must_wait(self, number: int, count: int, stream: Streamed | None) -> bool:
         return False
 
-    def log(self, kind: str, text: str, number: int, pid: int = 0) -> None:
+    def notify(self, number: int, notice: Notice) -> None:
         with self._lock:
-            self._events.append(Printed(kind, text, number, pid or os.getpid()))
+            self._events.append(TaskNotice(number, notice))
 
     def flush(self) -> None:
         """Do nothing. `EngineWorker` sends the events regularly."""

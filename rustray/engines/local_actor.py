@@ -16,7 +16,7 @@ from rustray.client.session import Session
 from rustray.engines.backend import EngineBackend
 from rustray.engines.calls import EngineActor
 from rustray.model.options import ActorOptions
-from rustray.wire.messages.tasks import Call, Streamed, StreamItem, TaskAnswer
+from rustray.wire.messages.tasks import Call, Notice, Streamed, StreamItem, TaskAnswer
 from rustray.worker.coroutines import run_coroutine
 from rustray.worker.executor import Executor
 from rustray.worker.interruption import Interruption
@@ -85,8 +85,8 @@ class _Caller:
         self.client = session.client
         self.resources: dict[str, float] = {}
 
-    def log(self, kind: str, text: str, number: int, pid: int = 0) -> None:
-        self._session.output.take(self._task, kind, text, pid)
+    def notify(self, number: int, notice: Notice) -> None:
+        self._session.output.take(self._task, notice)
 
     def flush(self) -> None: ...
 

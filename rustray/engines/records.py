@@ -12,7 +12,7 @@ from typing import Any, TypedDict
 
 from rustray.model.ids import ClientNumber
 from rustray.wire.messages.specs import Position
-from rustray.wire.messages.tasks import Call, Printed, Result, StreamItem, TaskAnswer
+from rustray.wire.messages.tasks import Call, Result, StreamItem, TaskAnswer, TaskNotice
 
 Native = Any
 """An object of the engine: a reference to a value, a handle of an actor, or a prepared function."""
@@ -100,7 +100,7 @@ class Timed:
     path: str
 
 
-Event = Printed | Yielded | Timed | Position
+Event = TaskNotice | Yielded | Timed | Position
 """A `Position` reports that the task does not stop at its time limit."""
 
 

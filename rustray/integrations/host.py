@@ -10,5 +10,5 @@ publish: Callable[..., None]
 current_task: Callable[[], object]
 """Returns the task that the calling thread runs, or None."""
 import_joblib_backend: Callable[[], object]
-send_output: Callable[[str, str], bool]
-"""Sends a text of some kind as output of the running task. Returns False if there is no task."""
+send_record: Callable[[str], bool]
+"""Sends a log record of the running task, as JSON. Returns False if there is no task."""

@@ -102,10 +102,6 @@ class _Printer(logging.StreamHandler[TextIO]):
     stream = property(lambda _self: sys.stderr)
 
 
-LOG_RECORD = "log_record"
-"""The kind of output whose text is a `SentRecord` as JSON."""
-
-
 class SentRecord(NamedTuple):
     """A log record on its way to the program. It has no pickle, so the program need not have the task's classes.
 
@@ -122,7 +118,7 @@ class SentRecord(NamedTuple):
     handled: Sequence[str] = ()
 
     def send(self) -> None:
-        if not host.send_output(LOG_RECORD, json.dumps(self, default=str, skipkeys=True)):
+        if not host.send_record(json.dumps(self, default=str, skipkeys=True)):
             print(self.message, file=sys.stderr)
 
 

@@ -20,7 +20,7 @@ from rustray.integrations.settings.task_settings import task_settings
 
 def install(
     publish: Callable[..., None],
-    send_output: Callable[[str, str], bool],
+    send_record: Callable[[str], bool],
     current_task: Callable[[], object],
     import_joblib_backend: Callable[[], object],
 ) -> None:
@@ -28,7 +28,7 @@ def install(
     host.is_worker = True
     host.publish = publish
     host.current_task = current_task
-    host.send_output = send_output
+    host.send_record = send_record
     host.import_joblib_backend = import_joblib_backend
     # Other renderers of Plotly send 5 MB of JavaScript with the first figure.
     os.environ.setdefault("PLOTLY_RENDERER", "plotly_mimetype")

@@ -5,7 +5,6 @@ The task of a cell without `--map` has the cell's value in place of None, and th
 
 from __future__ import annotations
 
-import base64
 import contextlib
 import os
 import pickle
@@ -34,12 +33,10 @@ from rustray.maps.groups import HAS_DRAWN, rows_of, wrong_result
 from rustray.maps.random_numbers import Seeded
 from rustray.maps.records import (
     COPIED_BYTES,
-    STALL,
     Elements,
     Item,
     Outcome,
     Point,
-    Stall,
     decode,
     encode,
     items_text,
@@ -47,6 +44,7 @@ from rustray.maps.records import (
 from rustray.maps.shared import Build, Loads, SharedCopy
 from rustray.serialization.hooks import opened_files
 from rustray.text.code import place_of
+from rustray.wire.messages.tasks import Stall
 from rustray.worker.channel import running
 from rustray.worker.executor import PartialFailure
 from rustray.worker.failures import kept_failures
@@ -138,6 +136,10 @@ class BatchRunner:
             items = list(map(decode(source).__getitem__, items))
         run = _Run(self.name, task, observer, elements)
         run.is_seeded = self.seed is not None
+        if len(items) > 1:
+            task.find_element = run.element
+        elif not self.is_plain_cell:
+            task.only_element = elements.indices[0]
         copy.drawn = run.outcome.drawn
         with use_settings(settings):
             call = self._caller(task, copy, elements)
@@ -263,9 +265,16 @@ class _Run:
             with self._lock:
                 self._due = float("inf")
                 ticks.remove(self._tick)
+            self._task.find_element = None
             self._record_time(last)
             outcome.is_plain = {Item, dict, list}.isdisjoint(map(type, values))
         return None
+
+    def element(self) -> int | None:
+        """Return the index of the element that runs, or None for a group of several."""
+        first = len(self.outcome.values)
+        group = self._elements.indices[first : first + (self._elements.batch_size or 1)]
+        return group[0] if len(group) == 1 else None
 
     def _run_groups(self, call: Callable[[Any], object], size: int, what: str) -> None:
         """Do the work of `run` with `batch_size`. A failed call ends the task."""
@@ -347,19 +356,18 @@ class _Run:
             self._has_reported = True
             if len(self._items) > 1:
                 self._task.input = items_text(self._items[count : count + 1] or self._items)
-            text = base64.b64encode(pickle.dumps(Stall(count, place, before), 5)).decode()
-            self._task.channel.log(STALL, text, self._task.number)
+            self._task.notify(Stall(count, place, before))
             self._task.channel.flush()
 
-    def _finished(self, count: int) -> Outcome | None:
-        """Return the first elements, if they need nothing from the object store."""
+    def _finished(self, count: int) -> bytes | None:
+        """Return the pickled outcome of the first elements, if they need nothing from the object store."""
         outcome = self.outcome
         values = outcome.values[:count]
         if outcome.size >= INLINE_LIMIT or any(type(value) is Item and value.refs for value in values):
             return None
         seconds = outcome.seconds + array("d", [0.0]) * GROUP  # the last group has no time yet
         reads = self._observer.reads() if self._observer else None
-        return Outcome(
+        finished = Outcome(
             values,
             seconds[:count],
             dict(outcome.errors),
@@ -367,6 +375,7 @@ class _Run:
             reads=reads,
             size=outcome.size,
         )
+        return pickle.dumps(finished, 5)
 
 
 def _has_failed_to_load(error: BaseException) -> bool:

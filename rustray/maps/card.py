@@ -13,8 +13,10 @@ from rustray.api.progress import EVERY_S, Screen
 from rustray.client.session import Session, current_or_none
 from rustray.console import cells, output
 from rustray.console.bars import Bar, colour_bar, laid_out
+from rustray.errors.error_packing import error_text
 from rustray.integrations.ipykernel import kernel_shell
 from rustray.integrations.modules import imported
+from rustray.maps.failures import Row
 from rustray.maps.records import Report, Status
 from rustray.maps.state import MapState
 from rustray.model.launches import Launch
@@ -22,6 +24,9 @@ from rustray.text import clock, colours, launch_lines
 from rustray.wire.messages.queries import ListLaunches
 
 log = logging.getLogger(__name__)
+
+TRACEBACK_CHARS = 4000
+"""A card has the end of a longer traceback."""
 
 
 class MapCard:
@@ -79,11 +84,29 @@ class MapCard:
             f'<span style="color:{colour}">&#9679;</span> <b>{escape(self._label)}</b> {escape(self._line())}'
         )
 
+    def _description(self, row: Row) -> str:
+        """Return the text of a row. A click opens the output and the traceback of each failed input."""
+        state = self.state
+        # While the map runs, the next update of the card would close them again.
+        if not (row.failed and state.has_ended):
+            return f"<span>{escape(row.text)}</span>"
+        reports = ""
+        for index in row.failed:
+            printed = state.outputs.get(index, "").rstrip()
+            traceback = error_text(state.errors[index])
+            if len(traceback) > TRACEBACK_CHARS:
+                traceback = "…" + traceback[-TRACEBACK_CHARS:]
+            reports += f"<b>{escape(state.name_of(index))}</b>"
+            for text in filter(None, (printed, traceback)):
+                reports += f'<pre style="margin:0 0 .5em 1em;white-space:pre-wrap">{escape(text)}</pre>'
+        summary = f'<summary style="cursor:pointer;display:list-item">{escape(row.text)}</summary>'
+        return f"<details>{summary}{reports}</details>"
+
     def _repr_html_(self) -> str:
         state = self.state
         rows = "".join(
-            f'<code style="background:none;padding:0">{escape(inputs)}</code><span>{escape(text)}</span>'
-            for inputs, text in state.rows()
+            f'<code style="background:none;padding:0">{escape(row.inputs)}</code>{self._description(row)}'
+            for row in state.rows()
         )
         look = "display:grid;grid-template-columns:fit-content(40%) 1fr;gap:0 1.5em;align-items:baseline"
         return laid_out(
@@ -96,6 +119,7 @@ class MapCard:
     def display(self) -> None:
         from IPython.display import display
 
+        self.state.card_cell = cells.running_cell()
         self._metadata = cells.card_metadata(self._id)
         self._shown = time.monotonic()
         display(self, display_id=self._id, metadata=self._metadata)
@@ -166,7 +190,7 @@ class MapBar:
         self._shown = time.monotonic()
         summary = state.summary()
         will_raise = state.has_ended and self._is_blocking and state.has_failed
-        failures = [(text, f"{inputs}   {text}") for inputs, text in state.failures.rows(state.name_of)]
+        failures = [(row.text, f"{row.inputs}   {row.text}") for row in state.failures.rows(state.name_of)]
         for key, line in (
             () if will_raise else (*failures, *zip(state.sentences(), state.sentences(), strict=True))
         ):

@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import re
 import reprlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from typing import NamedTuple
 
 from rustray.client.losses import error_line
 from rustray.errors.error_packing import read_summary
@@ -46,6 +47,14 @@ def describe(error: bytes) -> str:
     return f"{line.rstrip('.')}, at {place}" if place else line
 
 
+class Row(NamedTuple):
+    """A line of a card: some inputs, and what happened to them. `failed` has the indices of the named failures."""
+
+    inputs: str
+    text: str
+    failed: Sequence[int] = ()
+
+
 class FailureGroups:
     """The failed elements by the kind of their error."""
 
@@ -56,19 +65,19 @@ class FailureGroups:
         for index, error in errors.items():
             self._groups.setdefault(kind_of(error), {})[index] = describe(error)
 
-    def rows(self, name_of: Callable[[int], str]) -> list[tuple[str, str]]:
-        """Return pairs of inputs and their error. Inputs with the same message share a row."""
+    def rows(self, name_of: Callable[[int], str]) -> list[Row]:
+        """Return the inputs with their errors. Inputs with the same message share a row."""
         rows = []
         groups = sorted(self._groups.items(), key=lambda group: min(group[1]))
         for kind, lines in groups[:MAX_GROUPS]:
             named = sorted(lines)[:MAX_NAMED]
             more = f"and {len(lines) - len(named):,} more" if len(lines) > len(named) else ""
             if len(set(lines.values())) == 1:
-                rows.append((f"{', '.join(map(name_of, named))} {more}".rstrip(), lines[named[0]]))
+                rows.append(Row(f"{', '.join(map(name_of, named))} {more}".rstrip(), lines[named[0]], named))
             else:
-                rows += [(name_of(index), lines[index]) for index in named]
+                rows += [Row(name_of(index), lines[index], [index]) for index in named]
                 if more:
-                    rows.append((more, f"{kind.type}, at {kind.place}" if kind.place else kind.type))
+                    rows.append(Row(more, f"{kind.type}, at {kind.place}" if kind.place else kind.type))
         if others := sum(len(lines) for _kind, lines in groups[MAX_GROUPS:]):
-            rows.append((f"and {others:,} more", "with other errors"))
+            rows.append(Row(f"and {others:,} more", "with other errors"))
         return rows

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import dataclasses
 import os
 import pickle
@@ -27,7 +26,6 @@ from rustray.errors import RustRayError, TaskTimeoutError
 from rustray.errors.error_packing import pack_system_error, read_summary, unpack_error
 from rustray.maps.plan import Batch, Plan
 from rustray.maps.records import (
-    STALL,
     Chunk,
     Elements,
     MapRequest,
@@ -36,7 +34,6 @@ from rustray.maps.records import (
     Report,
     Rows,
     RunningElement,
-    Stall,
     Status,
     items_text,
 )
@@ -44,6 +41,7 @@ from rustray.metrics.functions import Owned
 from rustray.model.ids import task_id
 from rustray.model.rows import MapRow
 from rustray.text.code import kind_of
+from rustray.wire.messages.tasks import Notice, Stall
 
 LOOK_EVERY_S = 0.1
 GROWING_S = 0.01
@@ -374,11 +372,11 @@ class MapJob:
         # Without refs and code, the standard pickler is enough. It takes a tenth of the time.
         packed = pickle.dumps(elements, 5) if chunk.is_plain and chunk.added is None else elements
 
-        def output(kind: str, text: str, name: str, pid: int, task: Task | None) -> None:
-            if kind == STALL:
-                self._events.put(partial(self._on_stall, batch, text))
+        def output(notice: Notice, name: str, task: Task | None) -> None:
+            if isinstance(notice, Stall):
+                self._events.put(partial(self._on_stall, batch, notice))
             else:
-                self._output(kind, text, name, pid, task)
+                self._output(notice, name, task)
 
         retries = options.max_retries if batch.is_alone else 0
         refs = self._session.tasks.submit(
@@ -434,14 +432,13 @@ class MapJob:
             self._is_complete = self._is_cut = True
             self._notes["The kernel ended before it had read all inputs."] = None
 
-    def _on_stall(self, batch: Batch[Chunk], text: str) -> None:
+    def _on_stall(self, batch: Batch[Chunk], stall: Stall) -> None:
         if batch in self._sent:
-            stall: Stall = pickle.loads(base64.b64decode(text))
             self._sent[batch].place = stall.place
             self._sent[batch].placed = time.monotonic()
             positions = self._plan.on_stall(batch, stall.position, stall.before is not None)
             if stall.before is not None:
-                self._finish(batch, positions, stall.before)
+                self._finish(batch, positions, pickle.loads(stall.before))
 
     def _on_ended(self, batch: Batch[Chunk]) -> None:
         sent = self._sent.pop(batch)

@@ -278,22 +278,6 @@ class Elements(NamedTuple):
     batch_size: int | None = None
 
 
-class Stall(NamedTuple):
-    """Reports that the element at `position` of a batch takes long. No later element of this batch will start.
-
-    `place` is the line that runs. `before` has the earlier elements, if they can be sent in this way.
-    """
-
-    position: int
-    place: str
-    before: Outcome | None
-
-
-STALL = "map-stall"
-"""The kind of a task's output that contains a pickled `Stall`, in base 64. Output is the only way out of a running task
-on all backends."""
-
-
 class Origin(Enum):
     COMPUTED = "computed"
     CACHE = "from the cache"

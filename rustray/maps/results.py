@@ -21,7 +21,7 @@ from rustray.errors.short_values import named
 from rustray.errors.task_error import TaskError, plain_error
 from rustray.maps.failures import describe, label
 from rustray.maps.plan import FIRST_ELEMENTS
-from rustray.maps.records import Layout, Origin, Point, Report, Status
+from rustray.maps.records import Layout, Origin, Report, Status
 from rustray.maps.state import MISSING, MapState
 from rustray.text.table import html_table
 
@@ -204,7 +204,9 @@ class MapResults(Sequence[T]):
             failed = plain_error(error)
             failed._repeat = state.repeat and partial(state.repeat, state.inputs[index])
             if state.layout.inputs and not failed.callers:
-                failed._trace = failed._trace._replace(arguments=", ".join(named(self._input(index).items())))
+                failed._trace = failed._trace._replace(
+                    arguments=", ".join(named(state.arguments(index).items()))
+                )
         return error
 
     def _first_error(self) -> RustRayError | None:
@@ -230,7 +232,7 @@ class MapResults(Sequence[T]):
 
     def _error(self) -> MapError:
         state = self._state
-        lines = [f"{state.layout.name}: {state.summary()}", *state.details()]
+        lines = [f"{state.layout.name}: {state.summary()}", *state.error_details()]
         if state.report.status is Status.GAVE_UP:
             option = "--keep-errors" if state.layout.outputs else 'errors="keep"'
             lines.append(
@@ -297,7 +299,7 @@ class MapResults(Sequence[T]):
         if len(layout.inputs) == 1:
             _add_columns(columns, inputs, layout.inputs[0])
         else:
-            for name, column in _columns(list(map(self._input, indices))).items():
+            for name, column in _columns(list(map(state.arguments, indices))).items():
                 _add_columns(columns, column, str(name))
         if state.done < len(state.values):
             values = [
@@ -314,16 +316,6 @@ class MapResults(Sequence[T]):
                 self._problem(one) for one in indices
             ]
         return columns
-
-    def _input(self, index: int) -> dict[str, object]:
-        state = self._state
-        names = state.layout.inputs
-        given = state.inputs[index]
-        is_split = len(names) > 1 and isinstance(given, tuple | list) and len(given) == len(names)
-        row: dict[str, object] = {}
-        for name, part in zip(names, given, strict=True) if is_split else [(", ".join(names), given)]:
-            row.update(part.items() if type(part) is Point else [(name, part)])
-        return row
 
     def _problem(self, index: int) -> str | None:
         if index in self._state.errors:

@@ -51,6 +51,7 @@ from rustray.model.options import TaskOptions
 from rustray.serialization import serialize_code
 from rustray.serialization.hooks import noted_code
 from rustray.text import counted
+from rustray.wire.messages.tasks import Notice, Printed
 
 REPORT_S = 0.25
 AHEAD_BYTES = 256 << 20
@@ -81,10 +82,12 @@ def _is_main_thread() -> bool:
     return threading.current_thread() is threading.main_thread()
 
 
-def own_job(session: Session, request: MapRequest) -> Owner:
-    def show(kind: str, text: str, name: str, pid: int, task: Task | None) -> None:
+def own_job(session: Session, request: MapRequest, state: MapState) -> Owner:
+    def show(notice: Notice, name: str, task: Task | None) -> None:
         if (sink := output_of(session).sink) is not None:
-            sink(kind, text, name, pid, task)
+            if isinstance(notice, Printed) and notice.element is not None:
+                name = state.add_output(notice)
+            sink(notice, name, task)
 
     return MapJob(session, request, show, lambda: None, keeps=False)
 
@@ -159,7 +162,10 @@ class Follower:
             self.receive(0.0)
         except RustRayError as error:
             return f"{self.state.layout.name} could not be stopped: {error}"
-        return f"{self.state.layout.name}: {stopped}"
+        name = self.state.layout.name
+        if self.state.layout.is_plain_cell:
+            return f"{name}: {stopped}"
+        return f"The map {name} was stopped. Unfinished elements: {', '.join(stopped.counts()) or 'none'}."
 
     def _end(self) -> None:
         state = self.state
@@ -187,7 +193,7 @@ class MapRun(Follower):
     def __init__(
         self,
         session: Session,
-        start_owner: Callable[[Session, MapRequest], Owner],
+        start_owner: Callable[[Session, MapRequest, MapState], Owner],
         work: Work,
         inputs: Inputs,
         layout: Layout,
@@ -264,7 +270,7 @@ class MapRun(Follower):
         if card is None and kernel_shell() is not None and not session.is_worker:
             card = MapCard(state, id)
         _running.add(self)
-        super().__init__(state, start_owner(session, request), card or MapBar(state, session, block))
+        super().__init__(state, start_owner(session, request, state), card or MapBar(state, session, block))
 
     def run(self) -> None:
         """Run the map, or only start it. Errors of the program, such as an interrupt, get the attribute `results`."""
@@ -290,7 +296,7 @@ class MapRun(Follower):
             finally:
                 self._end()
                 if not state.layout.is_plain_cell:
-                    if lines := [*state.details(), *filter(None, [state.resume_hint])]:
+                    if lines := [*state.error_details(), *filter(None, [state.resume_hint])]:
                         error.add_note("\n".join(lines))
                     error.results = MapResults(state)._as_list()  # type: ignore[attr-defined]
             raise

@@ -2,27 +2,46 @@
 
 from __future__ import annotations
 
+import contextlib
 import statistics
 import threading
 import time
 from array import array
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
+from numbers import Number
 from typing import Any
 
 from rustray.api.progress import SLOW_FACTOR, SLOW_S
 from rustray.client.objects import ObjectRef
 from rustray.client.records import INLINE_LIMIT
 from rustray.console.bars import task_counts
+from rustray.console.cells import running_cell
+from rustray.console.output import plain_text
 from rustray.errors import RustRayError
 from rustray.errors.error_packing import pack_system_error
-from rustray.maps.failures import MAX_NAMED, FailureGroups, label
-from rustray.maps.records import Item, Layout, Origin, Outcome, Piece, Report, Status, StoredValue, decode
+from rustray.maps.failures import MAX_NAMED, FailureGroups, Row, label
+from rustray.maps.records import (
+    Item,
+    Layout,
+    Origin,
+    Outcome,
+    Piece,
+    Point,
+    Report,
+    Status,
+    StoredValue,
+    decode,
+)
 from rustray.text import counted, duration, pace_left, rate_text, short_duration, time_left
+from rustray.wire.messages.tasks import Printed
 
 MISSING: Any = object()
 """Stands for the value of an element that has failed or has not ended."""
 MAX_NOTES = 5
+MAX_OUTPUTS = 500
+"""The output of at least this many recent elements is kept, and of this many early failures."""
+OUTPUT_CHARS = 2000
 
 
 class MapState:
@@ -39,6 +58,8 @@ class MapState:
     has_ended: whether nothing changes any more. `changed` is notified for this and for each piece.
     watched: the number of files on which saved values depend.
     cancel: stops the map. repeat: runs it again for one input, for a debugger.
+    outputs: the end of the text that some elements have printed, by index. The thread that shows output writes it.
+    card_cell: the id of the notebook cell that shows the card, or None.
     """
 
     def __init__(self, layout: Layout, started: float, ended: float | None = None) -> None:
@@ -67,6 +88,8 @@ class MapState:
         self._last_piece = time.monotonic()
         self._recent: deque[float] = deque(maxlen=200)
         self.failures = FailureGroups()
+        self.outputs: dict[int, str] = {}
+        self.card_cell: str | None = None
 
     def add_inputs(self, inputs: Sequence[object]) -> None:
         self.values += [MISSING] * len(inputs)
@@ -117,6 +140,21 @@ class MapState:
             self._saved_s += sum(seconds)
         elif not errors:
             self._recent += seconds[-50:]
+
+    def add_output(self, printed: Printed) -> str:
+        """Keep the output of an element, because it may fail. Return the name of its source, such as "fit i=5"."""
+        index = printed.element
+        if index is None:
+            return self.layout.name
+        outputs = self.outputs
+        outputs[index] = (outputs.get(index, "") + plain_text(printed.kind, printed.text))[-OUTPUT_CHARS:]
+        if len(outputs) > 3 * MAX_OUTPUTS:
+            failed = sorted(one for one in outputs if one in self.errors)
+            self.outputs = {one: outputs[one] for one in failed[:MAX_OUTPUTS] + list(outputs)[-MAX_OUTPUTS:]}
+        # The name of an input runs code of its class, which must not end the thread that receives all messages.
+        with contextlib.suppress(Exception):
+            return f"{self.layout.name} {self.name_of(index)}"
+        return f"{self.layout.name} element {index}"
 
     def value(self, index: int) -> Any:
         """Return the value of an element, or `MISSING`. Each call unpickles a `StoredValue` again."""
@@ -203,7 +241,7 @@ class MapState:
     def _slow_s(self) -> float:
         return SLOW_FACTOR * statistics.median(self._recent) if self._recent else float("inf")
 
-    def rows(self) -> list[tuple[str, str]]:
+    def rows(self) -> list[Row]:
         """Return the failed inputs and the slow inputs, each with a description."""
         rows = self.failures.rows(self.name_of)
         running = sorted(self.report.running, key=lambda one: -one.seconds)
@@ -216,15 +254,28 @@ class MapState:
             return rows
         for index, seconds, place in running[:MAX_NAMED]:
             rows.append(
-                (self.name_of(index), text.format(short_duration(seconds)) + (place and f", at {place}"))
+                Row(self.name_of(index), text.format(short_duration(seconds)) + (place and f", at {place}"))
             )
         return rows
 
-    def name_of(self, index: int) -> str:
-        value = self.inputs[index]
+    def arguments(self, index: int) -> dict[str, object]:
+        """Return the parts of an input by their names."""
         names = self.layout.inputs
+        given = self.inputs[index]
+        is_split = len(names) > 1 and isinstance(given, tuple | list) and len(given) == len(names)
+        row: dict[str, object] = {}
+        for name, part in zip(names, given, strict=True) if is_split else [(", ".join(names), given)]:
+            row.update(part.items() if type(part) is Point else [(name, part)])
+        return row
+
+    def name_of(self, index: int) -> str:
+        """Return a text such as "run_7.csv", "i=5" or "a=1 b=2". A number alone would look like a count."""
+        value = self.inputs[index]
+        parts = self.arguments(index)
+        if len(parts) > 1 or isinstance(value, Number | Point):
+            return " ".join(f"{name}={label(part)}" for name, part in parts.items())
         is_opaque = bool(getattr(value, "shape", None))  # many arrays have the same label
-        return f"{names[0]} {index} ({label(value)})" if is_opaque else label(value)
+        return f"{self.layout.inputs[0]} {index} ({label(value)})" if is_opaque else label(value)
 
     def sentences(self) -> list[str]:
         return [*self.notes, *self.report.notes][:MAX_NOTES]
@@ -232,8 +283,12 @@ class MapState:
     def details(self) -> list[str]:
         """Return `rows` and `sentences` as indented lines."""
         rows = self.rows()
-        width = min(40, max((len(inputs) for inputs, _text in rows), default=0))
+        width = min(40, max((len(row.inputs) for row in rows), default=0))
         return [
             f"  {line}"
-            for line in (*(f"{inputs:{width}}   {text}" for inputs, text in rows), *self.sentences())
+            for line in (*(f"{row.inputs:{width}}   {row.text}" for row in rows), *self.sentences())
         ]
+
+    def error_details(self) -> list[str]:
+        """Return the `details` for an error, unless the card shows them in the cell that raises it."""
+        return [] if self.card_cell and self.card_cell == running_cell() else self.details()

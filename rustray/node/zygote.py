@@ -47,6 +47,7 @@ from rustray.wire.messages import node_zygote
 from rustray.wire.messages.client_node import ActorLog, SetupFailed
 from rustray.wire.messages.directions import NodeToClient
 from rustray.wire.messages.specs import Environment
+from rustray.wire.messages.tasks import Printed
 
 JOB_VARIABLE = "RUSTRAY_JOB"
 """An environment variable with the session folder and the job of a process. Child processes inherit it."""
@@ -298,7 +299,7 @@ def become_worker(
             folder = os.path.join(os.path.dirname(fork.log), os.pardir, "packages")
 
             def report(line: str) -> None:
-                node.send([ActorLog(fork.driver, "stderr", line, os.getpid(), "runtime_env")])
+                node.send([ActorLog(fork.driver, Printed("stderr", line, os.getpid()), "runtime_env")])
 
             try:
                 env = place["runtime_env"]

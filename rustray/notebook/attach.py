@@ -126,9 +126,9 @@ def _attached(client: CellClient, cell: CellState, label: str) -> AttachedCell:
     state.add_inputs([decode(item) for chunk in chunks for item in chunk])
     state.add_inputs([None] * ((layout.total or 0) - len(state.inputs)))  # the kernel had not sent them yet
     card = (MapCard if cell.mapped else CellCard)(state, cell.cell, label)
-    owner = ServerOwner(client, cell.cell)
+    owner = ServerOwner(client, cell.cell, state)
     if cell.ended is None:
-        owner.show_output(cell.name)
+        owner.show_output()
     follower = Follower(state, owner, card)
     follower.receive(0.0)
     follower.follow_in_thread()

@@ -20,7 +20,7 @@ from rustray.client.records import Task
 from rustray.client.session import Session
 from rustray.console import cells, output
 from rustray.console.output import TaskLog
-from rustray.console.transcript import OutputSource
+from rustray.console.transcript import source_of
 from rustray.errors import ActorError, RustRayError, TaskError, UnsupportedError
 from rustray.integrations.ipykernel import is_restarting, kernel_shell
 from rustray.maps.records import Chunk, Item, MapRequest, Status
@@ -32,10 +32,12 @@ from rustray.notebook.cell_server import CellEnd, CellServer
 from rustray.serialization import Packed
 from rustray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 from rustray.wire.messages.queries import ListActorNames, ListNodes
+from rustray.wire.messages.tasks import Notice, Printed
 
 if TYPE_CHECKING:
     from rustray.api.signatures import ActorKeywords
     from rustray.maps.card import MapCard
+    from rustray.maps.state import MapState
 
 T = TypeVar("T")
 
@@ -44,8 +46,7 @@ ANSWER_S = 10.0
 
 KEEP_ALIVE_S = 30.0
 
-Show = Callable[[str, str, int], None]
-"""Shows output, given its kind, text and pid (see `console.output`)."""
+Show = Callable[[Printed], None]
 
 
 class CellClient:
@@ -81,11 +82,11 @@ class CellClient:
 
         `on_output` is called for each output, in any thread.
         """
-        show = output_here(request.layout.name, named=False)
+        show = output_here(request.layout.name, None)
 
-        def write(kind: str, text: str, pid: int) -> None:
+        def write(printed: Printed) -> None:
             on_output()
-            show(kind, text, pid)
+            show(printed)
 
         return self._outputs.call(write, lambda: self.server.run_cell.remote(request, chunk, timeout))
 
@@ -94,12 +95,12 @@ class CellClient:
         refs: list[ObjectRef] = result_of(self.server.submit.remote(request, chunk, timeout))
         return refs
 
-    def follow(self, cell: str, name: str, named: bool) -> ObjectRef:
-        """Show the output of a submitted cell in the current notebook cell. `output_here` describes `named`.
+    def follow(self, cell: str, name: str, state: MapState | None) -> ObjectRef:
+        """Show the output of a submitted cell in the current notebook cell. `output_here` describes `state`.
 
         The returned ref is ready after the last output.
         """
-        return self._outputs.call(output_here(name, named), lambda: self.server.follow_cell.remote(cell))
+        return self._outputs.call(output_here(name, state), lambda: self.server.follow_cell.remote(cell))
 
     def cells(self) -> list[CellState]:
         """Return the states of all cells, the oldest first."""
@@ -150,16 +151,23 @@ def result_of(ref: ObjectRef[T]) -> T:
         raise (error.cause or error) from None
 
 
-def output_here(name: str, named: bool) -> Show:
+def output_here(name: str, state: MapState | None) -> Show:
     """Return a function that shows the output of a cell in the current notebook cell.
 
-    If `named`, each line starts with the name of the cell and the pid. The lines of several tasks need this.
+    With a `state`, each line starts with the name of the cell, and its input or pid. Lines of several tasks need this.
     """
     shell = kernel_shell()
-    if shell is None:
-        return lambda kind, text, pid: output.terminal.take(kind, text, name if named else "", pid, None)
-    cell = cells.CellOutput(shell, shell.get_parent(), f"%rustray logs {shlex.quote(name)}")
-    return lambda kind, text, pid: cell.take(kind, text, OutputSource(name, pid) if named and pid else None)
+    logs = f"%rustray logs {shlex.quote(name)}"
+    cell = None if shell is None else cells.CellOutput(shell, shell.get_parent(), logs)
+
+    def show(printed: Printed) -> None:
+        source = state.add_output(printed) if state and printed.pid else ""
+        if cell is None:
+            output.terminal.take(printed, source, None)
+        else:
+            cell.take(printed.kind, printed.text, source_of(printed, source))
+
+    return show
 
 
 class CallOutputs:
@@ -176,10 +184,10 @@ class CallOutputs:
             self._table.begin(self.session.link.next_number(), show)
             return call()
 
-    def take(self, kind: str, text: str, _name: str, pid: int, task: Task | None) -> None:
+    def take(self, notice: Notice, _name: str, task: Task | None) -> None:
         show = None if task is None else self._table.cell_of(task.number)
-        if show is not None:
-            show(kind, text, pid)
+        if show is not None and isinstance(notice, Printed):
+            show(notice)
 
 
 _outputs: CallOutputs | None = None

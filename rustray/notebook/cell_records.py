@@ -12,9 +12,10 @@ from typing import NamedTuple
 
 from rustray.client.objects import ObjectRef
 from rustray.client.records import OutputChannel, Task
-from rustray.console.output import LogEntry, RecentOutput, TaskLog
+from rustray.console.output import RecentOutput, TaskLog
 from rustray.maps.job import MapJob
 from rustray.maps.records import Layout, Report, Rows, Status
+from rustray.wire.messages.tasks import Notice
 from rustray.worker.channel import running
 from rustray.workspaces.job import RanksJob
 
@@ -116,12 +117,12 @@ class Record:
         if self.timer is not None:
             self.timer.cancel()  # the timer holds a reference to the cell
 
-    def show(self, kind: str, text: str, _name: str, pid: int, _task: Task | None) -> None:
+    def show(self, notice: Notice, _name: str, _task: Task | None) -> None:
         """Handle output of one of its tasks (see `console.output`). Any thread can call this."""
         with self._lock:
-            self._output.add(LogEntry(kind, text, pid))
+            self._output.add(notice)
             for channel, number in self._followers:
-                channel.log(kind, text, number, pid)
+                channel.notify(number, notice)
             if self._followers and not self._flush_scheduled:
                 self._flush_scheduled = True
                 self._loop.call_soon_threadsafe(self._flush)
@@ -139,8 +140,8 @@ class Record:
         call = running.get()
         assert call is not None
         with self._lock:
-            for kind, text, pid in self._output.entries:
-                call.channel.log(kind, text, call.number, pid)
+            for notice in self._output.entries:
+                call.notify(notice)
             self._followers.append((call.channel, call.number))
         call.channel.flush()
         try:

@@ -41,6 +41,7 @@ from rustray.notebook.saved_cells import SavedRecord
 from rustray.runtime_context import get_runtime_context
 from rustray.serialization import Packed
 from rustray.wire.messages.queries import GetIdleState
+from rustray.wire.messages.tasks import Printed
 from rustray.worker.channel import Channel, running
 from rustray.workspaces.job import RanksJob, item_or_ref
 
@@ -153,7 +154,7 @@ class CellServer:
         """Show a warning in all cells that have no running task."""
         for cell in self._running():
             if not cell.job.state.batches:
-                cell.show("stderr", line, "", 0, None)
+                cell.show(Printed("stderr", line), "", None)
 
     # -- maps: see `maps.job.MapJob` -------------------------------------------------------------------
 

@@ -304,7 +304,7 @@ def short_errors() -> Iterator[None]:
         error._render_traceback_ = text.splitlines  # type: ignore[attr-defined]
         raise
     except KeyboardInterrupt as error:
-        stopped = "; ".join(getattr(error, "__notes__", ())) or "the cell was stopped"
+        stopped = "\n".join(getattr(error, "__notes__", ())) or "the cell was stopped"
         error._render_traceback_ = f"KeyboardInterrupt: {stopped}".splitlines  # type: ignore[attr-defined]
         raise
     except SyntaxError as error:

@@ -12,6 +12,7 @@ from rustray.client.session import Session
 from rustray.console.cells import CellOutput
 from rustray.maps.records import Chunk, MapRequest, Report, Status
 from rustray.maps.run import Owner
+from rustray.maps.state import MapState
 from rustray.notebook.cell_client import CellClient, cell_client, result_of
 
 OUTPUT_S = 2.0
@@ -24,14 +25,17 @@ class ServerOwner:
     With a `request`, the map starts with its first chunk.
     """
 
-    def __init__(self, client: CellClient, id: str, request: MapRequest | None = None) -> None:
+    def __init__(
+        self, client: CellClient, id: str, state: MapState, request: MapRequest | None = None
+    ) -> None:
+        self._state = state
         self._client = client
         self._id = id
         self._request = request
         self._output: list[ObjectRef] = []
 
-    def show_output(self, name: str) -> None:
-        self._output = [self._client.follow(self._id, name, named=True)]
+    def show_output(self) -> None:
+        self._output = [self._client.follow(self._id, self._state.layout.name, self._state)]
 
     def add(self, chunk: Chunk) -> None:
         # Each call waits for its answer, because a later call could overtake a large one.
@@ -41,7 +45,7 @@ class ServerOwner:
             return
         result_of(server.start_map.remote(request, chunk))
         self._request = None  # it has the variables
-        self.show_output(request.layout.name)
+        self.show_output()
 
     def report(self, received: int, timeout: float) -> Report:
         if self._request is not None:
@@ -65,5 +69,5 @@ def keeper(session: Session) -> Keep | None:
     return cell_client(session).keep if session.info.get("on_gateway") else None
 
 
-def start_in_server(session: Session, request: MapRequest) -> Owner:
-    return ServerOwner(cell_client(session), request.id, request)
+def start_in_server(session: Session, request: MapRequest, state: MapState) -> Owner:
+    return ServerOwner(cell_client(session), request.id, state, request)

@@ -148,7 +148,7 @@ class _Owner(map_owner.ServerOwner):
     def __init__(
         self, session: Session, card: CellCard, timeout: float | None, block: bool, ranks: Ranks | None
     ) -> None:
-        super().__init__(cell_client(session), card.id)
+        super().__init__(cell_client(session), card.id, card.state)
         self._card = card
         self._timeout = timeout
         self._block = block
@@ -159,7 +159,7 @@ class _Owner(map_owner.ServerOwner):
         self.refs: list[ObjectRef] = []
         self._client.cards.add(card)
 
-    def start(self, _session: Session, request: MapRequest) -> _Owner:
+    def start(self, _session: Session, request: MapRequest, _state: MapState) -> _Owner:
         self._request = dataclasses.replace(request, ranks=self._ranks)
         self._card.is_sending = False
         return self
@@ -174,7 +174,7 @@ class _Owner(map_owner.ServerOwner):
         else:
             self.refs = client.submit(request, chunk, self._timeout)
             self._card.value = self.refs[0]
-            self._output = [client.follow(self._id, request.layout.name, named=False)]
+            self._output = [client.follow(self._id, request.layout.name, None)]
 
     def report(self, received: int, timeout: float) -> Report:
         if not self._output:  # the cell was not sent

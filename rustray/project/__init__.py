@@ -8,7 +8,7 @@
 The keeper is a detached actor, so tasks get their files while the program is away, and written files wait for it.
 
 1. Each task carries the `ProjectState` of its submitter. Before the task starts, the copy is at least that new.
-2. A worker sends written files to the keeper before its result. The output `WRITTEN` then notifies the submitters.
+2. A worker sends written files to the keeper before its result. The notice `FilesWritten` then informs the submitters.
 3. The program replaces or deletes a file only if the task has started from exactly this content.
 4. Nothing is sent until a worker needs a copy. A worker uses a folder itself if it can prove that it is shared.
 """

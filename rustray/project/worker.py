@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable
 
 from rustray import runtime_env
-from rustray.client.project import WRITTEN, ProjectState
+from rustray.client.project import ProjectState
 from rustray.client.session import Session
 from rustray.client.surroundings import Changes
 from rustray.errors import RuntimeEnvSetupError, RustRayError, SessionError
@@ -23,20 +23,20 @@ from rustray.runtime_env.variables import OF_MACHINE
 from rustray.system.watch import FolderWatch
 from rustray.wire.messages.client_node import SetupFailed
 from rustray.wire.messages.queries import ListJobs, SendProject
+from rustray.wire.messages.tasks import FilesWritten, Notice, Printed
 
 MAX_NOTES = 5
 
-Log = Callable[[str, str], None]
-"""Sends output of a task, given its kind and text."""
+Notify = Callable[[Notice], None]
 
 
 class WorkerFiles:
-    """`log` sends output of the running task."""
+    """`notify` sends a notice of the running task."""
 
-    def __init__(self, session: Session, log: Log) -> None:
+    def __init__(self, session: Session, notify: Notify) -> None:
         self._session = session
         self._link = session.project
-        self._log = log
+        self._notify = notify
         self._lock = threading.RLock()
         self._is_set_up = False
         self._entered: ProjectState | None = None
@@ -74,8 +74,9 @@ class WorkerFiles:
                     f"A worker on {self._host} cannot prepare the program's files: {error}"
                 ) from None
 
-    def after_task(self, log: Log | None = None) -> None:
+    def after_task(self, notify: Notify | None = None) -> None:
         """Send the files that tasks have written. This also runs before a task submits another one."""
+        notify = notify or self._notify
         with self._lock:
             if self._copy is not None:
                 try:
@@ -84,15 +85,18 @@ class WorkerFiles:
                     text = (
                         f"rustray: Written files stay on {self._host} in {self._copy.top} for now: {error}\n"
                     )
-                    (log or self._log)("stderr", text)
-                self._announce(self._copy, log or self._log)
+                    notify(Printed("stderr", text, os.getpid()))
+                self._announce(self._copy, notify)
 
-    def _announce(self, copy: Copy, log: Log) -> None:
+    def _say(self, text: str) -> None:
+        self._notify(Printed("stderr", text, os.getpid()))
+
+    def _announce(self, copy: Copy, notify: Notify) -> None:
         # Another worker may have sent the files of this worker's task.
         if self._announced != copy.record.written:
             self._announced = copy.record.written
-            self._link.on_written(str(self._announced))
-            log(WRITTEN, str(self._announced))
+            self._link.on_written(self._announced)
+            notify(FilesWritten(self._announced))
 
     def _ask(self, needs_files: bool) -> bool:
         """Ask the program for its state. Return False if it does not answer now."""
@@ -130,8 +134,8 @@ class WorkerFiles:
             if len(notes) > MAX_NOTES:
                 notes[MAX_NOTES:] = [f"{len(notes) - MAX_NOTES} more files are missing on {self._host}."]
             for note in notes:
-                self._log("stderr", f"rustray: {note}\n")
-            self._announce(self._copy, self._log)
+                self._say(f"rustray: {note}\n")
+            self._announce(self._copy, self._notify)
         sys.path[:0] = [path for path in map(self._place, state.path) if path not in sys.path]
         importlib.invalidate_caches()
         return state
@@ -148,7 +152,7 @@ class WorkerFiles:
             copy,
             self._is_shared,
             own=self._session.info["folder"],
-            say=lambda text: self._log("stderr", f"rustray: {text}\n"),
+            say=lambda text: self._say(f"rustray: {text}\n"),
         )
         self._guard.install()
 
@@ -177,7 +181,7 @@ class WorkerFiles:
                 runtime_env.apply(
                     runtime_env.moved(env, origins),
                     os.path.join(info["folder"], "packages"),
-                    lambda line: self._log("stderr", line),
+                    self._say,
                 )
             except RuntimeEnvSetupError as error:
                 self._session.send(SetupFailed(str(error)))  # so that not every task tries again

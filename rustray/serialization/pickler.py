@@ -54,6 +54,7 @@ from rustray.serialization.hooks import (
 from rustray.serialization.markers import reduce_marker
 from rustray.serialization.modules import DISPATCHER
 from rustray.serialization.random_generators import GENERATORS, reduce_generator
+from rustray.text.code import cell_names, short_file
 
 # -- decorators and annotations ------------------------------------------------------------------------------
 # Decorators and annotations create objects from functions and classes that a worker cannot import. cloudpickle fails
@@ -360,7 +361,9 @@ def _with_source(function: FunctionType, reduced: tuple[object, ...]) -> Reduced
     if source is None and function.__module__ != "__main__":
         return reduced
     make, arguments, state, items, pairs, set_state = reduced
-    return make, arguments, (set_state, state, filename, source), items, pairs, _set_state_and_source
+    # A cell that runs again keeps its first name. Otherwise the pickle of the same function would change.
+    cell = source and cell_names.setdefault(filename, short_file(filename))
+    return make, arguments, (set_state, state, filename, source, cell), items, pairs, _set_state_and_source
 
 
 _sources: dict[str, str] = {}
@@ -386,12 +389,15 @@ received_functions: WeakValueDictionary[int, FunctionType] = WeakValueDictionary
 
 
 def _set_state_and_source(
-    function: FunctionType, state: tuple[Callable[[FunctionType, object], None], object, str, str | None]
+    function: FunctionType,
+    state: tuple[Callable[[FunctionType, object], None], object, str, str | None, str | None],
 ) -> None:
-    set_state, inner, filename, source = state
+    set_state, inner, filename, source, cell = state
     set_state(function, inner)
     if function.__module__ == "__main__":
         received_functions[id(function)] = function
+    if cell:
+        cell_names[filename] = cell
     if source is not None and filename not in linecache.cache:
         # Without a modification time, linecache never removes the entry.
         linecache.cache[filename] = (len(source), None, source.splitlines(keepends=True), filename)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -17,18 +18,34 @@ class Kind(NamedTuple):
     place: str
 
 
+cell_names: dict[str, str] = {}
+"""The names of a notebook's cells by their files, in other processes than its kernel. They arrive with functions."""
+
+
+def short_file(file: str) -> str:
+    """Return the name of a file without its folder, or the name of a cell, such as "Cell In[3]"."""
+    get_shell = getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)
+    # The shell of a worker has no compiler, and the compiler of IPython 7 has no names for cells.
+    name_of = getattr(getattr(get_shell(), "compile", None), "format_code_name", None)
+    if cell := name_of and name_of(file):
+        return " ".join(cell)
+    # The file of a cell has only a number as its name.
+    return cell_names.get(file, "Cell" if "ipykernel_" in file else os.path.basename(file))
+
+
+def place_text(file: str, line: object, function: str = "<module>") -> str:
+    """Return "solver.py:88 in step()" or "Cell In[3]:2". Only tracebacks name a line of code in another way."""
+    where = f"{short_file(file)}:{line}"
+    return where if function == "<module>" else f"{where} in {function}()"
+
+
 def place_of(frames: Sequence[tuple[str, object, str]]) -> str:
     """Return the innermost line of the user's code, such as "solver.py:88 in step()". The outermost frame is first."""
     frames = [frame for frame in frames if not is_rustray_file(frame[0])]
     own = [frame for frame in frames if "-packages" not in frame[0] and not is_standard_file(frame[0])]
     # Cython's frames have no full path. Generated code, such as the methods of a dataclass, has no file.
     own = [frame for frame in own if not frame[0].endswith((".pyx", ".pxi", ".pxd", "<string>"))] or own
-    if not own:
-        return ""
-    file, line, function = own[-1]
-    # The files of a notebook's cells have only numbers as their names.
-    where = f"line {line}" if "ipykernel_" in file else f"{os.path.basename(file)}:{line}"
-    return where if function == "<module>" else f"{where} in {function}()"
+    return place_text(*own[-1]) if own else ""
 
 
 def kind_of(error: bytes) -> Kind:

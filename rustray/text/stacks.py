@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from rustray.errors.task_error import is_standard_file
 from rustray.model.inspection import StackLine
-from rustray.text.code import place_of
+from rustray.text.code import place_text
 
 LIBRARY_LINES = 5
 
@@ -19,10 +19,10 @@ def stack_text(stack: Sequence[StackLine]) -> str:
     others = []
     for file, line, function, source in reversed(stack):
         if "-packages" in file or is_standard_file(file):
-            name = file.rpartition("-packages/")[2] if "-packages/" in file else os.path.basename(file)
-            others.append(f"  {name}:{line} in {function}()")
+            package = os.path.dirname(file.partition("-packages/")[2])
+            others.append(f"  {os.path.join(package, place_text(file, line, function))}")
         else:
             # A worker in compiled code has sent no source.
             source = source or linecache.getline(file, line).strip()
-            own.append(place_of([(file, line, function)]) + (source and f":  {source}"))
+            own.append(place_text(file, line, function) + (source and f":  {source}"))
     return "\n".join([*own, *(["in libraries:"] if others else []), *others[:LIBRARY_LINES]])

@@ -13,8 +13,9 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from rustray.client.records import Entry, Running, WorkerHooks
+from rustray.client.records import Entry, OutputChannel, Running, WorkerHooks
 from rustray.client.surroundings import UNCHANGED, Changes
+from rustray.console.transcript import STREAMS
 from rustray.model import ids
 from rustray.model.ids import NO_CLIENT, ClientNumber
 from rustray.model.waiters import Waiters
@@ -23,6 +24,7 @@ from rustray.wire.messages.client_node import ActorLog, HoldFor, SlotLent
 from rustray.wire.messages.specs import InGroup
 from rustray.wire.messages.tasks import (
     Call,
+    Notice,
     Outcome,
     Pickled,
     Printed,
@@ -30,10 +32,12 @@ from rustray.wire.messages.tasks import (
     Streamed,
     StreamItem,
     TaskAnswer,
+    TaskNotice,
     TasksDone,
     TasksReturned,
     TaskWaits,
     ToSubmitter,
+    size_of,
 )
 from rustray.wire.page import LeasePage
 
@@ -48,18 +52,8 @@ LINES_PER_S = 100.0
 """Limits for lines that are sent immediately, to show what preceded a crash. Further lines are sent in batches."""
 
 
-class Submitter(Protocol):
-    """Takes the results of tasks to the process that has submitted them: a `Channel`, or the channel of an engine.
-
-    It is also an `OutputChannel`.
-    """
-
-    client: ClientNumber
-    lease: int
-    resources: dict[str, float]
-
-    def log(self, kind: str, text: str, number: int, pid: int = 0) -> None: ...
-    def flush(self) -> None: ...
+class Submitter(OutputChannel, Protocol):
+    """Takes the results of tasks to the process that has submitted them: a `Channel`, or the channel of an engine."""
 
     def hold(self, entries: Sequence[Entry]) -> None:
         """Keep these objects for the submitter. The next result refers to them."""
@@ -101,7 +95,7 @@ class Channel:
     _results: list[TaskAnswer] = field(default_factory=list)
     _delay: float = 0.0
     """The approximate seconds that tasks have run since the last `flush`."""
-    _output: list[tuple[str, int, int, list[str]]] = field(default_factory=list)
+    _output: list[TaskNotice] = field(default_factory=list)
     _output_chars: int = 0
     _output_time: float = 0.0
     _lines_allowed: float = LINES_AT_ONCE
@@ -139,15 +133,15 @@ class Channel:
             return self.connection.congested
         return self.connection.congested or count - self.taken.get(number, stream.skip) >= stream.ahead
 
-    def log(self, kind: str, text: str, number: int, pid: int = 0) -> None:
-        """Queue output of the task `number`. `pid` is the process that printed it, or 0 for this process."""
+    def notify(self, number: int, notice: Notice) -> None:
+        """Queue a notice of the task `number`."""
         with self._lock:
+            self._output_chars += size_of(notice)
             output = self._output
-            if output and output[-1][:3] == (kind, number, pid) and kind in ("stdout", "stderr"):
-                output[-1][3].append(text)
+            if output and output[-1].number == number and (joined := _joined(output[-1].notice, notice)):
+                output[-1].notice = joined
             else:
-                output.append((kind, number, pid, [text]))
-            self._output_chars += len(text)
+                output.append(TaskNotice(number, notice))
             now = time.monotonic()
             earned = (now - self._output_time) * LINES_PER_S
             self._lines_allowed = min(LINES_AT_ONCE, self._lines_allowed + earned)
@@ -162,10 +156,7 @@ class Channel:
         with self._lock:
             if not self._results and not self._output:
                 return
-            own = os.getpid()
-            messages: list[ToSubmitter] = [
-                Printed(kind, "".join(texts), number, pid or own) for kind, number, pid, texts in self._output
-            ]
+            messages: list[ToSubmitter] = [*self._output]
             if count := len(self._results):
                 self.before_results()
                 messages.append(TasksDone(self._results[:count], sum(self._run_times[:count])))
@@ -187,6 +178,15 @@ class Channel:
         """Release the connection in a forked child, without sending anything."""
         self._lock = threading.Lock()
         self.connection.abandon()
+
+
+def _joined(first: Notice, second: Notice) -> Printed | None:
+    """Return one notice for two, if they are printed text from the same source."""
+    if not (isinstance(first, Printed) and isinstance(second, Printed) and first.kind in STREAMS):
+        return None
+    if (first.kind, first.pid, first.element) != (second.kind, second.pid, second.element):
+        return None
+    return Printed(first.kind, first.text + second.text, first.pid, first.element)
 
 
 def _is_small(outcome: Outcome) -> bool:
@@ -211,8 +211,8 @@ class OwnerChannel:
         self._name = name
         self.resources: dict[str, float] = {}
 
-    def log(self, kind: str, text: str, number: int, pid: int = 0) -> None:
-        self._send(ActorLog(self._owner, kind, text, pid or os.getpid(), self._name))
+    def notify(self, number: int, notice: Notice) -> None:
+        self._send(ActorLog(self._owner, notice, self._name))
 
     def flush(self) -> None:
         """Do nothing, because output is sent immediately."""

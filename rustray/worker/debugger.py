@@ -17,6 +17,7 @@ from rustray.errors.sources import as_imported
 from rustray.errors.task_error import is_rustray_file, is_standard_file
 from rustray.model.ids import NO_CLIENT, ClientNumber
 from rustray.text.code import place_of
+from rustray.wire.messages.tasks import Notice, Printed
 from rustray.worker.channel import running
 from rustray.worker.output import TaskOutput
 from rustray.worker.time_limits import current_frames
@@ -33,8 +34,9 @@ class _Collector:
     resources: dict[str, float] = field(default_factory=dict)
     output: list[tuple[str, str]] = field(default_factory=list)
 
-    def log(self, kind: str, text: str, number: int, pid: int = 0) -> None:
-        self.output.append((kind, text))
+    def notify(self, number: int, notice: Notice) -> None:
+        if isinstance(notice, Printed):
+            self.output.append((notice.kind, notice.text))
 
     def flush(self) -> None: ...
 

@@ -216,7 +216,7 @@ class Executor:
                 task.name, spent, failed, cancelled, task.channel.client, task.number, text, task.elements
             )
         if self.files is not None:
-            self.files.after_task(partial(task.channel.log, number=task.number))
+            self.files.after_task(task.notify)
         if self.output is not None:
             self.output.end_of(task)
         borrowed = tuple(self.session.sharing.borrowed(lent)) if lent else ()

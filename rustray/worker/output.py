@@ -22,6 +22,7 @@ from rustray.console.transcript import UNENDED, RateLimit, counted
 from rustray.integrations import worker_setup
 from rustray.integrations.modules import imported
 from rustray.system.files import path_of, unbuffer_c_output
+from rustray.wire.messages.tasks import Logged, Notice, Printed
 from rustray.worker import displays
 from rustray.worker.channel import running
 
@@ -38,6 +39,7 @@ class _Printed:
     def __init__(self, task: Running) -> None:
         self.task = task
         self.line = OpenLine()
+        self.element: int | None = None  # the element of a map that has printed this line
         # This is more than a cell shows, because `rustray.logs` also returns text that the cell does not show.
         self.limit = RateLimit(burst=4 << 20, per_second=256 << 10)
 
@@ -113,15 +115,18 @@ class TaskStream(io.TextIOBase):
         if task is None:
             self.log.write(text)
         else:
-            self.write_for(task, text)
+            self.write_for(task, text, task.element)
         return len(text)
 
-    def write_for(self, task: Running, text: str) -> None:
+    def write_for(self, task: Running, text: str, element: int | None) -> None:
         key = (id(task.channel), task.number)
         with self._lock:
             printed = self.tasks.get(key)
             if printed is None:
                 printed = self.tasks[key] = _Printed(task)
+            if element != printed.element:
+                self._end_line(printed)
+                printed.element = element
             if lines := printed.line.feed(text):
                 self._send(printed, lines)
 
@@ -156,14 +161,17 @@ class TaskStream(io.TextIOBase):
         with self._lock:
             printed = self.tasks.pop((id(task.channel), task.number), None)
             if printed is not None:
-                if part := printed.line.end():
-                    self._send(printed, part)
+                self._end_line(printed)
                 self._report_hidden(printed, float("inf"))
 
+    def _end_line(self, printed: _Printed) -> None:
+        if part := printed.line.end():
+            self._send(printed, part)
+        printed.line = OpenLine()
+
     def _send(self, printed: _Printed, text: str) -> None:
-        task = printed.task
         if printed.limit.allows(time.monotonic(), len(text), text.count("\n")):
-            task.channel.log(self._stream, text, task.number)
+            printed.task.show(self._stream, text, printed.element)
         else:
             self.log.write(text)
 
@@ -171,7 +179,7 @@ class TaskStream(io.TextIOBase):
         if (hidden := printed.limit.report(now)) is not None:
             place = f"{self.log.path()} on {socket.gethostname()}"
             report = f"... {counted(*hidden)} only in the worker's log, {place} ...\n"
-            printed.task.channel.log("stderr", report, printed.task.number)
+            printed.task.show("stderr", report)
 
 
 class TaskOutput:
@@ -210,7 +218,7 @@ class TaskOutput:
                 stream.main_task = self._main_task
         sys.stdout, sys.stderr = self._streams
         unbuffer_c_output()
-        worker_setup.install(self.publish, self.send, running.get, lambda: __import__("rustray.util.joblib"))
+        worker_setup.install(self.publish, self.log, running.get, lambda: __import__("rustray.util.joblib"))
 
     def restore(self) -> None:
         """Put back the streams that a task has replaced."""
@@ -255,12 +263,12 @@ class TaskOutput:
             stream.flush_of(task)
         self._send(kind, content, task)
 
-    def send(self, kind: str, text: str) -> bool:
-        """Send output of the running task without any limit. Return False if there is no task."""
+    def log(self, record: str) -> bool:
+        """Send a log record of the running task without any limit. Return False if there is no task."""
         task = running.get() or self._main_task()
         if task is None or self._forked:
             return False
-        task.channel.log(kind, text, task.number)
+        task.notify(Logged(record))
         return True
 
     def _send_updates(self) -> None:
@@ -276,7 +284,7 @@ class TaskOutput:
         if not self._displays.allows(time.monotonic(), len(text)):
             self._displays.report(float("inf"))  # each hidden display is reported by its own text
             text = displays.without(content, "there are too many displays at once")
-        task.channel.log(kind, text, task.number)
+        task.show(kind, text, task.element)
         task.channel.flush()
 
     def show_figures(self, task: Running) -> None:
@@ -286,13 +294,12 @@ class TaskOutput:
         try:
             plots.show_open(task)
         except Exception:  # an error in matplotlib or in the user's figure appears in place of the figure
-            task.channel.log("stderr", traceback.format_exc(), task.number)
+            task.show("stderr", traceback.format_exc(), task.element)
 
     def end_of(self, task: Running) -> None:
         if self._had_displays:  # otherwise the lock is not needed
             self._send_updates()
-        if text := self._log.read_new():
-            self._streams[0].write_for(task, text)
+        self._send_log(task)
         if "rustray.integrations.matplotlib_backend" in sys.modules:
             self.show_figures(task)
         out, err = self._streams
@@ -303,18 +310,29 @@ class TaskOutput:
     def _send_log(self, task: Running) -> None:
         """Send text that was not printed by Python. It counts as output of `task`."""
         if text := self._log.read_new():
-            self._streams[0].write_for(task, text)
+            # In a larger batch, an earlier element may have written it.
+            self._streams[0].write_for(task, text, task.only_element)
 
-    def forward(self, kind: str, text: str, name: str, pid: int, task: Task | None) -> None:
-        """Send output of a nested task to the submitter of its parent task, after the parent's own displays."""
+    def forward(self, notice: Notice, _name: str, task: Task | None) -> None:
+        """Send a notice of a nested task to the submitter of its parent task, after the parent's own displays."""
         self._send_updates()
+        current = self._main_task()
         parent = task.parent if task is not None else None
         if parent is not None and parent[0] in self._channels:
-            self._channels[parent[0]].log(kind, text, parent[1], pid)
+            channel = self._channels[parent[0]]
+            number = parent[1]
+        elif current is not None:
+            channel = current.channel
+            number = current.number
+        else:
             return
-        current = self._main_task()
-        if current is not None:
-            current.channel.log(kind, text, current.number, pid)
+        if isinstance(notice, Printed):
+            # The submitter knows only the elements of its own map. In a larger batch, any may have submitted the task.
+            element = None
+            if current is not None and current.channel is channel and current.number == number:
+                element = current.only_element
+            notice = Printed(notice.kind, notice.text, notice.pid or os.getpid(), element)
+        channel.notify(number, notice)
 
 
 MAX_READ_BYTES = 1 << 20

@@ -48,6 +48,7 @@ from rustray.wire.messages.tasks import (
     CancelTask,
     FromSubmitter,
     ItemsTaken,
+    Notice,
     ReturnTasks,
     RunTasks,
     TaskAnswer,
@@ -217,16 +218,16 @@ class Worker:
         if info["is_elsewhere"]:
             from rustray.project.worker import WorkerFiles
 
-            self._executor.files = WorkerFiles(self._session, self._log)
+            self._executor.files = WorkerFiles(self._session, self._notify)
         while True:
             try:
                 self._serve()
             except KeyboardInterrupt:
                 continue  # the interrupt was meant for a task that has just ended
 
-    def _log(self, kind: str, text: str) -> None:
+    def _notify(self, notice: Notice) -> None:
         if (task := running.get() or self._main_task()) is not None:
-            task.channel.log(kind, text, task.number)
+            task.notify(notice)
 
     def _enter(self, changes: Changes) -> None:
         if self._actor is not None and is_internal_code(self._actor.name):

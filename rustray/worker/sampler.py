@@ -1,4 +1,4 @@
-"""Samples the stacks of the tasks inside `rustray.profile`. The samples travel as output of their task.
+"""Samples the stacks of the tasks inside `rustray.profile`. The samples travel as a notice of their task.
 
 A thread reads the stacks. It needs the lock of the interpreter, so it sees no compiled functions, and it sees a loop
 only at its calls and at its last line. So py-spy takes over in a longer task, if it is installed and permitted.
@@ -9,7 +9,6 @@ without calls, or of `a @ b`, belongs to a later line.
 
 from __future__ import annotations
 
-import json
 import linecache
 import os
 import sys
@@ -22,11 +21,11 @@ from itertools import dropwhile
 from types import FrameType
 
 from rustray.client.records import DEBUGGER, Running
-from rustray.console.output import PROFILE
 from rustray.errors.sources import as_imported
 from rustray.errors.task_error import Frame, is_own_file, is_rustray_file, is_standard_file
 from rustray.integrations.py_spy import Recording, Stack
 from rustray.model.ids import is_internal_code
+from rustray.wire.messages.tasks import Samples
 from rustray.worker.time_limits import frame_of
 
 EVERY_S = 0.002
@@ -88,8 +87,8 @@ class Sampler:
         samples = sampled.samples if spy is None else spy.replace(sampled.samples, top)
         if samples:
             with as_imported(frame.file for stack in samples for frame in stack):
-                rows = [([("", 0, task.name), *_shown(stack)], time) for stack, time in samples.items()]
-            task.channel.log(f"{PROFILE}{task.observer}", json.dumps(rows), task.number)
+                rows = [([("", 0, task.name, ""), *_shown(stack)], time) for stack, time in samples.items()]
+            task.notify(Samples(task.observer, os.getpid(), rows))
 
     def _run(self) -> None:
         interval = sys.getswitchinterval()

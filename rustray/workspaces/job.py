@@ -22,7 +22,6 @@ from rustray.client.session import Session
 from rustray.errors import ActorDiedError, TaskCancelledError
 from rustray.errors.error_packing import pack_system_error, read_summary
 from rustray.maps.records import (
-    STALL,
     Chunk,
     Elements,
     Item,
@@ -40,6 +39,7 @@ from rustray.model.inspection import Inspection
 from rustray.serialization.pickler import OnArrival
 from rustray.text.code import place_of
 from rustray.wire.messages.queries import InspectWorker
+from rustray.wire.messages.tasks import Notice, Printed, Stall
 
 TICK_S = 0.1
 """Seconds between two looks at the ranks. After an error, the other ranks have this long to fail by themselves."""
@@ -171,14 +171,18 @@ class RanksJob:
             self._ended.append(rank)
             self._changed.notify_all()
 
-    def _on_output(self, rank: int, kind: str, text: str, name: str, pid: int, task: Task | None) -> None:
-        if len(self._ranks.actors) > 1 and kind in ("stdout", "stderr", "display_data"):
-            text = self._repeats.new_part(rank, kind, text)
-        if text and kind != STALL:
-            self._output(kind, text, name, pid, task)
+    def _on_output(self, rank: int, notice: Notice, name: str, task: Task | None) -> None:
+        match notice:
+            case Stall():
+                return
+            case Printed(kind="stdout" | "stderr" | "display_data") if len(self._ranks.actors) > 1:
+                if not (text := self._repeats.new_part(rank, notice.kind, notice.text)):
+                    return
+                notice = Printed(notice.kind, text, notice.pid)
+        self._output(notice, name, task)
 
     def _note(self, text: str) -> None:
-        self._output("stderr", f"rustray: {text}\n", "", 0, None)
+        self._output(Printed("stderr", f"rustray: {text}\n"), "", None)
 
     # -- the thread ------------------------------------------------------------------------------------
 

@@ -133,7 +133,7 @@ class Workspace:
             def drop_results(self) -> None:
                 refs.extend(self.refs)
 
-        def start(session: Session, request: MapRequest) -> RanksJob:
+        def start(session: Session, request: MapRequest, _state: object) -> RanksJob:
             show = output_of(session).sink or (lambda *_output: None)
             return Job(session, replace(request, ranks=ranks), show, lambda: None, keeps=False)
 

@@ -86,8 +86,8 @@ def test_stop_button_cancels_only_the_tasks_of_the_running_cell(
     expect(endless.locator(".jp-InputPrompt")).to_contain_text("[3]")
     ((name, value, shown),) = errors_of(page, endless)
     assert name == "KeyboardInterrupt"
-    assert "stopped: 2 tasks stopped (" in shown, (value, shown)
-    expect(output_of(endless).filter(has_text="2 tasks stopped")).to_be_visible()
+    assert "The map stopped was stopped. Unfinished elements: " in shown, (value, shown)
+    expect(output_of(endless).filter(has_text="Unfinished elements")).to_be_visible()
     expect(output_of(other)).not_to_contain_text(["KeyboardInterrupt", "stopped"])
 
     assert not (folder / "other ended").exists()

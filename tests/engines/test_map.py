@@ -56,3 +56,13 @@ def test_a_model_is_loaded_once_in_each_process_and_gets_groups() -> None:
     broken = rustray.per_worker(divmod, 1, 0)
     with pytest.raises(rustray.MapError, match="1 failed.*could not load"):
         rustray.map(lambda _x: broken(), range(50), errors="keep")
+
+
+def test_lines_name_their_inputs(capsys: pytest.CaptureFixture[str]) -> None:
+    def fit(i: int) -> None:
+        if i % 500 == 7:
+            print("did not converge")
+
+    rustray.map(fit, range(2000))
+    lines = capsys.readouterr().out.splitlines()
+    assert sorted(lines) == sorted(f"(fit i={i}) did not converge" for i in range(7, 2000, 500))

@@ -49,8 +49,7 @@ def test_map_returns_a_list_of_values(notebook: Notebook) -> None:
     )
     assert (shown.error, shown.value) == ("", "[1, 2, 3]")
     lines = shown.text["stdout"].splitlines()
-    assert sorted(line.partition(") ")[2] for line in lines) == ["a", "b", "c"]
-    assert all(line.startswith("(scale pid=") for line in lines)
+    assert sorted(lines) == ["(scale n=1 word=a) a", "(scale n=2 word=b) b", "(scale n=3 word=c) c"]
     card = shown.card
     assert card.startswith("scale: 3 of 3 done") and "done after" in card
     assert "width:100.0%" in next(iter(shown.html.values()))
@@ -82,12 +81,45 @@ def test_failures_name_their_inputs_and_a_fixed_cell_resumes(notebook: Notebook)
     shown = notebook.run("%%remote --map 'n in range(6)' -o thirds\n6 // (n % 3)")
     assert shown.kind == "MapError" and "line 2\n    6 // (n % 3)" in shown.error
     for text in (shown.error, shown.card):
-        assert "thirds: 4 of 6 done, 2 failed" in text and re.search(r"0, 3 +ZeroDivisionError", text)
+        assert "thirds: 4 of 6 done, 2 failed" in text
+    assert re.search(r"n=0, n=3 +ZeroDivisionError", shown.card) and "n=3" not in shown.error
     assert "thirds has the 4 finished values" in shown.error and "--resume" in shown.error
     kept = "thirds[1:3], isinstance(thirds[3], ZeroDivisionError), rustray_cells['thirds'][4:]"
     assert notebook.run(kept).value == "([6, 3], True, [6, 3])"
     shown = notebook.run("%%remote --map 'n in range(6)' -o thirds --resume\n-n")
     assert shown.value == "[0, 6, 3, -3, 6, 3]" and "4 from earlier code, 2 computed" in shown.card
+
+
+@pytest.mark.slow
+def test_a_failed_input_opens_its_output_and_its_traceback(notebook: Notebook) -> None:
+    notebook.run("def fit(i):\n    print('x' * 10_000, f'<b>{i}')\n    assert i != 1, '<no>' * 10_000")
+    shown = notebook.run("rustray.map(fit, range(3))")
+    (html,) = shown.html.values()
+    details = html.partition("</summary>")[2]
+    assert "&lt;b&gt;1" in details and "&lt;b&gt;2" not in details
+    assert "&lt;no&gt;" in details and "<no>" not in html and len(html) < 15_000
+    assert re.search(r"i=1 +AssertionError: .*, at Cell In\[\d+\]:3 in fit\(\)", shown.card)
+    # The card is in another cell.
+    notebook.run("later = rustray.map(lambda i: 1 / i, range(3), block=False)")
+    assert re.search(r"i=0 +ZeroDivisionError", notebook.run("later.wait()").error)
+
+
+@pytest.mark.slow
+def test_a_worker_names_a_line_as_the_kernel_does(notebook: Notebook) -> None:
+    notebook.run("def hang(i):\n    time.sleep(3600)")
+    shown = notebook.run("rustray.map(hang, [1], timeout=0.3)")
+    (place,) = re.findall(r"at Cell In\[\d+\]:2 in hang\(\)", shown.card)
+    assert place in notebook.run("rustray.get(rustray.remote(timeout=0.3)(hang).remote(1))").error
+
+
+@pytest.mark.slow
+def test_a_figure_names_its_input(notebook: Notebook) -> None:
+    pytest.importorskip("matplotlib")
+    shown = notebook.run(
+        "%%remote --map 'i in [5]' --name draw\nimport matplotlib.pyplot as plt\nplt.plot([i]);"
+    )
+    assert shown.text["stdout"] == "(draw i=5)\n" and "image/png" in shown.displays[0]
+    assert shown.order[shown.order.index("stream") + 1] == "display_data"
 
 
 def test_resume_needs_to_know_which_cell_it_is(notebook: Notebook) -> None:

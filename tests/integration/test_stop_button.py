@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -76,7 +77,10 @@ def test_stop_ends_all_elements_of_a_loop(notebook: Notebook) -> None:
     notebook.read_text("begins")
     notebook.interrupt()
     shown = notebook.finish(cell)
-    assert "9 tasks stopped" in shown.error
+    assert re.fullmatch(
+        r"KeyboardInterrupt: The map .* was stopped\. Unfinished elements: \d not started(, \d \w+)+\.",
+        shown.error,
+    )
     assert "9 stopped" in shown.card
 
 

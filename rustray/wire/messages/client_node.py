@@ -35,7 +35,7 @@ from rustray.wire.messages.specs import (
     SessionInfo,
     check_error,
 )
-from rustray.wire.messages.tasks import TaskAnswer
+from rustray.wire.messages.tasks import Notice, TaskAnswer
 
 # -- the session -------------------------------------------------------------------------------------------
 
@@ -506,9 +506,7 @@ class ActorLog(ClientToNode, NodeToClient):
     """Output of an actor outside of its calls, for the client that created it."""
 
     owner: ClientNumber
-    stream: Text
-    text: str
-    pid: Count
+    notice: Notice
     name: Text
 
 

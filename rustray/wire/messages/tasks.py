@@ -147,6 +147,60 @@ class TaskAnswer(_Part):
     borrowed: tuple[bytes, ...] = ()
 
 
+# -- notices of a running task -----------------------------------------------------------------------------
+
+
+class Printed(_Part):
+    """Text that the process `pid` has printed, or a display.
+
+    `kind` is "stdout" or "stderr". For a display, it is the type of a Jupyter message, and `text` is its JSON.
+    """
+
+    kind: str
+    text: str
+    pid: Count = 0
+    element: Count | None = None
+    """The index of the element of a map that has printed it."""
+
+
+class Logged(_Part):
+    """A log record for the handlers of the program. Its fields are arbitrary, so it is JSON: see `SentRecord`."""
+
+    record: str
+
+
+class Samples(_Part):
+    """The stacks of a task with their seconds, for the profile with this number. A frame is a `SourceLine`."""
+
+    profile: Count
+    pid: Count
+    stacks: list[tuple[list[tuple[str, int, str, str]], float]]
+
+
+class FilesWritten(_Part):
+    """A task has written files of the program. `time` is described at `ProjectState.written`."""
+
+    time: Count
+
+
+class Stall(_Part):
+    """The element at `position` of a batch takes long, at the line `place`. No later element of this batch starts."""
+
+    position: Count
+    place: str
+    before: bytes | None
+    """The pickled `maps.records.Outcome` of the earlier elements, if they can be sent in this way."""
+
+
+Notice = Printed | Logged | Samples | FilesWritten | Stall
+"""All that a task sends to its submitter before its result. Notices keep their order, on all backends."""
+
+
+def size_of(notice: Notice) -> int:
+    """Estimate the number of characters in a notice."""
+    return len(notice.text if isinstance(notice, Printed) else repr(notice))
+
+
 # -- the messages ------------------------------------------------------------------------------------------
 
 
@@ -208,13 +262,11 @@ class StreamItem(ToSubmitter):
     result: Result
 
 
-class Printed(ToSubmitter):
-    """Output of a task. `kind` is "stdout", "stderr" or the type of a Jupyter message."""
+class TaskNotice(ToSubmitter):
+    """Output or another notice of a running task."""
 
-    kind: str
-    text: str
     number: Count
-    pid: Count
+    notice: Notice
 
 
 class TasksReturned(ToSubmitter):

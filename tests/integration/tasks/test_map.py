@@ -402,3 +402,15 @@ def test_an_import_of_a_library_without_settings_prints_nothing() -> None:
         return printed.getvalue()
 
     assert rustray.map(notes, [0]) == [""]
+
+
+def test_lines_name_their_inputs(capsys: pytest.CaptureFixture[str]) -> None:
+    def fit(i: int) -> None:
+        if i % 500 == 7:
+            print("did not converge")
+
+    rustray.map(fit, range(2000))
+    lines = capsys.readouterr().out.splitlines()
+    assert sorted(lines) == sorted(f"(fit i={i}) did not converge" for i in range(7, 2000, 500))
+    rustray.map(lambda rows: print("fitted"), {"run_7.csv": [1]}, name="fit")
+    assert capsys.readouterr().out == "(fit run_7.csv) fitted\n"

@@ -20,6 +20,7 @@ from rustray.errors import OptionError
 from rustray.errors.error_packing import pack_error
 from rustray.text import rate_text, time_left
 from rustray.text.colours import CANCELLED, DONE, FAILED, RUNNING
+from rustray.wire.messages.tasks import Printed
 from tests.support.leases import scheduling_class
 
 # -- estimates -----------------------------------------------------------------------------------------------
@@ -143,8 +144,8 @@ def test_printed_text_appears_above_the_bars(monkeypatch: pytest.MonkeyPatch) ->
         monkeypatch.setattr(f"sys.{stream}", screen)
     terminal = Terminal()
     terminal.show_bar("a", "a 1", False)
-    terminal.take("stdout", "hello\n", "f", 7, None)
-    terminal.take(bars.UPDATE, json.dumps(bars.bar_content("a", "a 2", "<p>", True)), "f", 7, None)
+    terminal.take(Printed("stdout", "hello\n", 7), "f", None)
+    terminal.take(Printed(bars.UPDATE, json.dumps(bars.bar_content("a", "a 2", "<p>", True))), "f", None)
     up = "\x1b[1A\x1b[2K"
     assert screen.getvalue() == f"a 1\n{up}(f pid=7) hello\na 1\n{up}a 2\n"
 
@@ -178,10 +179,10 @@ def test_in_a_narrow_terminal_a_bar_keeps_its_numbers_longest(columns: int, show
 
 def test_a_bar_closes_with_its_task() -> None:
     taken: list[tuple[str, str]] = []
-    session_output = Output(lambda kind, text, *_whose: taken.append((kind, text)))
+    session_output = Output(lambda printed, *_whose: taken.append((printed.kind, printed.text)))
     _ref, task = a_task(1, "f")
-    session_output.take(task, bars.SHOW, json.dumps(bars.bar_content("a", "a 1", "<p>", False)), 7)
-    session_output.take(task, bars.SHOW, json.dumps({"data": {"text/plain": "other"}}), 7)
+    session_output.take(task, Printed(bars.SHOW, json.dumps(bars.bar_content("a", "a 1", "<p>", False))))
+    session_output.take(task, Printed(bars.SHOW, json.dumps({"data": {"text/plain": "other"}})))
     session_output.tick()
     assert len(taken) == 2
     task.move(TaskState.FAILED)

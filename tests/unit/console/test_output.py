@@ -22,6 +22,7 @@ from rustray.console.transcript import (
     counted,
 )
 from rustray.integrations.worker_setup import AfterImport
+from rustray.wire.messages.tasks import Printed
 from rustray.worker import displays
 from rustray.worker.channel import Channel
 from rustray.worker.output import BAR_S, OpenLine
@@ -221,7 +222,7 @@ class TestTaskLogs:
     def test_the_end_of_a_long_log_is_kept(self) -> None:
         logs = TaskLogs()
         for n in range(40):
-            logs.add(7, "stdout", f"{n}".ljust(TASK_CHARS // 20) + "\n", 1)
+            logs.add(7, Printed("stdout", f"{n}".ljust(TASK_CHARS // 20) + "\n"))
         text_of_log = str(logs.of(7))
         assert text_of_log.startswith("... the first 21 lines") and text_of_log.rstrip().endswith("39")
         assert len(text_of_log) < TASK_CHARS + 200
@@ -230,7 +231,7 @@ class TestTaskLogs:
     def test_the_logs_of_the_oldest_tasks_are_dropped_first(self) -> None:
         logs = TaskLogs()
         for number in range(100):
-            logs.add(number, "stdout", "x" * TASK_CHARS, 1)
+            logs.add(number, Printed("stdout", "x" * TASK_CHARS))
         kept = [number for number in range(100) if logs.of(number).entries]
         assert kept == list(range(100 - len(kept), 100)) and 0 < len(kept) <= ALL_CHARS // TASK_CHARS
 
@@ -311,10 +312,10 @@ def test_the_first_lines_are_sent_at_once_and_a_flood_in_batches(monkeypatch: py
     page: Any = SimpleNamespace()
     channel = Channel(1, 2, sent, page, {}, None)
     for n in range(10):
-        channel.log("stdout", f"{n}\n", 7)
+        channel.notify(7, Printed("stdout", f"{n}\n"))
     assert [messages[0].text for messages in sent.messages] == [f"{n}\n" for n in range(10)]
     for _ in range(100_000):
-        channel.log("stdout", "line\n", 7)
+        channel.notify(7, Printed("stdout", "line\n"))
     channel.flush()
     assert len(sent.messages) < 1000
     assert "".join(messages[0].text for messages in sent.messages).count("line\n") == 100_000

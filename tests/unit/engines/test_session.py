@@ -20,7 +20,7 @@ from rustray.engines.records import EngineJob, Request, Status
 from rustray.errors import OptionError, TaskCancelledError, UnsupportedError, WorkerCrashedError
 from rustray.notebook.cell_client import earlier_clients
 from rustray.util import state
-from rustray.wire.messages.tasks import Plain, Printed, TaskAnswer
+from rustray.wire.messages.tasks import Plain, Printed, TaskAnswer, TaskNotice
 from tests.support import NEVER_S
 from tests.support.task_invariants import checked_locks
 
@@ -104,7 +104,7 @@ def status(function: Any, request: Request, seconds: float = 1e-5) -> Status:
     return Status(
         answer,
         {},
-        [Printed("stdout", f"ran {call.number}\n", call.number, 1)],
+        [TaskNotice(call.number, Printed("stdout", f"ran {call.number}\n", 1))],
         0,
         time.time(),
         seconds,

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from rustray.client.records import Running
+from rustray.wire.messages.tasks import Printed
 from rustray.worker.output import TaskOutput
 
 
@@ -17,9 +18,12 @@ class RecordingChannel:
 
     def __init__(self) -> None:
         self.texts: list[str] = []
+        self.elements: list[int | None] = []
 
-    def log(self, kind: str, text: str, _number: int, _pid: int = 0) -> None:
-        self.texts.append(json.loads(text)["data"]["text/plain"] if kind == "update_display_data" else text)
+    def notify(self, _number: int, printed: Printed) -> None:
+        is_update = printed.kind == "update_display_data"
+        self.texts.append(json.loads(printed.text)["data"]["text/plain"] if is_update else printed.text)
+        self.elements.append(printed.element)
 
     def flush(self) -> None:
         pass
@@ -33,5 +37,23 @@ def test_updates_are_sent_in_order_and_before_the_output_of_nested_tasks() -> No
         content = {"data": {"text/plain": text}, "metadata": {}, "transient": {"display_id": display}}
         output.publish("update_display_data", content, task)
     nested = SimpleNamespace(parent=(channel.client, task.number))
-    output.forward("stdout", "nested\n", "child", 5, nested)
+    output.forward(Printed("stdout", "nested\n", 5), "child", nested)
     assert channel.texts == ["b 1", "a 2", "nested\n"]
+
+
+def test_an_unfinished_line_stays_with_its_element() -> None:
+    channel: Any = RecordingChannel()
+    task = Running(channel, 1, "fit")
+    stdout = TaskOutput(lambda: task, {}).stdout
+    task.find_element = lambda: 3
+    stdout.write("begun")
+    task.find_element = lambda: 4
+    stdout.write("whole\n")
+    assert (channel.texts, channel.elements) == (["begun\r\n", "whole\n"], [3, 4])
+
+
+def test_the_element_of_a_nested_map_is_replaced() -> None:
+    channel: Any = RecordingChannel()
+    task = Running(channel, 1, "outer", only_element=2)
+    TaskOutput(lambda: task, {}).forward(Printed("stdout", "nested\n", 5, element=900), "inner", None)
+    assert channel.elements == [2]
