@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from rustray.client.records import Entry, OutputChannel, Running, WorkerHooks
+from rustray.client.records import Entry, Running, WorkerHooks
 from rustray.client.surroundings import UNCHANGED, Changes
 from rustray.console.transcript import STREAMS
 from rustray.model import ids
@@ -52,8 +52,18 @@ LINES_PER_S = 100.0
 """Limits for lines that are sent immediately, to show what preceded a crash. Further lines are sent in batches."""
 
 
-class Submitter(OutputChannel, Protocol):
-    """Takes the results of tasks to the process that has submitted them: a `Channel`, or the channel of an engine."""
+class Submitter(Protocol):
+    """Takes the results of tasks to the process that has submitted them: a `Channel`, or the channel of an engine.
+
+    It is also an `OutputChannel`.
+    """
+
+    client: ClientNumber
+    lease: int
+    resources: dict[str, float]
+
+    def notify(self, number: int, notice: Notice) -> None: ...
+    def flush(self) -> None: ...
 
     def hold(self, entries: Sequence[Entry]) -> None:
         """Keep these objects for the submitter. The next result refers to them."""

@@ -226,7 +226,7 @@ def test_values_of_finished_elements_are_kept_after_a_stop(notebook: Notebook, s
     shown = notebook.finish(cell)
     assert shown.kind == ("KeyboardInterrupt" if stop == "button" else "MapError")
     assert "rustray_cells['part']" in shown.error
-    assert re.search(r"60 +(was stopped|timed out) after", shown.error)
+    assert re.search(r"=60 +(was stopped|timed out) after", shown.card)
     kept = notebook.run(
         "rustray_cells['part'][::2], [type(one).__name__ for one in rustray_cells['part'][1::2]]"
     )

@@ -76,7 +76,7 @@ def test_a_failing_call_is_divided_and_resume_computes_only_its_input() -> None:
         return rustray.map(variables["invert"], range(-20, 80), **options)  # type: ignore[arg-type]
 
     with pytest.raises(
-        rustray.MapError, match=r"99 of 100 done, 1 failed(.|\n)*  0 +ZeroDivisionError"
+        rustray.MapError, match=r"99 of 100 done, 1 failed(.|\n)*  \w+=0 +ZeroDivisionError"
     ) as caught:
         run("x", batch_size=16)
     resumed = run("(x or 1)", batch_size=8, resume=True)

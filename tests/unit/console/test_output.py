@@ -313,9 +313,9 @@ def test_the_first_lines_are_sent_at_once_and_a_flood_in_batches(monkeypatch: py
     channel = Channel(1, 2, sent, page, {}, None)
     for n in range(10):
         channel.notify(7, Printed("stdout", f"{n}\n"))
-    assert [messages[0].text for messages in sent.messages] == [f"{n}\n" for n in range(10)]
+    assert [messages[0].notice.text for messages in sent.messages] == [f"{n}\n" for n in range(10)]
     for _ in range(100_000):
         channel.notify(7, Printed("stdout", "line\n"))
     channel.flush()
     assert len(sent.messages) < 1000
-    assert "".join(messages[0].text for messages in sent.messages).count("line\n") == 100_000
+    assert "".join(messages[0].notice.text for messages in sent.messages).count("line\n") == 100_000
