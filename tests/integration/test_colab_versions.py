@@ -88,7 +88,7 @@ def test_a_stopped_map_says_once_what_was_stopped(notebook: Notebook) -> None:
     cell = notebook.start("rustray.map(lambda n: print('begins') or time.sleep(60), [1])")
     notebook.read_text("begins")
     notebook.interrupt()
-    assert len(STOPPED.findall(notebook.finish(cell).error)) == 1
+    assert notebook.finish(cell).error.count("was stopped. Unfinished elements: 1 ") == 1
 
 
 def test_a_profile(notebook: Notebook) -> None:
