@@ -29,6 +29,11 @@ def command(action: str, names: Sequence[str]) -> Table:
     if action == "clear":
         table.clear([row["function"] for row in rows] + ([] if names else [LISTS]))
         return Table([], {}, f"Removed {counted(sum(row['entries'] for row in rows), 'result')}.")
-    columns = {"function": Column("function"), "entries": Column("entries", "{:,}".format)}
-    columns |= {"size": Column("size", byte_size), "saved": Column("time saved", short_duration)}
-    return Table(rows, columns | {"used": Column("last use", clock)}, "There are no cached results.")
+    columns = {
+        "function": Column("function"),
+        "entries": Column("entries", "{:,}".format),
+        "size": Column("size", byte_size),
+        "saved": Column("time saved", short_duration),
+        "used": Column("last use", clock),
+    }
+    return Table(rows, columns, "There are no cached results.")

@@ -139,7 +139,8 @@ class Copy:
 
     def _remove(self, path: str, is_replaced: bool = False) -> list[str]:
         """Remove what the record has for a path. A file that exists only here is moved instead."""
-        target, (old, stamp) = self.top + path, self.record.files.pop(path, (None, None))
+        target = self.top + path
+        old, stamp = self.record.files.pop(path, (None, None))
         if old is not None and not old.digest and stamp is not None and os.path.exists(target):
             kept = self._set_aside(path)
             return [
@@ -187,7 +188,8 @@ class Copy:
         size = 0
         for path, status in self._walk(tops, watch):
             missing.discard(path)
-            (old, old_stamp), stamp = known.get(path, (None, None)), files.stamp_of(status)
+            old, old_stamp = known.get(path, (None, None))
+            stamp = files.stamp_of(status)
             if stamp == old_stamp or old is not None and path.endswith("/"):
                 continue
             note = f"is too large to travel, and stays on {host} in {self.top + path}"

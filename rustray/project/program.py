@@ -253,7 +253,8 @@ class ProgramFiles:
         id = self._version.id
         sizes = []
         for path in listing.keys() | self._kept.keys():
-            kept, (stamp, note) = self._kept.get(path), listing.get(path, (None, None))
+            kept = self._kept.get(path)
+            stamp, note = listing.get(path, (None, None))
             if note is None:  # a large written file exists only on its node
                 file = kept if kept and kept.is_written and kept.note else None
             elif (
@@ -274,7 +275,7 @@ class ProgramFiles:
                 try:
                     file, content = files.read(path)
                     contents[file.digest] = content
-                    size = size + file.size
+                    size += file.size
                     sizes.append(file.size)
                 except OSError as error:
                     file = File("", note=f"was not sent: {error.strerror}")

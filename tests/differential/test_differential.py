@@ -12,7 +12,7 @@ def test_a_short_session_equals_plain_python(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize("first", range(1, 51, 10))
-def test_a_thousand_actions_equal_plain_python(tmp_path: Path, first: int) -> None:
-    assert run_sessions(tmp_path, range(first, first + 10), 100).total() == 1000
+@pytest.mark.parametrize("seed", range(1, 11))
+def test_a_hundred_actions_equal_plain_python(tmp_path: Path, seed: int) -> None:
+    """After a change of snapshots, maps or the cache, also run `python -m tests.differential 1 50 100`."""
+    assert run_sessions(tmp_path, [seed], 100).total() == 100
