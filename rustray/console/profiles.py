@@ -11,7 +11,8 @@ from typing import NamedTuple
 from rustray.errors.task_error import SourceLine, is_own_file
 from rustray.model.rows import ProfileRow
 from rustray.text import colours, counted, duration
-from rustray.text.code import line_text, short_file
+from rustray.text.code import line_text
+from rustray.text.file_names import short_file
 from rustray.text.table import html_table
 from rustray.wire.messages.tasks import Samples
 

@@ -121,7 +121,7 @@ class Recorder:
             if (entry := entries.get(address)) is not None:
                 value, stamps, shared, is_seen, drawn = pickle.loads(entry.data)
                 # Most elements have the same files, and can share one object.
-                if files != (stamps, shared, is_seen):
+                if files.stamps != stamps or files.shared != shared or files.is_seen != is_seen:
                     files = Evidence(stamps, shared, is_seen)
                 records[index] = Record(value, entry.seconds, files, drawn)
         return records

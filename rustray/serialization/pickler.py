@@ -54,7 +54,7 @@ from rustray.serialization.hooks import (
 from rustray.serialization.markers import reduce_marker
 from rustray.serialization.modules import DISPATCHER
 from rustray.serialization.random_generators import GENERATORS, reduce_generator
-from rustray.text.code import cell_names, short_file
+from rustray.text.file_names import cell_names, short_file
 
 # -- decorators and annotations ------------------------------------------------------------------------------
 # Decorators and annotations create objects from functions and classes that a worker cannot import. cloudpickle fails

@@ -184,7 +184,7 @@ class FilesWritten(_Part):
 
 
 class Stall(_Part):
-    """The element at `position` of a batch takes long, at this `line` of code. No later element of this batch starts."""
+    """The element at `position` of a batch takes long, at this `line`. No later element of this batch starts."""
 
     position: Count
     line: str
