@@ -88,6 +88,7 @@ def test_page_without_a_cluster_shows_the_preferred_one_if_it_is_running(
     assert "/clusters/newer/live" in socket.value.url
 
 
+@pytest.mark.slow
 def test_page_shows_that_it_waits_for_data(lab: Lab, page: Page, cluster: Cluster) -> None:
     """For example without a leader: the WebSocket is open but receives nothing."""
     silent = False

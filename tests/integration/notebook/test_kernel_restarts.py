@@ -17,6 +17,8 @@ from rustray.durable.results import ResultTable
 from tests.support import WAIT_S, eventually, is_running, ticks
 from tests.support.notebook import OPEN, STOPPED, Notebook
 
+pytestmark = pytest.mark.slow
+
 
 def server_of(notebook: Notebook) -> int:
     """Return the pid of the notebook's own cluster."""
@@ -35,7 +37,7 @@ def wait_for_end(pid: int) -> None:
     eventually(lambda: not any(map(is_running, family)))
 
 
-@pytest.mark.parametrize("crash", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("crash", [False, True])
 def test_background_cells_continue_after_a_restart_of_the_kernel(tmp_path: Path, crash: bool) -> None:
     notebook = Notebook()
     try:
@@ -82,7 +84,6 @@ def test_background_cells_continue_after_a_restart_of_the_kernel(tmp_path: Path,
 
 
 @pytest.mark.parametrize("how", ["restart", "restart at once", "crash"])
-@pytest.mark.slow
 def test_a_running_cell_continues_after_a_restart(tmp_path: Path, how: str) -> None:
     notebook = Notebook()
     try:
@@ -113,7 +114,6 @@ def test_a_running_cell_continues_after_a_restart(tmp_path: Path, how: str) -> N
         notebook.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("background", ["", "-b"])
 def test_large_variables_elements_and_results_survive_a_restart(tmp_path: Path, background: str) -> None:
     notebook = Notebook()
@@ -141,7 +141,6 @@ def test_large_variables_elements_and_results_survive_a_restart(tmp_path: Path, 
         notebook.close()
 
 
-@pytest.mark.slow
 def test_a_function_with_a_failure_continues_after_a_restart(tmp_path: Path) -> None:
     notebook = Notebook()
     try:
@@ -161,7 +160,6 @@ def test_a_function_with_a_failure_continues_after_a_restart(tmp_path: Path) -> 
         notebook.close()
 
 
-@pytest.mark.slow
 def test_a_cached_sweep_survives_the_death_of_kernel_and_cluster(tmp_path: Path) -> None:
     sweep = "%%remote --map 'n in range(100)' -o squares --cache\nwork(n)"
     # The cache cannot see these files, because only the environment of the processes has their folder.
@@ -198,7 +196,6 @@ def test_a_cached_sweep_survives_the_death_of_kernel_and_cluster(tmp_path: Path)
         notebook.close()
 
 
-@pytest.mark.slow
 def test_attached_cells_can_be_cancelled(tmp_path: Path) -> None:
     notebook = Notebook()
     try:
@@ -218,7 +215,6 @@ def test_attached_cells_can_be_cancelled(tmp_path: Path) -> None:
         notebook.close()
 
 
-@pytest.mark.slow
 def test_attach_names_other_clusters(
     tmp_path: Path, runtime_folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -241,7 +237,6 @@ def test_attach_names_other_clusters(
             cluster.stop()
 
 
-@pytest.mark.slow
 def test_init_new_starts_a_new_cluster_after_a_restart() -> None:
     notebook = Notebook()
     servers = []
@@ -266,7 +261,6 @@ def test_init_new_starts_a_new_cluster_after_a_restart() -> None:
             wait_for_end(server)
 
 
-@pytest.mark.slow
 def test_a_shutdown_stops_all_processes(tmp_path: Path) -> None:
     notebook = Notebook()
     try:
@@ -279,7 +273,6 @@ def test_a_shutdown_stops_all_processes(tmp_path: Path) -> None:
     wait_for_end(server)
 
 
-@pytest.mark.slow
 def test_cells_without_a_kernel_end_after_the_grace_period() -> None:
     notebook = Notebook(RUSTRAY_KERNEL_GRACE_S="5")
     try:
@@ -295,7 +288,6 @@ def test_cells_without_a_kernel_end_after_the_grace_period() -> None:
         notebook.close()
 
 
-@pytest.mark.slow
 def test_an_idle_cluster_saves_the_results_and_the_next_cluster_brings_them(runtime_folder: Path) -> None:
     def start(*options: str) -> None:
         command = [sys.executable, "-m", "rustray", "start", "--head", "--name", "lid", "--num-cpus", "2"]

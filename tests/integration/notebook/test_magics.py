@@ -127,6 +127,7 @@ def test_a_second_init_keeps_the_cluster(notebook: Notebook) -> None:
     assert "already" in notebook.run("%rustray init").text["stdout"]
 
 
+@pytest.mark.slow
 def test_status_and_dashboard(notebook: Notebook) -> None:
     eventually(lambda: "0 of 2" in (notebook.run("%rustray status").value or ""))
     assert "dashboard" in (notebook.run("%rustray dashboard").value or "")

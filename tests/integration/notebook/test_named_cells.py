@@ -10,6 +10,8 @@ import pytest
 from tests.support import eventually
 from tests.support.notebook import Notebook
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def notebook() -> Iterator[Notebook]:
@@ -21,7 +23,6 @@ def notebook() -> Iterator[Notebook]:
         opened.close()
 
 
-@pytest.mark.slow
 def test_the_extension_defines_two_variables(notebook: Notebook) -> None:
     assert notebook.run("rustray.__name__, rustray_cells").value == "('rustray', {})"
     assert notebook.run("%%remote\nrustray.__name__").value == "'rustray'"
@@ -157,7 +158,6 @@ def test_an_output_variable_that_was_not_assigned_is_an_error(notebook: Notebook
     assert "%%remote -o y" in printed and ".py" not in printed
 
 
-@pytest.mark.slow
 def test_explain_finds_cells_and_maps_by_their_names(notebook: Notebook) -> None:
     notebook.run("import time\npause = 3600")
     notebook.run("%%remote -b --name napping\ntime.sleep(pause)")

@@ -18,6 +18,8 @@ from tests.support.leaks import cluster as cluster  # a fixture
 from tests.support.leaks import nothing_is_left as nothing_is_left  # a fixture
 from tests.support.leaks import objects_left
 
+pytestmark = pytest.mark.slow
+
 N = 1000
 """Objects of a test."""
 BIG = 120_000
@@ -43,7 +45,6 @@ def test_small_results():
     rustray.get([small.remote(n) for n in range(N)])
 
 
-@pytest.mark.slow
 def test_results_that_are_never_read():
     for n in range(N):
         small.remote(n)
@@ -80,7 +81,6 @@ def test_a_get_that_is_interrupted_before_it_reads(monkeypatch):
     assert rustray.get(ref).size == BIG
 
 
-@pytest.mark.slow
 def test_arguments():
     held = rustray.put(np.ones(BIG))
     refs = []
@@ -119,7 +119,6 @@ def test_refs_in_results():
         assert rustray.get(rustray.get(four)[0]) == number
 
 
-@pytest.mark.slow
 def test_refs_that_a_task_returns_unchanged():
     @rustray.remote
     def through(boxed):
@@ -137,7 +136,6 @@ def test_refs_in_big_objects():
         assert rustray.get(rustray.get(ref)[1]).size == BIG
 
 
-@pytest.mark.slow
 def test_nested_tasks():
     @rustray.remote
     def parent(n):
@@ -202,7 +200,6 @@ def test_cancelled_tasks():
             pass  # the task was cancelled before its end
 
 
-@pytest.mark.slow
 def test_killed_workers():
     @rustray.remote(max_retries=1)
     def die(array, box):
@@ -249,7 +246,6 @@ def test_actors_that_keep_refs_and_drop_them():
     eventually(lambda: not rustray.get(keeper.drop.remote()))
 
 
-@pytest.mark.slow
 def test_actors_killed_before_they_send_their_result():
     @rustray.remote
     class Last:
@@ -266,7 +262,6 @@ def test_actors_killed_before_they_send_their_result():
             rustray.get(actor.make.remote())
 
 
-@pytest.mark.slow
 def test_workers_killed_before_they_send_their_result(tmp_path):
     @rustray.remote(max_retries=1)
     def make(path):
@@ -283,7 +278,6 @@ def test_workers_killed_before_they_send_their_result(tmp_path):
     assert ticks(tmp_path / "runs") == 2
 
 
-@pytest.mark.slow
 def test_detached_actors():
     @rustray.remote(lifetime="detached", max_restarts=-1, max_task_retries=-1)
     class Lasting:
@@ -306,7 +300,6 @@ def test_detached_actors():
     rustray.kill(rustray.get_actor("lasting"))
 
 
-@pytest.mark.slow
 def test_refs_in_lost_results_that_are_computed_again():
     @rustray.remote(num_returns=2)
     def make():
@@ -319,7 +312,6 @@ def test_refs_in_lost_results_that_are_computed_again():
         assert rustray.get(rustray.get(box)[0]) == 1
 
 
-@pytest.mark.slow
 def test_calls_cancelled_while_their_arguments_are_computed_again(tmp_path):
     gate = Gate(tmp_path / "gate")
 

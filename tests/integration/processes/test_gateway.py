@@ -16,6 +16,8 @@ from rustray.wire.security import TOKEN_VARIABLE
 from tests.integration.processes.functions import names
 from tests.support import eventually, run_program, start_program
 
+pytestmark = pytest.mark.slow
+
 
 class TestGateway:
     @pytest.fixture
@@ -48,9 +50,7 @@ class TestGateway:
             rustray.shutdown()
     """
 
-    @pytest.mark.parametrize(
-        "end", [*(pytest.param(end, marks=pytest.mark.slow) for end in ("shutdown", "exit")), "killed"]
-    )
+    @pytest.mark.parametrize("end", [*(end for end in ("shutdown", "exit")), "killed"])
     def test_tasks_run_on_the_cluster_and_the_gateway_ends(
         self, cluster: Cluster, other_machine: Path, end: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
@@ -63,7 +63,6 @@ class TestGateway:
         if end != "killed":
             eventually(lambda: os.listdir(other_machine) == [])
 
-    @pytest.mark.slow
     def test_nodes_keep_the_named_values_of_a_gateway(
         self, cluster: Cluster, other_machine: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
@@ -85,7 +84,6 @@ class TestGateway:
         """
         assert run_program(read, cluster.address) == "300000 200000 3\n"
 
-    @pytest.mark.slow
     def test_a_gateway_frees_the_objects_of_removed_versions(
         self, cluster: Cluster, other_machine: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
@@ -103,7 +101,6 @@ class TestGateway:
         """
         assert run_program(program, cluster.address) == "3\n"
 
-    @pytest.mark.slow
     def test_the_token_can_be_in_a_file(
         self, cluster: Cluster, other_machine: Path, tmp_path: Path, monkeypatch: Any
     ) -> None:

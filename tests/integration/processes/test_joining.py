@@ -14,6 +14,8 @@ from rustray.testing import Cluster
 from tests.integration.processes.functions import names, node_settings, where
 from tests.support import WAIT_S, Gate
 
+pytestmark = pytest.mark.slow
+
 
 class TestJoining:
     def test_tasks_run_on_all_nodes(self, cluster: Cluster, session: None, tmp_path: Path) -> None:
@@ -65,14 +67,12 @@ class TestJoining:
         finally:
             node.stop()
 
-    @pytest.mark.slow
     def test_a_head_address_that_belongs_to_another_program(self, cluster: Cluster) -> None:
         with socket.create_server(("127.0.0.1", 0)) as server:
             head = f"127.0.0.1:{server.getsockname()[1]}"
             with pytest.raises(ClusterStartError, match=head):
                 processes.start(node_settings(cluster, heads=[head], join_timeout=1.5))
 
-    @pytest.mark.slow
     def test_a_cluster_with_tls(self, cluster: Cluster, tmp_path: Path) -> None:
         certificates.make(str(tmp_path / "tls"), [])
         certificates.make(str(tmp_path / "other"), [])

@@ -15,6 +15,8 @@ from rustray.wire.messages.queries import StoreStats
 from tests.support import WAIT_S, Gate, eventually
 from tests.support.fixtures import cluster_fixture
 
+pytestmark = pytest.mark.slow
+
 SMALL = np.arange(3)
 BIG = np.ones(200_000)
 

@@ -12,6 +12,8 @@ import pytest
 import rustray
 from tests.support.notebook import Notebook
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def folder(tmp_path, monkeypatch) -> Iterator[str]:
@@ -45,7 +47,6 @@ def test_modules_of_a_new_folder_and_reloaded_modules(folder):
         assert rustray.get(call.remote()) == expected
 
 
-@pytest.mark.slow
 def test_a_function_that_was_already_called_finds_the_module_of_its_argument(folder):
     call = rustray.remote(lambda function: function())
     (folder / "edited_module.py").write_text("def function():\n    return 'old'\n")
@@ -76,7 +77,6 @@ def test_remote_cells_run_the_module_that_autoreload_has_changed(notebook: Noteb
     assert notebook.run("%%remote\nfrom changed_module import build as again\nagain()").value == "'edited'"
 
 
-@pytest.mark.slow
 def test_a_module_that_workers_cannot_import_is_sent(folder):
     file = folder / "hidden_module.py"
     file.write_text("class Point:\n    x = 1\ndef get(point):\n    return point.x + Point.x")
