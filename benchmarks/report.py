@@ -49,8 +49,8 @@ The ratio is the median of the pairs.
 
 | run | RustRay | joblib | ratio | pairs |
 | --- | ---: | ---: | ---: | ---: |
-| first run | 0.31 s | 4.54 s | 15.6x | 3 |
-| second run | 0.32 s | 1.92 s | 6.1x | 3 |
+| first run | 0.20 s | 4.24 s | 19.8x | 3 |
+| second run | 0.15 s | 1.60 s | 11.2x | 3 |
 """
 SLOW_LINKS = """\
 ## Slow links

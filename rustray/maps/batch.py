@@ -115,7 +115,6 @@ class BatchRunner:
     is_cached: bool
     is_copy: bool
     _copies: dict[int, _Loaded] = field(default_factory=dict)  # by thread, because Dask has several
-    _next_watch: float = 0.0
 
     def __call__(self, packed: Elements | bytes, source: Any) -> tuple[object, ...]:
         """Run elements until the time of the batch is over. `source` is described at `Chunk`."""
@@ -170,11 +169,7 @@ class BatchRunner:
             return _Loaded(map, settings, SharedCopy(self.shared, self.build, self.cell, is_watched=False))
         observer = Observer(self.is_copy, waits=self.is_cached)
         with observer.loading():
-            # An optimiser repeats a map with the same variables. Not each repetition must pay for their note.
-            copy = SharedCopy(
-                self.shared, self.build, self.cell, is_watched=perf_counter() >= self._next_watch
-            )
-        self._next_watch = max(self._next_watch, copy.next_watch)
+            copy = SharedCopy(self.shared, self.build, self.cell, is_watched=True)
         # Large variables are objects of the store.
         is_eager = self.is_cached or not self.shared.packed.refs
         return _Loaded(map, settings, copy, observer, Loads(copy, self.cell, is_eager))

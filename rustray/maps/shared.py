@@ -28,7 +28,6 @@ class SharedCopy:
     call: runs an element.
     streams: the number, the copy and the seed of each random generator.
     drawn: see `Outcome.drawn`. Each batch replaces it.
-    next_watch: the value of `perf_counter` before which another copy of this snapshot should not be watched.
     """
 
     def __init__(self, shared: Seeded, build: Build, cell: CodeType | None, is_watched: bool) -> None:
@@ -38,16 +37,10 @@ class SharedCopy:
         self.drawn: dict[int, Sequence[int]] = {}
         self._additions: dict[bytes, Copy] = {}
         self._watch: Watch | None = None
-        self.next_watch = 0.0
         if is_watched:
-            used = thread_time()
             self._watch = Watch(
                 self.copy.value, self.copy.generators, cell=cell, is_plain=True, in_worker=True
             )
-            # The first search takes as long again.
-            seconds = 2 * (thread_time() - used)
-            if seconds > QUICK_S:
-                self.next_watch = perf_counter() + SLOW_SHARE * seconds
         self._next_search = 0.0
 
     @property
