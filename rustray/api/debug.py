@@ -13,9 +13,9 @@ from rustray.console import cells
 from rustray.console.transcript import UNENDED
 from rustray.errors import ObjectLostError, OptionError, RustRayError, SessionError, UnsupportedError
 from rustray.errors.task_error import Kept, TaskError, plain_error
-from rustray.integrations.modules import ipython_shell
 from rustray.model.ids import ClientNumber
 from rustray.model.option_checks import type_text
+from rustray.system.modules import ipython_shell
 from rustray.wire.messages.client_node import AskDriver
 from rustray.wire.messages.queries import Debug
 

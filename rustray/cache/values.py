@@ -25,10 +25,10 @@ from rustray.cache import LIVE_VALUES, Uncacheable
 from rustray.cache.bytecode import stable_repr
 from rustray.client.session import Session, current_or_none
 from rustray.integrations import class_name
-from rustray.integrations.modules import imported
 from rustray.serialization.hooks import collecting
 from rustray.serialization.markers import reduce_marker
 from rustray.serialization.pickler import PER_WORKER, ByValuePickler, dispatch_table
+from rustray.system.modules import imported
 
 _ATOMS = frozenset({int, float, complex, str, bytes, bool, type(None), type(Ellipsis)})
 _MARSHAL = 2  # later formats depend on reference counts

@@ -25,7 +25,7 @@ from rustray.errors.task_error import (
     without_rustray,
     worker_text,
 )
-from rustray.integrations.modules import ipython_shell
+from rustray.system.modules import ipython_shell
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell

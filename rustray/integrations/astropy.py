@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from rustray.integrations import Reduced, Reducer, class_name, pickles_like, set_attributes
-from rustray.integrations.modules import imported
 from rustray.integrations.numpy import reduce_subclass
+from rustray.system.modules import imported
 
 if TYPE_CHECKING:
     from astropy.table import Column

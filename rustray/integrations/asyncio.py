@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rustray.integrations.modules import imported
+from rustray.system.modules import imported
 
 
 def forget_closed_loop() -> None:

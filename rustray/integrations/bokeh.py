@@ -6,7 +6,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from rustray.integrations import Reduced, Reducer, Settings, SettingsAccess
-from rustray.integrations.modules import imported
+from rustray.system.modules import imported
 
 if TYPE_CHECKING:
     from bokeh.core.serialization import Serialized

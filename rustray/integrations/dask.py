@@ -18,7 +18,7 @@ from dask.typing import Key
 from dask.utils import key_split
 
 from rustray.errors import UnsupportedError
-from rustray.integrations.modules import imported
+from rustray.system.modules import imported
 
 Graph = dict[Key, GraphNode]
 Annotations = dict[Key, dict[str, Any]]

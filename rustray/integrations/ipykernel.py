@@ -6,7 +6,7 @@ import contextlib
 import time
 from typing import TYPE_CHECKING
 
-from rustray.integrations.modules import imported
+from rustray.system.modules import imported
 
 if TYPE_CHECKING:
     from ipykernel.zmqshell import ZMQInteractiveShell

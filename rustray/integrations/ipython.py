@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import subprocess
+from types import SimpleNamespace
 from typing import Any
 
 from IPython import version_info
@@ -102,6 +103,9 @@ class CellShell(TaskShell):
     save_sys_module_state = init_sys_modules = init_history = init_user_ns = init_completer = _nothing
     init_pdb = init_logstart = atexit_operations = _nothing
     init_traceback_handlers: Any = _nothing
+    # Before version 9, a new shell sets the colours of these formatters, and warns if they are missing.
+    InteractiveTB: Any = SimpleNamespace(set_colors=lambda **_scheme: None)
+    SyntaxTB: Any = InteractiveTB
 
 
 def _image(figure: Any) -> tuple[dict[str, Any], dict[str, Any]]:

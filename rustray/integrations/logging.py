@@ -17,8 +17,8 @@ from typing import Any, NamedTuple, TextIO
 
 from rustray.errors import OptionError
 from rustray.integrations import Settings, SettingsAccess, host
-from rustray.integrations.modules import imported
 from rustray.integrations.registry import integration
+from rustray.system.modules import imported
 
 
 class _Settings(NamedTuple):

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
-from rustray.integrations.modules import imported
+from rustray.system.modules import imported
 
 Seed = int | dict[str, Any]
 """A number, or the state of a `SeedSequence` of NumPy."""

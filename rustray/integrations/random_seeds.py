@@ -8,7 +8,7 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-from rustray.integrations.modules import imported
+from rustray.system.modules import imported
 
 
 class RandomSeeds:

@@ -6,7 +6,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from rustray.integrations import Reduced, Reducer, Settings, SettingsAccess, class_name
-from rustray.integrations.modules import imported
+from rustray.system.modules import imported
 
 if TYPE_CHECKING:
     from rdkit.Chem import Mol

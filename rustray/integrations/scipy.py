@@ -10,7 +10,7 @@ import functools
 from typing import Any
 
 from rustray.integrations import Reduced, Reducer, pickles_like, set_attributes
-from rustray.integrations.modules import imported
+from rustray.system.modules import imported
 
 
 def find_reducer(kind: type) -> Reducer | None:

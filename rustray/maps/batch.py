@@ -26,7 +26,6 @@ from rustray.client.session import current
 from rustray.errors.error_packing import pack_error, pack_system_error
 from rustray.errors.task_error import Frame, user_stack
 from rustray.integrations import Settings
-from rustray.integrations.modules import imported
 from rustray.integrations.random_numbers import global_seeder
 from rustray.integrations.settings.cell_settings import use_settings
 from rustray.maps.groups import HAS_DRAWN, rows_of, wrong_result
@@ -43,6 +42,7 @@ from rustray.maps.records import (
 )
 from rustray.maps.shared import Build, Loads, SharedCopy
 from rustray.serialization.hooks import opened_files
+from rustray.system.modules import imported
 from rustray.text.code import line_of
 from rustray.wire.messages.tasks import Stall
 from rustray.worker.channel import running

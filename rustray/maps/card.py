@@ -15,11 +15,11 @@ from rustray.console import cells, output
 from rustray.console.bars import Bar, colour_bar, laid_out
 from rustray.errors.error_packing import error_text
 from rustray.integrations.ipykernel import kernel_shell
-from rustray.integrations.modules import imported
 from rustray.maps.failures import Row
 from rustray.maps.records import Report, Status
 from rustray.maps.state import MapState
 from rustray.model.launches import Launch
+from rustray.system.modules import imported
 from rustray.text import clock, colours, launch_lines
 from rustray.wire.messages.queries import ListLaunches
 

@@ -21,7 +21,6 @@ from rustray.client.repeated_parts import Keep
 from rustray.client.session import Session
 from rustray.errors import OptionError, RustRayError
 from rustray.integrations import class_name
-from rustray.integrations.modules import imported
 from rustray.integrations.registry import integration
 from rustray.maps.failures import label
 from rustray.maps.plan import whole_groups
@@ -29,6 +28,7 @@ from rustray.maps.random_numbers import Repeats
 from rustray.maps.records import Item, Point, Rows, are_plain, decode, encode
 from rustray.model.option_checks import type_text
 from rustray.serialization import Packed, serialize
+from rustray.system.modules import imported
 
 MAX_CHUNK = 65_536
 CHUNK_BYTES = 4 << 20

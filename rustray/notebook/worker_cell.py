@@ -17,11 +17,11 @@ from typing import Any
 from rustray.client.inputs import input_text
 from rustray.errors import OptionError
 from rustray.errors.frames import ENDED_GLOBALS
-from rustray.integrations.modules import imported
 from rustray.maps.records import encode
 from rustray.serialization.bindings import Bindings
 from rustray.serialization.changes import has_changed, hash_variables
 from rustray.serialization.snapshot import lasting
+from rustray.system.modules import imported
 from rustray.worker.channel import running
 from rustray.worker.process_state import after_task
 from rustray.workspaces import rank

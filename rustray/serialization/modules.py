@@ -34,7 +34,7 @@ import cloudpickle
 
 from rustray.errors import DeserializationError, sources
 from rustray.integrations.cloudpickle import is_importable, travels_by_name
-from rustray.integrations.modules import is_importing
+from rustray.system.modules import is_importing
 
 Path = tuple[str, ...]
 """The way from a module to a definition, such as ("Model", "size", "fget"). The module itself has the path ()."""

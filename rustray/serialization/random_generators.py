@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from types import ModuleType
 
-from rustray.integrations.modules import imported
+from rustray.system.modules import imported
 
 GENERATORS: dict[str, tuple[str, Callable[[ModuleType], object]]] = {
     "Random": ("random", lambda random: random.getstate.__self__),

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-import sys
+
+from rustray.system.modules import ipython_shell
 
 cell_names: dict[str, str] = {}
 """The names of a notebook's cells by their files, in other processes than its kernel. They arrive with functions."""
@@ -11,9 +12,8 @@ cell_names: dict[str, str] = {}
 
 def short_file(file: str) -> str:
     """Return the name of a file without its folder, or the name of a cell, such as "Cell In[3]"."""
-    get_shell = getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)
     # The shell of a worker has no compiler, and the compiler of IPython 7 has no names for cells.
-    name_of = getattr(getattr(get_shell(), "compile", None), "format_code_name", None)
+    name_of = getattr(getattr(ipython_shell(), "compile", None), "format_code_name", None)
     if cell := name_of and name_of(file):
         return " ".join(cell)
     # The file of a cell has only a number as its name.

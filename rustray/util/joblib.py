@@ -27,9 +27,9 @@ from joblib.parallel import (
 )
 
 from rustray.api.core import cluster_resources, get, put
-from rustray.integrations.modules import imported
 from rustray.integrations.settings import call_settings
 from rustray.serialization.pickler import OnArrival
+from rustray.system.modules import imported
 from rustray.util.executor import Executor
 
 SHARED_BYTES = 1 << 20  # larger arrays and tables are stored once, and not sent with each task

@@ -26,7 +26,6 @@ from rustray.api.functions import RemoteFunction
 from rustray.client.objects import ObjectRef
 from rustray.client.session import auto_init, is_connected
 from rustray.client.snapshots import use_context
-from rustray.integrations.modules import imported
 from rustray.integrations.registry import integration
 from rustray.integrations.settings import call_settings
 from rustray.model.options import ActorOptions, TaskOptions
@@ -34,6 +33,7 @@ from rustray.serialization.changes import Watch
 from rustray.serialization.hooks import noted_code
 from rustray.serialization.namespaces import Receiver, SharingPickler
 from rustray.serialization.pickler import ByValuePickler, OnArrival, dumps
+from rustray.system.modules import imported
 
 STORED_BYTES = 100 << 10  # larger calls wait in the object store, which can move them to disk
 MAX_FUNCTIONS = 128  # number of functions that are pickled only once for many calls

@@ -20,8 +20,8 @@ from typing import Any, Protocol
 from rustray.client.records import OutputChannel, Running, Task
 from rustray.console.transcript import UNENDED, RateLimit, counted
 from rustray.integrations import worker_setup
-from rustray.integrations.modules import imported
 from rustray.system.files import path_of, unbuffer_c_output
+from rustray.system.modules import imported
 from rustray.wire.messages.tasks import Logged, Notice, Printed
 from rustray.worker import displays
 from rustray.worker.channel import running

@@ -29,13 +29,13 @@ from rustray.client.surroundings import Changes, Surroundings
 from rustray.console import wait_warnings
 from rustray.console.output import Output
 from rustray.errors import RuntimeEnvSetupError
-from rustray.integrations.modules import imported
 from rustray.integrations.settings.task_settings import task_settings
 from rustray.model.ids import RANK_CLASS, LeaseNumber, is_internal_code
 from rustray.model.inspection import ThreadStack
 from rustray.runtime_env import Filter, set_warning_filters
 from rustray.serialization.hooks import opened_files
 from rustray.system.memory import return_free_memory
+from rustray.system.modules import imported
 from rustray.system.processes import peak_memory, signal_receiver
 from rustray.wire.clock_file import STACK_SIGNAL, ClockFile, clock_path
 from rustray.wire.frames import Connection

@@ -17,7 +17,7 @@ from types import ModuleType
 from typing import NamedTuple
 
 from rustray.integrations import Settings
-from rustray.integrations.modules import imported
+from rustray.system.modules import imported
 
 
 class Access(NamedTuple):

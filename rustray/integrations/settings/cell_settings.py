@@ -15,10 +15,10 @@ from collections.abc import Iterator
 import cloudpickle
 
 from rustray.integrations import Settings, SettingsAccess
-from rustray.integrations.modules import imported
 from rustray.integrations.registry import WITH_SETTINGS, integration
 from rustray.integrations.settings import call_settings
 from rustray.runtime_env import forget_shown_warnings
+from rustray.system.modules import imported
 
 MODULES = tuple(dict.fromkeys((*WITH_SETTINGS, *call_settings.LIBRARIES)))
 """The modules that have settings. A map also gets the settings that each task gets."""

@@ -11,8 +11,8 @@ import sys
 import threading
 
 from rustray.integrations import Settings
-from rustray.integrations.modules import is_importing, modules_after
 from rustray.integrations.settings.call_settings import EXPIRED, LIBRARIES, access, access_of, current, watch
+from rustray.system.modules import is_importing, modules_after
 
 _HARMLESS = frozenset({*sys.stdlib_module_names, *LIBRARIES, "rustray"})
 

@@ -72,6 +72,11 @@ def test_displays_and_errors(notebook: Notebook) -> None:
     )
 
 
+def test_a_shell_command_prints_no_warning(notebook: Notebook) -> None:
+    shown = notebook.run("%%remote\n!echo hello")
+    assert (shown.text["stdout"].strip(), shown.text["stderr"]) == ("hello", "")
+
+
 def test_a_semicolon_hides_the_value(notebook: Notebook) -> None:
     assert notebook.run("%%remote\n1 + 1;").value is None
 

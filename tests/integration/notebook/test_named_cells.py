@@ -168,6 +168,8 @@ def test_explain_finds_cells_and_maps_by_their_names(notebook: Notebook) -> None
         return all(text in shown for text in texts)
 
     eventually(lambda: shows("napping", "pause=3600", "time.sleep(pause)"))
-    eventually(lambda: shows("some", "1 of 3 done, 1 failed", "input     2", "time.sleep(pause * (i == 2))"))
+    eventually(
+        lambda: shows("some", "1 of 3 done, 1 failed", "input     i=2", "time.sleep(pause * (i == 2))")
+    )
     eventually(lambda: shows("", "napping() has been running", "some() has been running"))
     notebook.run("%rustray cancel --all")

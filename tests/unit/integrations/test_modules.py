@@ -16,9 +16,9 @@ import pytest
 from rustray.client.imports import SWITCH_VARIABLE, ImportReporter
 from rustray.client.surroundings import Surroundings
 from rustray.integrations import modules
-from rustray.integrations.modules import imported
 from rustray.integrations.random_seeds import RandomSeeds
 from rustray.integrations.settings import call_settings, cell_settings
+from rustray.system.modules import imported
 from tests.support import ROOT
 
 TORCH = """
@@ -109,4 +109,4 @@ def test_loops_use_a_copy_of_the_modules() -> None:
         for node in ast.walk(ast.parse(text))
         if loops_over_modules(node)
     ]
-    assert found == ["rustray/integrations/modules.py"]
+    assert found == ["rustray/system/modules.py"]
