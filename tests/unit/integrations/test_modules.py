@@ -15,9 +15,9 @@ import pytest
 
 from rustray.client.imports import SWITCH_VARIABLE, ImportReporter
 from rustray.client.surroundings import Surroundings
-from rustray.integrations import modules
 from rustray.integrations.random_seeds import RandomSeeds
 from rustray.integrations.settings import call_settings, cell_settings
+from rustray.system import modules
 from rustray.system.modules import imported
 from tests.support import ROOT
 
