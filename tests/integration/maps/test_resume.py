@@ -88,13 +88,14 @@ reuse.SAVE_S = float(sys.argv[1])
 def fit(x):
     with open("started", "a") as file:
         file.write("x")
+    time.sleep(0.5)  # only work that took some time is worth a periodic save
     while x == 5 and not os.path.exists("second"):
         time.sleep(0.05)
     return x
 take = reuse.Reuse.add
 def add(self, pieces):
     take(self, pieces)
-    if self._state.done == 5 and (reuse.SAVE_S > 99 or not (self._unsaved or self._tiny)):
+    if self._state.done == 5 and (reuse.SAVE_S > 99 or not (self._unsaved or self._optional)):
         open("ready", "w").close()
 reuse.Reuse.add = add
 rustray.init(num_cpus=1)
