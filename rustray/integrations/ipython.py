@@ -103,9 +103,10 @@ class CellShell(TaskShell):
     save_sys_module_state = init_sys_modules = init_history = init_user_ns = init_completer = _nothing
     init_pdb = init_logstart = atexit_operations = _nothing
     init_traceback_handlers: Any = _nothing
-    # Before version 9, a new shell sets the colours of these formatters, and warns if they are missing.
-    InteractiveTB: Any = SimpleNamespace(set_colors=lambda **_scheme: None)
-    SyntaxTB: Any = InteractiveTB
+    if version_info < (9,):
+        # A new shell sets the colours of these formatters, and warns if they are missing.
+        InteractiveTB: Any = SimpleNamespace(set_colors=lambda **_scheme: None)
+        SyntaxTB: Any = InteractiveTB
 
 
 def _image(figure: Any) -> tuple[dict[str, Any], dict[str, Any]]:
