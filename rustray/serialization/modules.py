@@ -54,6 +54,9 @@ _INSTALLED = tuple(
 
 def is_installed(name: str, file: str) -> bool:
     """Return whether pip or Python has installed this module."""
+    # The workers of Ray have a copy of cloudpickle in a plain folder. It cannot pickle itself by value.
+    if name.partition(".")[0] == "cloudpickle":
+        return True
     return file.startswith(_INSTALLED) or "-packages/" in file or has_packages(root_of(name, file))
 
 
