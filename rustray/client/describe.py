@@ -139,7 +139,8 @@ class TaskDescriber:
             view = inspection and inspection.view_of(ids.task_id(self._link.client, task.number))
             self._lines[task] = now, line_of(view.stack) if view else ""
 
-        now, (asked, line) = clock.now(), self._lines.get(task, (-math.inf, ""))
+        now = clock.now()
+        asked, line = self._lines.get(task, (-math.inf, ""))
         if now - asked >= LINE_EVERY_S:
             self._lines[task] = now, line
             with self._objects.lock:
@@ -163,7 +164,9 @@ class TaskDescriber:
                 break  # the thread that ends the session has taken it
             if task.target.is_internal or failed_argument(task.deps) is not None:
                 continue
-            last, kind = error, kind if error is last else kind_of(error)
+            if error is not last:  # a crash gives many tasks the same error
+                last = error
+                kind = kind_of(error)
             key = task.target.name_of(task), *kind
             group = groups.get(key) or ErrorGroup(*key, 0, [])
             groups[key] = group._replace(tasks=group.tasks + 1)

@@ -345,7 +345,8 @@ class LeaseManager:
             target = self.cache.get(message.key)
             if target is None or target.has_memory_notice or not target.queued or not target.leases:
                 return
-            target.has_memory_notice, count = True, len(target.leases)
+            target.has_memory_notice = True
+            count = len(target.leases)
             line = (
                 f"rustray: {target.name}() needs about {byte_size(message.memory)}, so {count} "
                 f"{'runs' if count == 1 else 'run'} at a time instead of {min(message.slots, count + target.queued)}.\n"

@@ -80,7 +80,7 @@ def _tasks_of(target: SchedulingClass) -> list[Owned]:
         running=dict(Counter(lease.node for lease in busy if not lease.suspended)),
         suspended=dict(Counter(lease.node for lease in busy if lease.suspended)),
     )
-    return [row] * row.has_tasks
+    return [row] if row.has_tasks else []
 
 
 def _calls_of(channel: ActorChannel) -> list[Owned]:

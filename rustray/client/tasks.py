@@ -177,6 +177,7 @@ class Tasks:
             self._visit()
         if type(returns) is Streamed:
             self._prepare_stream(returns)
+        # The arguments have no names, because keywords would slow down each call.
         task = Task(
             number,
             target,

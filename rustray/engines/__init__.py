@@ -93,6 +93,9 @@ class Engine(Protocol):
     def release(self, thread: int, refs: Sequence[Native]) -> None:
         """Let other tasks run, because the task in another thread waits for `refs`. Called ten times a second."""
 
+    def is_abandoned(self, thread: int) -> bool:
+        """Return whether the engine has cancelled the task in this thread, but could not stop it."""
+
     def send_events(self, address: str, events: Events) -> None:
         """Send events to the `event_address` of a process, in order. Blocks until they are stored."""
 

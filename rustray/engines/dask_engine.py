@@ -373,6 +373,15 @@ class DaskEngine:
         event = SecedeEvent(key=key, compute_duration=None, stimulus_id=f"secede-{time.time()}")
         worker.loop.add_callback(worker.handle_stimulus, event)
 
+    def is_abandoned(self, thread: int) -> bool:
+        """Dask cancels the tasks of a program that has ended, but their threads continue.
+
+        The scheduler of distributed 2026.8 then regards the worker as idle. It sends new tasks there, and does not move
+        them to other workers. Source: https://github.com/dask/distributed/issues/3681
+        """
+        task = self._worker.state.tasks.get(self._worker.active_threads.get(thread))
+        return task is not None and task.state == "cancelled"
+
     # -- events ----------------------------------------------------------------------------------------
 
     def send_events(self, address: str, events: Events) -> None:

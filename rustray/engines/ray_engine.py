@@ -265,6 +265,9 @@ class RayEngine:
             self._awaited = refs
             signal.pthread_kill(thread, signal.SIGURG)
 
+    def is_abandoned(self, thread: int) -> bool:
+        return False
+
     def _wait_in_main_thread(self, _signal: int, frame: types.FrameType | None) -> None:
         refs, self._awaited = self._awaited, ()
         while frame is not None and (module := frame.f_globals.get("__name__")) != run_task.__module__:

@@ -83,6 +83,8 @@ class EngineWorker:
         self.output.tick(time.monotonic())
         for channel in list(self._channels.values()):
             channel.send_events()
+            if self.engine.is_abandoned(channel.thread):
+                self.engine.release(channel.thread, ())
         self._release_slots()
 
     def _release_slots(self) -> None:

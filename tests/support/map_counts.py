@@ -25,13 +25,13 @@ def counts(name: str) -> tuple[int, ...]:
 
 
 def check_counts_of_maps(folder: Path) -> None:
-    never = folder / "never"
+    end = folder / "end"
 
     def tiny(number: int) -> float:
         return 1 / (number - 500)
 
     def blocked(number: int) -> None:
-        while number >= 3 and not never.exists():
+        while number >= 3 and not end.exists():
             time.sleep(0.01)
 
     # The metrics add both maps. The panel shows the last one.
@@ -46,3 +46,4 @@ def check_counts_of_maps(folder: Path) -> None:
     results.cancel()
     eventually(lambda: counts("blocked") == (3, 0, 897, 0, 0))
     assert panel("blocked") == ["3/900 · 897 cancelled"]
+    end.touch()  # for Dask, which cannot stop running tasks
