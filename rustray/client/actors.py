@@ -233,8 +233,8 @@ class ActorChannel:
 
     def metrics_of(self, task: Task) -> TaskMetrics:
         metrics = self.metrics.get(task.method)
-        if metrics is None:  # calls with a name of their own count as calls of their method
-            metrics = self.metrics.setdefault(task.method.partition("@")[0], TaskMetrics())
+        if metrics is None:
+            metrics = self.metrics[task.method] = TaskMetrics()
         return metrics
 
     def withdraw(self, tasks: Container[Task]) -> list[Task]:

@@ -126,8 +126,11 @@ class ClientLease:
             self.connection.send([function, RunTasks(batch, self.project.packed)])
 
     def run_s(self, task: Task) -> float | None:
-        if self.page.started != task.number:
-            return None
+        started = self.page.started
+        if started != task.number:
+            # A worker that has answered its earlier tasks begins the next one at once. A card is drawn at this moment.
+            is_next = started and not self.suspended and next(iter(self.in_flight), None) == task.number
+            return 0.0 if is_next and started not in self.in_flight else None
         return clock.now() - self.oldest_since if self.oldest == task.number else 0.0
 
     def report_taken(self, task: Task, count: int) -> None:

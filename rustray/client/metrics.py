@@ -57,6 +57,7 @@ class MetricsReporter:
             for channel in self._channels():
                 for method, metrics in channel.metrics.items():
                     rows += metrics.take(call_name(channel.name, method))
+                channel.metrics.clear()  # each call may have a name of its own
                 rows += _calls_of(channel)
             rows += self._tasks.take_maps()
         if rows or self._had_tasks:

@@ -269,6 +269,7 @@ def rank_variables(machines: Sequence[RankMachine], rank: int) -> dict[str, str]
     """Return the environment variables that `torchrun` would give to a rank. Each node is one of its groups."""
     nodes = list(dict.fromkeys(machine.node for machine in machines))
     local = [at for at, machine in enumerate(machines) if machine.node == machines[rank].node]
+    hosts = {machine.host for machine in machines}
     variables = {
         "RANK": rank,
         "WORLD_SIZE": len(machines),
@@ -278,9 +279,7 @@ def rank_variables(machines: Sequence[RankMachine], rank: int) -> dict[str, str]
         "GROUP_WORLD_SIZE": len(nodes),
         "ROLE_RANK": rank,
         "ROLE_WORLD_SIZE": len(machines),
-        "MASTER_ADDR": machines[0].address
-        if len({machine.host for machine in machines}) > 1
-        else "127.0.0.1",
+        "MASTER_ADDR": machines[0].address if len(hosts) > 1 else "127.0.0.1",
         "MASTER_PORT": machines[0].port,
     }
     # The first GPU of each rank comes first, so that LOCAL_RANK is its index. CUDA refuses a repeated GPU.
@@ -303,7 +302,9 @@ def _resources(options: Options) -> Options:
 
 
 def _bundle(options: Options) -> dict[str, float]:
-    return TaskOptions.build(_resources(options)).resource_request()
+    if bundle := TaskOptions.build(_resources(options)).resource_request():
+        return bundle
+    raise OptionError("A workspace must reserve something. If it mostly waits, use num_cpus=0.01.")
 
 
 def _check_size(name: str, options: Options) -> None:

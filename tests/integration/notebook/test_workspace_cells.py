@@ -43,6 +43,16 @@ def test_own_variables_hide_those_of_the_notebook_and_are_not_sent(notebook: Not
     assert notebook.run("only_there").value == "1"
 
 
+def test_only_the_cells_of_a_workspace_count_as_tasks(notebook: Notebook) -> None:
+    cell(notebook, "pass", "--ranks 2 --name counted")
+    notebook.run("%rustray close w")
+    assert notebook.run("%%remote -w w --name counted\n1 / 0").error
+    notebook.run("from rustray.util.state import summarize_tasks")
+    rows = "print([(row['name'], row['finished'], row['failed']) for row in summarize_tasks()])"
+    eventually(lambda: "('counted', 2, 1)" in notebook.run(rows).text["stdout"])
+    assert "WorkspaceRank" not in notebook.run(rows).text["stdout"]
+
+
 def test_kept_functions_and_instances_read_the_notebook_afresh(notebook: Notebook) -> None:
     notebook.run("scale, shift = 2, 0\nclass Model:\n    def predict(self, x):\n        return x + shift")
     cell(notebook, "def scaled(x):\n    return scale * x")

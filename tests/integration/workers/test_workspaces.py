@@ -60,6 +60,8 @@ def test_variables_stay_until_the_workspace_is_closed(cluster: Cluster) -> None:
     eventually(lambda: not is_running(process) and rustray.available_resources()["GPU"] == 4)
     with pytest.raises(OptionError, match="was closed"):
         workspace.run(pid)
+    with pytest.raises(OptionError, match="must reserve something"):
+        rustray.Workspace("one", num_cpus=0)
     with rustray.Workspace("one", ranks=1) as workspace:
         assert workspace.run(lambda space: "lock" in space) == [False]
 
