@@ -504,6 +504,10 @@ class Running(Struct, eq=False):
         find = self.find_element
         return self.only_element if find is None else find()
 
+    @property
+    def is_in_map(self) -> bool:
+        return self.only_element is not None or self.find_element is not None
+
     def notify(self, notice: Notice) -> None:
         self.channel.notify(self.number, notice)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import subprocess
+from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
@@ -76,21 +77,21 @@ class TaskShell(InteractiveShell):
 
 
 class CellShell(TaskShell):
-    """Runs the magics and shell commands of a `%%remote` cell, with its variables.
+    """Runs the magics and shell commands of a `%%remote` cell or of a function, with its global variables."""
 
-    With `is_mapped`, a failed shell command raises CalledProcessError. Otherwise its element would count as done.
-    """
-
-    def __init__(self, space: dict[str, Any], is_mapped: bool = False) -> None:
-        if is_mapped:
-            self.system = self._checked_system  # type: ignore[method-assign]
+    def __init__(self, space: dict[str, Any]) -> None:
         InteractiveShell.__init__(self, user_ns=space)
-        space["get_ipython"] = self.get_ipython
         space["_dh"] = [os.getcwd()]  # %cd needs this list of folders
+
+    @property
+    def system(self) -> Callable[[str], None]:  # type: ignore[override]
+        """Runs `!command`. In a map, a failure raises CalledProcessError, or its element would count as done."""
+        return self._checked_system if getattr(host.current_task(), "is_in_map", False) else self.system_piped
 
     def _checked_system(self, cmd: str) -> None:
         command = self.var_expand(cmd, depth=1)  # type: ignore[no-untyped-call]
-        if status := process.system(command):  # type: ignore[attr-defined]
+        status = self.user_ns["_exit_code"] = process.system(command)  # type: ignore[attr-defined]
+        if status:
             raise subprocess.CalledProcessError(status, command)
 
     def enable_matplotlib(self, gui: str | None = None) -> tuple[str | None, str]:

@@ -70,7 +70,13 @@ def get_ipython() -> Any:
     from rustray.integrations.ipython import CellShell, TaskShell
 
     shell = IPython.get_ipython()
-    return CellShell(sys._getframe(1).f_globals) if isinstance(shell, TaskShell) else shell
+    if not isinstance(shell, TaskShell):
+        return shell
+    # The function's variable `get_ipython` stays as it is. A map would report its change to the user.
+    space = sys._getframe(1).f_globals
+    if "__cell_shell__" not in space:
+        space["__cell_shell__"] = CellShell(space)
+    return space["__cell_shell__"]
 
 
 class AfterImport:

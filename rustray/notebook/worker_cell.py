@@ -166,7 +166,7 @@ class MappedCell:
         self._space: dict[str, object] = variables[GLOBALS_NAME].__globals__
         self._space |= variables
         del self._space[GLOBALS_NAME]
-        _prepare(source, file, self._space, is_mapped=True)
+        _prepare(source, file, self._space)
         self._own = own | {VALUE_NAME, ELEMENTS_NAME, FINISHED_NAME}
         self._drop_own()  # functions of the notebook bring the global variables that they read
 
@@ -217,7 +217,7 @@ def run(
     return names.get(VALUE_NAME), _wanted(wanted, names)
 
 
-def _prepare(source: str, file: str, space: dict[str, object], is_mapped: bool = False) -> None:
+def _prepare(source: str, file: str, space: dict[str, object]) -> None:
     # Tracebacks are converted to text on the worker, and need the source lines there.
     linecache.cache[file] = (len(source), None, source.splitlines(keepends=True), file)
     space |= {"__name__": "__main__", "__builtins__": builtins}
@@ -226,7 +226,7 @@ def _prepare(source: str, file: str, space: dict[str, object], is_mapped: bool =
 
         from rustray.integrations.ipython import CellShell
 
-        CellShell(space, is_mapped)
+        space["get_ipython"] = CellShell(space).get_ipython
 
 
 def _execute(code: CodeType, space: dict[str, object], local: Mapping[str, object] | None = None) -> None:

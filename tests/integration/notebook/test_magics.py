@@ -81,6 +81,16 @@ def test_errors_name_the_variable_that_cannot_be_pickled(notebook: Notebook) -> 
 def test_a_failed_shell_command_fails_its_element(notebook: Notebook) -> None:
     notebook.run("%%remote --map 'n in [0, 3]' --keep-errors -o ended\n!exit {n}\nn")
     assert notebook.run("[(n, error.returncode) for n, error in ended.failed]").value == "[(3, 3)]"
+    notebook.run("def leave(n):\n    !exit {n}\n    return _exit_code")
+    for source in (
+        "%%remote --map 'n in [0, 3]' --keep-errors -o ended\nleave(n)",
+        "ended = rustray.map(leave, [0, 3], errors='keep')",
+    ):
+        shown = notebook.run(source)
+        assert "get_ipython" not in shown.card + shown.text["stderr"]
+        assert notebook.run("ended[0], ended[1].returncode").value == "(0, 3)"
+    # Outside a map, it continues as in the notebook.
+    assert notebook.run("%%remote\nleave(3)").value == "3"
 
 
 def test_magics_in_functions_and_classes(notebook: Notebook) -> None:
