@@ -11,7 +11,17 @@ from rustray.client.records import DEBUGGER
 from rustray.client.session import Session, current, current_or_none
 from rustray.console import cells
 from rustray.console.transcript import UNENDED
-from rustray.errors import ObjectLostError, OptionError, RustRayError, SessionError, UnsupportedError
+from rustray.errors import (
+    MapError,
+    ObjectLostError,
+    OptionError,
+    OutOfMemoryError,
+    RustRayError,
+    SessionError,
+    TaskTimeoutError,
+    UnsupportedError,
+    WorkerCrashedError,
+)
 from rustray.errors.task_error import Kept, TaskError, plain_error
 from rustray.model.ids import ClientNumber
 from rustray.model.option_checks import type_text
@@ -25,6 +35,7 @@ if TYPE_CHECKING:
     from rustray.maps.results import MapResults
 
 PROMPT = "(Pdb) "
+_WITHOUT_FRAMES = (TaskTimeoutError, WorkerCrashedError, OutOfMemoryError)
 
 
 def debug(error: BaseException | ObjectRef | MapResults[object]) -> None:
@@ -147,9 +158,12 @@ def install() -> None:
             return
         try:
             session = current_or_none()
+            last = getattr(sys, "last_value", None)
             failed = _task_error(session.unraised) if session and sys.exception() is None else None
-            if (failed := failed or _task_error(getattr(sys, "last_value", None))) is not None:
+            if (failed := failed or _task_error(last)) is not None:
                 return debug(failed)
+            if isinstance(last.__cause__ if isinstance(last, MapError) else last, _WITHOUT_FRAMES):
+                raise ObjectLostError("A task that has timed out or crashed leaves no frames in its worker.")
         except RustRayError as error:
             print(f"{error}\nThis debugger shows only the frames of this process.", file=sys.stderr)
         local(force)

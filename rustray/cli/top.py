@@ -43,7 +43,8 @@ def run(options: argparse.Namespace) -> int:
     console = Console()
     with connected(options.address) as (query, _node):
         first = render(feed.fetch(query, SHOWN))
-        if not console.is_terminal:
+        # Rich would believe FORCE_COLOR, which a Jupyter kernel sets for all its programs.
+        if not os.isatty(1):
             time.sleep(1.1 * UPDATE_S)  # the CPU use of workers needs two measurements
             console.print(render(feed.fetch(query, SHOWN)))
             return 0

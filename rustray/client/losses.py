@@ -25,6 +25,7 @@ from rustray.errors import (
 from rustray.errors.error_packing import ErrorSummary, read_summary
 from rustray.text import duration, short_duration
 from rustray.text.code import line_text
+from rustray.text.file_names import with_cell_names
 from rustray.wire.messages.specs import JobTime, Position
 from rustray.wire.messages.tasks import Failure
 from rustray.wire.page import LeasePage
@@ -161,7 +162,7 @@ def timeout_error(name: str, position: Position, consequence: str = "") -> TaskT
     summary = f"timed out after {duration(position.timeout)}"
     for frame in (own or frames)[-1:]:
         summary += f", at {line_text(*frame)}"
-    stack = "".join(traceback.format_list([(*frame, None) for frame in frames]))
+    stack = with_cell_names("".join(traceback.format_list([(*frame, None) for frame in frames])))
     error = TaskTimeoutError(
         f"{name}() {summary}\n{stack}{consequence}If the task needs more time, raise its option timeout."
     )

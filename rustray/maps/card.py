@@ -21,6 +21,7 @@ from rustray.maps.state import MapState
 from rustray.model.launches import Launch
 from rustray.system.modules import imported
 from rustray.text import clock, colours, launch_lines
+from rustray.text.file_names import with_cell_names
 from rustray.wire.messages.queries import ListLaunches
 
 log = logging.getLogger(__name__)
@@ -93,10 +94,11 @@ class MapCard:
         reports = ""
         for index in row.failed:
             printed = state.outputs.get(index, "").rstrip()
-            traceback = error_text(state.errors[index])
+            traceback = with_cell_names(error_text(state.errors[index]))
             if len(traceback) > TRACEBACK_CHARS:
                 traceback = "…" + traceback[-TRACEBACK_CHARS:]
-            reports += f"<b>{escape(state.name_of(index))}</b>"
+            if len(row.failed) > 1:
+                reports += f"<b>{escape(state.name_of(index))}</b>"
             for text in filter(None, (printed, traceback)):
                 reports += f'<pre style="margin:0 0 .5em 1em;white-space:pre-wrap">{escape(text)}</pre>'
         summary = f'<summary style="cursor:pointer;display:list-item">{escape(row.text)}</summary>'

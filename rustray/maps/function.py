@@ -97,8 +97,8 @@ def map(
     except OptionError as error:
         if unknown := options.keys() - TaskOptions.__dataclass_fields__.keys():
             raise OptionError(
-                f"{error} To pass an argument to each call, map over "
-                f"functools.partial({_name_of(function)}, {min(unknown)}=...)."
+                "To pass an argument to each call, map over "
+                f"functools.partial({_name_of(function)}, {min(unknown)}=...). {error}"
             ) from None
         raise
     name = task_options.name or _name_of(function)

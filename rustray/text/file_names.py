@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 
 from rustray.system.modules import ipython_shell
 
@@ -18,3 +19,8 @@ def short_file(file: str) -> str:
         return " ".join(cell)
     # The file of a cell has only a number as its name.
     return cell_names.get(file, "Cell" if "ipykernel_" in file else os.path.basename(file))
+
+
+def with_cell_names(traceback: str) -> str:
+    """Replace the temporary files of cells in a traceback by their names, as IPython does."""
+    return re.sub(r'File "([^"]*ipykernel_[^"]*)"', lambda found: short_file(found[1]), traceback)

@@ -20,6 +20,7 @@ from rustray.client.streams import ObjectRefGenerator
 from rustray.errors.task_error import is_rustray_file, is_standard_file
 from rustray.model import ids
 from rustray.model.inspection import StackLine, TaskView, ThreadStack, user_lines
+from rustray.text.file_names import cell_names
 from rustray.wire.messages.client_node import Stacks
 from rustray.worker.executor import arguments_text
 from rustray.worker.time_limits import current_frames
@@ -58,7 +59,8 @@ def _line_of(frame: FrameType) -> StackLine:
     code = frame.f_code
     line = frame.f_lineno or 0
     source = "" if is_rustray_file(code.co_filename) else linecache.getline(code.co_filename, line).strip()
-    return StackLine(code.co_filename, line, code.co_name, source)
+    # A program in a terminal does not know the names of a notebook's cells.
+    return StackLine(cell_names.get(code.co_filename, code.co_filename), line, code.co_name, source)
 
 
 def _view_of(frames: list[FrameType], lines: list[StackLine]) -> TaskView | None:

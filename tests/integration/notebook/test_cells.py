@@ -99,6 +99,8 @@ def test_a_failed_input_opens_its_output_and_its_traceback(notebook: Notebook) -
     assert "&lt;b&gt;1" in details and "&lt;b&gt;2" not in details
     assert "&lt;no&gt;" in details and "<no>" not in html and len(html) < 15_000
     assert re.search(r"i=1 +AssertionError: .*, at Cell In\[\d+\]:3 in fit\(\)", shown.card)
+    (html,) = notebook.run("rustray.map(lambda i: 1 / i, range(3))").html.values()
+    assert re.search(r"Cell In\[\d+\], line 1, in &lt;lambda", html) and "ipykernel_" not in html
     # The card is in another cell.
     notebook.run("later = rustray.map(lambda i: 1 / i, range(3), block=False)")
     assert re.search(r"i=0 +ZeroDivisionError", notebook.run("later.wait()").error)
@@ -109,7 +111,13 @@ def test_a_worker_names_a_line_as_the_kernel_does(notebook: Notebook) -> None:
     notebook.run("def hang(i):\n    time.sleep(3600)")
     shown = notebook.run("rustray.map(hang, [1], timeout=0.3)")
     (place,) = re.findall(r"at Cell In\[\d+\]:2 in hang\(\)", shown.card)
-    assert place in notebook.run("rustray.get(rustray.remote(timeout=0.3)(hang).remote(1))").error
+    error = notebook.run("rustray.get(rustray.remote(timeout=0.3)(hang).remote(1))").error
+    assert place in error and "ipykernel_" not in error
+    # The kernel sets FORCE_COLOR, but `top` must see that its output is a pipe.
+    notebook.run("import subprocess, sys\nref = rustray.remote(hang).remote(1)")
+    top = "print(subprocess.check_output([sys.executable, '-m', 'rustray', 'top'], text=True, timeout=60))"
+    eventually(lambda: place.removeprefix("at ") in notebook.run(top).text["stdout"])
+    notebook.run("rustray.cancel(ref)")
 
 
 @pytest.mark.slow

@@ -28,6 +28,11 @@ def debugged(notebook: Notebook, *lines: str) -> str:
     return shown.text["stdout"]
 
 
+def test_debug_says_that_a_time_limit_leaves_no_frames(notebook: Notebook) -> None:
+    assert notebook.run("import time\nrustray.map(time.sleep, [60], timeout=0.2)").kind == "MapError"
+    assert "leaves no frames" in answered(notebook, "%debug").text["stderr"]
+
+
 def test_debug_and_pdb_open_a_failed_task(notebook: Notebook) -> None:
     notebook.run("@rustray.remote\ndef inverse(x):\n    rest = x - 3\n    return 1 / rest")
     assert "inverse(x=3)" in notebook.run("rustray.get(inverse.remote(3))").error
