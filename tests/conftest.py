@@ -164,7 +164,10 @@ def processes_left() -> list[str]:
 
 
 def is_marked(process: psutil.Process) -> bool:
-    return process.pid != os.getpid() and process.environ().get(MARK) == os.environ[MARK]
+    try:
+        return process.pid != os.getpid() and process.environ().get(MARK) == os.environ[MARK]
+    except psutil.NoSuchProcess:  # it has ended since the caller has listed it
+        return False
 
 
 @pytest.fixture(scope="module", autouse=True)
