@@ -313,7 +313,9 @@ class Reactor:
         self._on_rest_end = on_end
 
     def end_rest(self) -> None:
-        on_end, self._poll_s, self._on_rest_end = self._on_rest_end, TICK_S, None
+        on_end = self._on_rest_end
+        self._poll_s = TICK_S
+        self._on_rest_end = None
         if on_end is not None:
             on_end()
 

@@ -422,7 +422,9 @@ class Tasks:
                 self._abandoned_streams.popleft().drop()
         if self._retract_next or self._to_retract:
             with self._objects.lock:
-                due, self._retract_next, self._to_retract = self._retract_next, self._to_retract, []
+                due = self._retract_next
+                self._retract_next = self._to_retract
+                self._to_retract = []
             if due:
                 self._link.send(Retract(due))
 

@@ -249,7 +249,8 @@ class TaskTimeline(AnswerReader[EventPage]):
         bars = self.workers.setdefault(worker, deque(maxlen=BARS_PER_WORKER))
         if bars and bars[-1].includes(start, seconds, function, outcome):
             last = bars[-1]
-            last.start, last.end = min(last.start, start), max(last.end, start + seconds)
+            last.start = min(last.start, start)
+            last.end = max(last.end, start + seconds)
             last.busy += seconds
             last.tasks += 1
             last.task = task
@@ -408,7 +409,8 @@ def _rows(name: str, function: _FunctionProgress, now: float) -> list[ProgressRo
     """Return a row for each map of a function, or else one for its tasks."""
     if function.maps:
         return [ProgressRow(name, last_active=function.last_active, **one) for one in function.maps]
-    (first, ended_first), (last, ended_last) = function.points[0], function.points[-1]
+    first, ended_first = function.points[0]
+    last, ended_last = function.points[-1]
     rate = 0.0
     if last > first and now - function.last_active < RATE_S:
         rate = max(0.0, (ended_last - ended_first) / (last - first))

@@ -70,7 +70,9 @@ class EngineChannel:
 
     def send_events(self) -> None:
         with self._lock:  # held while sending, so that the messages keep their order
-            events, self._events, origin = self._events, [], self.origin
+            events = self._events
+            self._events = []
+            origin = self.origin
             is_first = not (self._sent or origin.is_nested or self.status.done())
             if (events or is_first) and origin.address is not None:
                 self._sent += 1

@@ -282,7 +282,8 @@ def _task_error(task: _FailedTask, packed_cause: bytes) -> TaskError:
     except Exception as error:
         # The exception could be restored in the worker, so this process lacks something, such as a module.
         note = f"(The exception object cannot be restored here: {type(error).__name__}: {error})"
-        cause, (text, trace) = None, _with_note(text, trace, note)
+        cause = None
+        text, trace = _with_note(text, trace, note)
     callers = tuple(Caller(name, process, _lines(frames)) for name, process, frames in task["callers"])
     failed = TaskError(
         task["function_name"], text, cause, pid=task["pid"], task_id=task["task_id"], callers=callers

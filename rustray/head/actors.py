@@ -199,7 +199,9 @@ class ActorRegistry(Part):
         self.fail(message.actor, "its constructor failed", restart=False)
 
     def on_actor_exited(self, message: node_head.ActorExited, _node: str) -> None:
-        (actor, worker, incarnation), kind, text = message.process, message.kind, message.reason
+        actor, worker, incarnation = message.process
+        kind = message.kind
+        text = message.reason
         self._starts.on_exit(actor)
         if kind == "unstarted":
             self._starts.pause(actor)

@@ -93,7 +93,8 @@ class DurableStores(Part):
         state = self._state.durable
         if now < self._next_check or not state.times:
             return
-        self._next_check, members = now + CHECK_S, self._state.member_numbers()
+        self._next_check = now + CHECK_S
+        members = self._state.member_numbers()
         for (namespace, name), record in list(self._state.versions.names.items()):
             versions = [
                 each for each in record.versions if not each.ended and state.is_stranded(each, members)

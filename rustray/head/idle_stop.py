@@ -35,7 +35,8 @@ class IdleStop(Part):
         self.is_due |= 0 < self._limit_s < now - self._since
 
     def on_limit(self, query: SetIdleLimit, answer: Responder) -> None:
-        self._limit_s, self._since = query.limit_s, self._now()
+        self._limit_s = query.limit_s
+        self._since = self._now()
         answer(None)
 
     def state(self) -> IdleState:

@@ -339,7 +339,8 @@ class VersionIndex:
             version.store = ""
         if fields["key"] or fields["replicas"] > version.replicas or is_lost and not version.key:
             self.replace_object(version, fields["object"], fields["nodes"])
-            version.value, version.replicas = fields["value"], max(version.replicas, fields["replicas"])
+            version.value = fields["value"]
+            version.replicas = max(version.replicas, fields["replicas"])
         elif fields["object"]:
             self.released.append((fields["object"], fields["nodes"]))
 

@@ -222,7 +222,8 @@ class HeadSession:
 
     def _on_joined(self, now: float, joined: Joined) -> list[Action]:
         self.state = SessionState.JOINED
-        self.number, self.epoch = joined.number, max(joined.epoch, self.epoch)
+        self.number = joined.number
+        self.epoch = max(joined.epoch, self.epoch)
         self.addresses = list(dict.fromkeys((*joined.heads, *self.addresses)))
         self.trouble = ""
         self._pause = MIN_PAUSE_S

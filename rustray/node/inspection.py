@@ -119,7 +119,10 @@ class Inspector:
 
     def loads(self) -> list[WorkerLoad]:
         """Return a row for each worker of the user. The head adds the names of the node and of actors."""
-        now, before, self._cpu, rows = time.monotonic(), self._cpu, {}, list[WorkerLoad]()
+        now = time.monotonic()
+        before = self._cpu
+        self._cpu = {}
+        rows = list[WorkerLoad]()
         for worker in self._pool.workers.values():
             if not worker.pid or worker.is_internal:
                 continue

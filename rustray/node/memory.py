@@ -162,7 +162,8 @@ class MemoryGuard:
             if not size or size > worker.grew_to * 1.02 + (1 << 20):
                 worker.grew_at = now
                 worker.grew_to = size
-            worker.size, worker.grew_to = size, min(size, worker.grew_to)
+            worker.size = size
+            worker.grew_to = min(size, worker.grew_to)
             worker.baseline = min(size, worker.baseline)
         if families and not (self._thread is not None and self._thread.is_alive()):
             self._thread = threading.Thread(

@@ -66,7 +66,9 @@ class MetricsCollector:
 
     def note_started(self, started: Mapping[ClientNumber, tuple[str, ClientNumber, int]], now: float) -> None:
         """Take the result of `WorkerLeases.started_tasks`. A worker in compiled code cannot report its task itself."""
-        before, self._started, self._now = self._started, {}, now
+        before = self._started
+        self._started = {}
+        self._now = now
         for client, (function, owner, number) in started.items():
             if number != self._last_ended.get(client) and client in self._pool.workers:
                 task = RunningTask(now, "", self._pool.workers[client].pid, function, task_id(owner, number))

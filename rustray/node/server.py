@@ -299,7 +299,9 @@ class NodeProcess(Daemon[NodeSettings]):
             if self._gateway:
                 self._check_absence(agent.outage.seconds)
             elif now >= self._next_versions:
-                self._next_versions, before, self._versions = now + VERSIONS_S, self._versions, installed()
+                self._next_versions = now + VERSIONS_S
+                before = self._versions
+                self._versions = installed()
                 if self._versions != before:
                     agent.head(PackagesChanged(self._versions))
 

@@ -82,7 +82,9 @@ class JobZygote:
             elif isinstance(message, Imported) and self._successor is not None:
                 if self.ready is not None:
                     self.ready.close()
-                self.ready, self._successor, self.progress = self._successor, None, message
+                self.ready = self._successor
+                self._successor = None
+                self.progress = message
                 self.ready.on_closed = self._on_ended
                 self._imported.update(self._step.modules[: message.count])
                 self._advance()

@@ -37,7 +37,8 @@ def init(
 ) -> None:
     """Connect the notebook to a cluster, or start one, and print the result. See `%rustray init --help`."""
     if address.startswith(discovery.SSH) and num_cpus is not None:
-        ssh_options["num_cpus"], num_cpus = num_cpus, None
+        ssh_options["num_cpus"] = num_cpus
+        num_cpus = None
     address = ssh.with_options(address, ssh_options)
     has_options = new or num_cpus is not None
     if is_initialized():  # users run the first cell of a notebook many times

@@ -122,7 +122,9 @@ class KeptFailures:
     def tick(self, now: float) -> None:
         """Drop old frames, and drop all frames if memory is short."""
         if self._failures and now >= self._check_at:
-            self._check_at, (used, limit), size = now + 0.5, memory(), private_memory(os.getpid())
+            self._check_at = now + 0.5
+            used, limit = memory()
+            size = private_memory(os.getpid())
             with self._lock:
                 self._drop_some(now, size)
             if limit - used < 2 * size:

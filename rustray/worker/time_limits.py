@@ -168,7 +168,9 @@ class Clock:
 
     def check(self, error: BaseException | None) -> None:
         """Raise TaskTimeoutError if the time has ended. `error` is the exception of the user's code."""
-        frames, self.frames, self._is_interrupted = self.frames, None, False
+        frames = self.frames
+        self.frames = None
+        self._is_interrupted = False
         interruption = self._clocks.interruption
         if frames is None or isinstance(error, SystemExit) or interruption.interrupted is self._task:
             return

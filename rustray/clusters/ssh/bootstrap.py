@@ -217,7 +217,8 @@ class Environment:
             for name in request["dependencies"]:
                 with contextlib.suppress(metadata.PackageNotFoundError):
                     self.versions[name] = metadata.version(name)
-            self.python, self._stamp = sys.executable, repr([self._stamp, self.versions])
+            self.python = sys.executable
+            self._stamp = repr([self._stamp, self.versions])
 
     def _read_state(self) -> Message:
         if not os.path.exists(self._state) or not os.path.exists(self.python):

@@ -215,7 +215,8 @@ class SshCluster:
     def start_gateway(self) -> processes.StartedProcess:
         """Prepare the server, show the progress, and start the gateway. Raises as `Login.ask` does."""
         settings = processes.SshSettings((), "", {}, gateway=True, ssh=self._address, packages=self._packages)
-        settings.cluster, settings.ssh_cluster = self.target.local_name, self.target.cluster
+        settings.cluster = self.target.local_name
+        settings.ssh_cluster = self.target.cluster
         return processes.start(settings)
 
     def update_packages(self) -> int:
