@@ -235,8 +235,9 @@ case "$*" in
         failed=0
         run_tests --need-packages || failed=$?
         "$venv/bin/python" -m pytest "${in_parallel[@]}" -p tests.support.jumping_clock -m "not slow" tests/unit || failed=$?
-        # pytest runs these tests only if their folders are named.
-        "$venv/bin/python" -m pytest --need-packages tests/engines tests/launchers tests/ssh || failed=$?
+        # pytest runs these tests only if their folders are named. The tests of engines have a time limit of 1,200 s.
+        "$venv/bin/python" -m pytest --need-packages -o faulthandler_timeout=1260 tests/engines tests/launchers tests/ssh \
+            || failed=$?
         exit "$failed"
         ;;
     *)
