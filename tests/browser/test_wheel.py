@@ -32,13 +32,13 @@ def run(*command: str | Path, folder: Path) -> str:
 
 
 @pytest.fixture(autouse=True)
-def separate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def separate(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> None:
     """Hide the source tree, the clusters of other tests, and the user's kernels and extensions."""
     for name in ("PYTHONPATH", "JUPYTER_PATH", "JUPYTER_CONFIG_PATH"):
         monkeypatch.delenv(name, raising=False)
+    own = tmp_path_factory.mktemp("own")  # `tmp_path` is too long for the path of a socket
     for name in ("JUPYTER_RUNTIME_DIR", "RUSTRAY_RUNTIME_DIR", "JUPYTER_DATA_DIR", "JUPYTER_CONFIG_DIR"):
-        monkeypatch.setenv(name, str(tmp_path / "own"))
-    (tmp_path / "own").mkdir(mode=0o700)
+        monkeypatch.setenv(name, str(own))
 
 
 @pytest.fixture(scope="module")
