@@ -437,16 +437,19 @@ def shutdown(_exiting_interpreter: bool = False) -> None:
     global _server, _must_keep_server
     with this_process.init_lock:
         session = current_or_none()
-        if session is not None:
-            if session.is_worker:
-                raise SessionError.shutdown_in_worker()
-            set_current(None)
-            serialization.on_ref_pickled_outside(None)
-        server, _server, _must_keep_server = _server, None, None
+        if session is not None and session.is_worker:
+            raise SessionError.shutdown_in_worker()
+        server = _server
+        _server = _must_keep_server = None
         try:
             if session is not None:
                 session.close()
         finally:
+            # The session is current until it has ended. Otherwise the thread that follows a background cell would fail
+            # while it can still send, and would stop a cell that must survive the restart of the kernel.
+            if session is not None:
+                set_current(None)
+                serialization.on_ref_pickled_outside(None)
             if server is not None:
                 server.stop()
 

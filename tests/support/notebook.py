@@ -104,8 +104,8 @@ class Notebook:
 
     def start(self, source: str) -> str:
         """Start a cell, and return its id."""
-        # After an error, ipykernel 6.17 drops waiting cells. With a busy thread, it continues to do so for a moment after
-        # it has reported "idle".
+        # After an error, ipykernel 6.17 drops waiting cells. With a busy thread, it continues to do so for a moment
+        # after it has reported "idle".
         cell: str = self.client.execute(source, stop_on_error=False)
         self.shown[cell] = Shown()
         return cell

@@ -204,6 +204,10 @@ def test_attached_cells_can_be_cancelled(tmp_path: Path) -> None:
         for name in ("one", "two"):
             notebook.run(f"%%remote -b --name {name}\ngate.wait()")
         gate.wait_for_waiters(2)
+        # The threads that follow the cells must not stop them while the old kernel leaves its cluster.
+        assert not notebook.run(
+            "rustray.client.session.current().on_leave.append(lambda: time.sleep(1))"
+        ).error
         notebook.restart()
         notebook.run(OPEN)
         notebook.run("cells = rustray.notebook.attach.attach()\ncells = rustray.notebook.attach.attach()")
