@@ -157,7 +157,8 @@ def imitate_passing():
             ]
             for fd in array.array("i", payload):
                 name = vars(os)["readlink"](f"/proc/self/fd/{fd}")
-                if name.startswith("socket:") and name not in files_of(sender):
+                # One search can miss a socket that the sender duplicates and closes meanwhile. The duplicate stays.
+                if name.startswith("socket:") and name not in files_of(sender) | files_of(sender):
                     with socket.socket(fileno=os.dup(fd)) as lost, contextlib.suppress(OSError):
                         lost.shutdown(socket.SHUT_RDWR)
         return result
