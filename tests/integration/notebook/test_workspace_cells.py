@@ -44,11 +44,13 @@ def test_own_variables_hide_those_of_the_notebook_and_are_not_sent(notebook: Not
 
 
 def test_only_the_cells_of_a_workspace_count_as_tasks(notebook: Notebook) -> None:
-    cell(notebook, "pass", "--ranks 2 --name counted")
-    notebook.run("%rustray close w")
-    assert notebook.run("%%remote -w w --name counted\n1 / 0").error
     notebook.run("from rustray.util.state import summarize_tasks")
     rows = "print([(row['name'], row['finished'], row['failed']) for row in summarize_tasks()])"
+    cell(notebook, "pass", "--ranks 2 --name counted")
+    # Ranks report their runs four times a second, and `close` kills them.
+    eventually(lambda: "('counted', 2, 0)" in notebook.run(rows).text["stdout"])
+    notebook.run("%rustray close w")
+    assert notebook.run("%%remote -w w --name counted\n1 / 0").error
     eventually(lambda: "('counted', 2, 1)" in notebook.run(rows).text["stdout"])
     assert "WorkspaceRank" not in notebook.run(rows).text["stdout"]
 
