@@ -67,7 +67,7 @@ from rustray.worker.inspection import read_stacks
 from rustray.worker.interruption import Interruption
 from rustray.worker.metrics import RunMetrics
 from rustray.worker.output import TaskOutput
-from rustray.worker.process_exit import clean_up, exit_process
+from rustray.worker.process_exit import clean_up, exit_process, flush_files
 from rustray.worker.process_state import ProcessState
 from rustray.worker.rest import Rest
 from rustray.worker.time_limits import Clocks
@@ -478,7 +478,10 @@ class Worker:
                 if self._interruption.current is None:
                     self._release()
         self._lease_has_ended = False
-        if self._functions.remove_unused() or has_grown:
+        has_removed = self._functions.remove_unused()
+        if has_removed and self._interruption.current is None:  # a running task may be writing
+            flush_files()
+        if has_removed or has_grown:
             self._collected_at = peak_memory()
             gc.collect()
             return_free_memory()
@@ -556,6 +559,7 @@ class Worker:
         self._send_counters()
         self._session.send(client_node.Terminating())
         self._send_rest()
+        flush_files()  # first, because the user's code below may hang, and then the node kills this process
         self._functions = LoadedFunctions()  # functions may keep files open
         _free_loaded_values()
         self._release()

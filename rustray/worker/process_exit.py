@@ -26,7 +26,6 @@ TRACEBACK_S = 4.0
 def clean_up(actor: ActorHost | None) -> bool:
     """Run the exit functions and destructors of the user's code. Return whether all threads have ended."""
     faulthandler.dump_traceback_later(TRACEBACK_S, file=2)
-    _flush_files()  # the user's code below may hang, and then the node kills this process
     if actor is not None:
         actor.call_shutdown()
     finished = _join_threads(time.monotonic() + THREADS_S)
@@ -43,7 +42,7 @@ def exit_process(code: int, finished: bool) -> NoReturn:
     sys.stdout = sys.__stdout__
     sys.stderr = sys.__stderr__
     if not finished:
-        _flush_files()
+        flush_files()
         import ctypes
 
         # The interpreter cannot end while threads run, so call `exit` of the C library. It runs the exit handlers of
@@ -73,7 +72,12 @@ def _join_threads(deadline: float) -> bool:
     return not any(thread.is_alive() for thread in threads)
 
 
-def _flush_files() -> None:
+def flush_files() -> None:
+    """Write the buffers of all open files. Call this before the user's variables are dropped.
+
+    If a file is in a reference cycle, the garbage collector of Python 3.11 may close its descriptor before it writes
+    its buffer. The text is then lost without an error. Source: https://bugs.python.org/issue17852
+    """
     for file in gc.get_objects():
         # `isinstance` would read `__class__`. Proxies run code for this, which may warn or raise.
         if issubclass(type(file), (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)):

@@ -90,6 +90,26 @@ def files_of(name: str) -> list[str]:
     return [f"{name}.{kind}" for kind in ("text", "library", "atexit", "shutdown", "del")]
 
 
+@pytest.mark.slow
+def test_a_garbage_collection_at_the_exit_loses_no_text(tmp_path: Path) -> None:
+    code = """
+import gc, sys, rustray
+opened = []
+
+def task(path):
+    gc.disable()  # a collection changes the order in which later ones close the parts of a file
+    opened.append(open(path, "w"))
+    opened[0].write("a row")
+    worker = sys.modules["rustray.worker.process"]
+    worker.clean_up = eval("lambda actor: (collect(), clean_up(actor))[1]", {**vars(worker), **vars(gc)})
+
+rustray.init(num_cpus=1)
+rustray.get(rustray.remote(task).remote(sys.argv[1]))
+"""
+    start_program(code, str(tmp_path / "text"), folder=tmp_path).communicate(timeout=60)
+    assert (tmp_path / "text").read_text() == "a row"
+
+
 @pytest.mark.parametrize("ending", ENDINGS)
 @pytest.mark.slow
 def test_open_files_of_workers_are_written_at_the_end_of_the_program(tmp_path: Path, ending: str) -> None:
