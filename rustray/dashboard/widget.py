@@ -6,6 +6,7 @@ It queries the cluster only for visible panels, and sleeps if there are none.
 
 from __future__ import annotations
 
+import contextvars
 import gzip
 import logging
 import threading
@@ -157,7 +158,10 @@ class _Updater:
         if self._shell is not None:
             self._shell.events.register("pre_run_cell", self._on_cell_begin)
             self._shell.events.register("post_run_cell", self._on_cell_end)
-        threading.Thread(target=self._run, name="rustray-dashboard", daemon=True).start()
+        # In this context, ipykernel 7 sends updates as output of the present cell, and not of its latest request. That
+        # may be the request of a reloaded page for the whole state. ipywidgets 8 would take the update for the answer.
+        run = contextvars.copy_context().run
+        threading.Thread(target=run, args=(self._run,), name="rustray-dashboard", daemon=True).start()
 
     def add(self, panels: list[str]) -> Dashboard:
         """Create a dashboard with current data."""

@@ -176,3 +176,12 @@ def test_hidden_panels_are_not_updated(notebook: Notebook) -> None:
         "rested"
     )
     assert shown.value == "True", shown.error
+
+
+@pytest.mark.slow
+def test_updates_of_a_dashboard_do_not_answer_later_requests(notebook: Notebook) -> None:
+    """A page that restores its widgets takes the first answer to its request for the whole state."""
+    assert not notebook.run("%rustray dashboard resources").error
+    later = notebook.start("__import__('time').sleep(1.5)")
+    assert "comm_msg" not in notebook.finish(later).order
+    notebook.read(lambda message: message["msg_type"] == "comm_msg")
