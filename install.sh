@@ -235,9 +235,14 @@ case "$*" in
         failed=0
         run_tests --need-packages || failed=$?
         "$venv/bin/python" -m pytest "${in_parallel[@]}" -p tests.support.jumping_clock -m "not slow" tests/unit || failed=$?
-        # pytest runs these tests only if their folders are named. The tests of engines have a time limit of 1,200 s.
-        "$venv/bin/python" -m pytest --need-packages -o faulthandler_timeout=1260 tests/engines tests/launchers tests/ssh \
-            || failed=$?
+        # pytest runs the following tests only if their folders are named. Those of Slurm mostly wait for time limits.
+        "$venv/bin/python" -m pytest --need-packages tests/launchers >"$venv/launchers.log" 2>&1 &
+        launchers=$!
+        # The tests of engines have a time limit of 1,200 s.
+        "$venv/bin/python" -m pytest --need-packages -o faulthandler_timeout=1260 tests/engines || failed=$?
+        wait "$launchers" || failed=$?
+        cat "$venv/launchers.log"
+        "$venv/bin/python" -m pytest --need-packages tests/ssh || failed=$?
         exit "$failed"
         ;;
     *)

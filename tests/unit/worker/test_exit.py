@@ -6,7 +6,7 @@ import io
 import weakref
 from pathlib import Path
 
-from rustray.worker.process_exit import _flush_files
+from rustray.worker.process_exit import flush_files
 
 
 def test_files_are_flushed_beside_a_dead_proxy_and_a_detached_file(tmp_path: Path) -> None:
@@ -15,6 +15,6 @@ def test_files_are_flushed_beside_a_dead_proxy_and_a_detached_file(tmp_path: Pat
     detached.detach()
     with open(tmp_path / "log", "w") as log:
         log.write("last line")
-        _flush_files()
+        flush_files()
         assert (tmp_path / "log").read_text() == "last line"
     del proxy
