@@ -457,7 +457,8 @@ class Worker:
 
     def _tick(self) -> None:
         now = time.monotonic()
-        if self._is_spent and not self._is_needed() and not kept_failures:
+        # After an interrupt, the user may still debug a failure. But the purpose of `max_calls` is to free memory.
+        if self._is_spent and not self._is_needed() and (self._executor.retiring or not kept_failures):
             self._on_exit_when_idle()
         self._lending.tick(next(iter(self._running_tasks()), None), time.monotonic(), time.process_time())
         self._metrics.tick(now, self._running_tasks)

@@ -452,17 +452,6 @@ def test_calls_after_a_kill_wait_for_the_restart() -> None:
     assert caught.value.actor_id == phoenix._actor_id
 
 
-def test_a_worker_with_max_calls_ends_when_its_objects_are_released() -> None:
-    @rustray.remote(max_calls=1)
-    def nested() -> tuple[int, rustray.ObjectRef[int]]:
-        return os.getpid(), rustray.put(5)
-
-    pid, ref = rustray.get(nested.remote())
-    assert rustray.get(ref) == 5
-    del ref
-    eventually(lambda: not psutil.pid_exists(pid))
-
-
 def test_refs_can_be_pickled_with_cloudpickle() -> None:
     ref = rustray.put({"a": 1})
     data = cloudpickle.dumps((ref, lambda: 2))

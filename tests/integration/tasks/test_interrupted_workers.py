@@ -1,4 +1,4 @@
-"""A worker runs no further task after an interrupt, and nothing that it has finished is lost."""
+"""A worker runs no further task after an interrupt or `max_calls`, and nothing that it has finished is lost."""
 
 from __future__ import annotations
 
@@ -58,6 +58,21 @@ def test_an_interrupted_worker_stays_for_its_objects_but_runs_nothing(tmp_path):
     del owned, later
     (file,) = tmp_path.iterdir()
     eventually(lambda: has_ended(int(file.name)))
+
+
+@pytest.mark.parametrize("has_failed", [False, True])
+def test_a_worker_with_max_calls_ends_when_its_objects_are_released(tmp_path, has_failed):
+    @rustray.remote(max_calls=2, max_concurrency=1, runtime_env=in_new_workers(tmp_path))
+    def work(fails):
+        if fails:
+            raise ValueError  # the worker keeps the frames for the debugger
+        return os.getpid(), rustray.put(5)
+
+    first = work.remote(has_failed)
+    pid, ref = rustray.get(work.remote(False))
+    assert rustray.get(ref) == 5
+    del first, ref
+    eventually(lambda: has_ended(pid))
 
 
 @pytest.mark.slow
