@@ -9,6 +9,8 @@ publish: Callable[..., None]
 """Sends a Jupyter message to the cell of a task. It takes the type, the content, and optionally the task."""
 current_task: Callable[[], object]
 """Returns the task that the calling thread runs, or None."""
+is_in_map: Callable[[], bool]
+"""Returns whether the caller works for an element of a map, also in a thread that the element has started."""
 import_joblib_backend: Callable[[], object]
 send_record: Callable[[str], bool]
 """Sends a log record of the running task, as JSON. Returns False if there is no task."""

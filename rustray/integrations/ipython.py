@@ -86,7 +86,7 @@ class CellShell(TaskShell):
     @property
     def system(self) -> Callable[[str], None]:  # type: ignore[override]
         """Runs `!command`. In a map, a failure raises CalledProcessError, or its element would count as done."""
-        return self._checked_system if getattr(host.current_task(), "is_in_map", False) else self.system_piped
+        return self._checked_system if host.is_in_map() else self.system_piped
 
     def _checked_system(self, cmd: str) -> None:
         command = self.var_expand(cmd, depth=1)  # type: ignore[no-untyped-call]

@@ -22,12 +22,14 @@ def install(
     publish: Callable[..., None],
     send_record: Callable[[str], bool],
     current_task: Callable[[], object],
+    is_in_map: Callable[[], bool],
     import_joblib_backend: Callable[[], object],
 ) -> None:
     """Call this in each worker and warm zygote. `host` describes the parameters."""
     host.is_worker = True
     host.publish = publish
     host.current_task = current_task
+    host.is_in_map = is_in_map
     host.send_record = send_record
     host.import_joblib_backend = import_joblib_backend
     # Other renderers of Plotly send 5 MB of JavaScript with the first figure.

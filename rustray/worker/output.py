@@ -218,7 +218,17 @@ class TaskOutput:
                 stream.main_task = self._main_task
         sys.stdout, sys.stderr = self._streams
         unbuffer_c_output()
-        worker_setup.install(self.publish, self.log, running.get, lambda: __import__("rustray.util.joblib"))
+        worker_setup.install(
+            publish=self.publish,
+            send_record=self.log,
+            current_task=running.get,
+            is_in_map=self._is_in_map,
+            import_joblib_backend=lambda: __import__("rustray.util.joblib"),
+        )
+
+    def _is_in_map(self) -> bool:
+        task = running.get() or self._main_task()
+        return task is not None and task.is_in_map
 
     def restore(self) -> None:
         """Put back the streams that a task has replaced."""

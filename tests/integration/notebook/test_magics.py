@@ -85,6 +85,8 @@ def test_a_failed_shell_command_fails_its_element(notebook: Notebook) -> None:
     for source in (
         "%%remote --map 'n in [0, 3]' --keep-errors -o ended\nleave(n)",
         "ended = rustray.map(leave, [0, 3], errors='keep')",
+        "from concurrent.futures import ThreadPoolExecutor\n"
+        "ended = rustray.map(lambda n: ThreadPoolExecutor().submit(leave, n).result(), [0, 3], errors='keep')",
     ):
         shown = notebook.run(source)
         assert "get_ipython" not in shown.card + shown.text["stderr"]
