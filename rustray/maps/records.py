@@ -212,6 +212,7 @@ class MapRequest:
     code: the pickled `batch.BatchRunner`.
     content: the key of its run times. environment, surroundings, recipes: see `scheduling_class`.
     cache, host: where a cell server saves results while its kernel is away, and the machine of this cache.
+    cell_names: see `text.file_names`. A cell server names the lines of errors, but does not unpickle their functions.
     """
 
     id: str
@@ -223,6 +224,7 @@ class MapRequest:
     surroundings: Changes
     cache: Recorder | None
     host: str
+    cell_names: dict[str, str]
     observer: int = 0
     recipes: Sequence[bytes] = ()
     ranks: Ranks | None = None  # only for a run in a workspace

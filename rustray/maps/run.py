@@ -50,6 +50,7 @@ from rustray.model.options import TaskOptions
 from rustray.serialization import serialize_code
 from rustray.serialization.hooks import noted_code
 from rustray.text import counted
+from rustray.text.file_names import cell_names
 from rustray.wire.messages.tasks import Notice, Printed
 
 REPORT_S = 0.25
@@ -260,6 +261,7 @@ class MapRun(MapReader):
             surroundings=surroundings,
             cache=cache,
             host=os.uname().nodename,
+            cell_names=dict(cell_names),
             observer=session.tasks.observer,
             recipes=taken.recipes,
         )

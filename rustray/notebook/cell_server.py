@@ -40,6 +40,7 @@ from rustray.notebook.cell_records import CellState, EndedMap, Record
 from rustray.notebook.saved_cells import SavedRecord
 from rustray.runtime_context import get_runtime_context
 from rustray.serialization import Packed
+from rustray.text.file_names import cell_names
 from rustray.wire.messages.queries import GetIdleState
 from rustray.wire.messages.tasks import Printed
 from rustray.worker.channel import Channel, running
@@ -130,6 +131,7 @@ class CellServer:
         # Until this call ends, only the kernel holds the variables. They must survive its restart.
         self._session.sharing.hold_now(request.code.refs)
         self._remove_old()
+        cell_names.update(request.cell_names)
         record = Record(request.id, self._loop)
         # A new context has no running call, so the tasks do not end with the kernel's call.
         kind: type[MapJob | RanksJob] = MapJob if request.ranks is None else RanksJob

@@ -107,6 +107,28 @@ def test_a_failed_input_opens_its_output_and_its_traceback(notebook: Notebook) -
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    "source",
+    [
+        "def fail(i):\n    raise {}\nrustray.map(fail, [1], block=False).wait()",
+        "%%remote --map 'i in [1]'\nraise {}",
+        "%%remote\nraise {}",
+    ],
+    ids=["function", "mapped", "plain"],
+)
+def test_the_dashboard_names_the_cell_of_an_error(notebook: Notebook, source: str) -> None:
+    kind = f"Failure{len(source)}"
+    notebook.run(f"class {kind}(Exception): pass")
+    notebook.run(
+        "from rustray.client.session import current\nfrom rustray.wire.messages.queries import ListErrors"
+    )
+    notebook.run(source.format(kind))
+    lines = f"print(*[one.line for one in current().requests.query(ListErrors()) if one.type == {kind!r}])"
+    line = eventually(lambda: notebook.run(lines).text["stdout"].strip())
+    assert re.match(r"Cell In\[\d+\]:\d", line)
+
+
+@pytest.mark.slow
 def test_a_worker_names_a_line_as_the_kernel_does(notebook: Notebook) -> None:
     notebook.run("def hang(i):\n    time.sleep(3600)")
     shown = notebook.run("rustray.map(hang, [1], timeout=0.3)")
