@@ -164,6 +164,7 @@ class NodeAgent:
         on(client_node.Inspectable, self.inspector.on_inspectable)
         on(client_node.Stacks, self.inspector.on_stacks)
         on(client_node.SetupFailed, lambda message, client: pool.on_setup_failed(client, message.reason))
+        on(client_node.SocketLost, lambda _message, client: pool.on_socket_lost(client))
         on(client_node.Resting, pool.on_resting)
         on(client_node.ValuesLoaded, pool.on_values_loaded)
         on(client_node.WorkerSpent, lambda _message, client: self.leases.on_spent(client))

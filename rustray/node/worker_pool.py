@@ -304,6 +304,15 @@ class WorkerPool:
         if worker is not None:
             self.kill(worker, "setup", f"could not be set up: {reason}")
 
+    def on_socket_lost(self, client: ClientNumber) -> None:
+        if (worker := self.workers.get(client)) is not None:
+            self.kill(
+                worker,
+                "signal",
+                "was stopped because your code has closed its socket. Close only the file descriptors that you have "
+                "opened, and close each one only once.",
+            )
+
     def on_resting(self, message: Resting, client: ClientNumber) -> None:
         worker = self._clients.connected[client].worker
         if worker is not None:

@@ -116,6 +116,7 @@ class Connection:
     short: whether the last attempt to send failed because the system had no memory. The socket may still count as
         writable, so the event loop must wait for `SHORTAGE_PAUSE_S` before the next attempt.
     error: set if the connection became unusable because this process may not open more files.
+    has_lost_socket: whether other code of this process has closed the descriptor. No poll reports this end.
     """
 
     def __init__(self, sock: socket.socket, accepts: type[Message], takes_fds: bool = False) -> None:
@@ -126,6 +127,7 @@ class Connection:
         self.fds: deque[int] = deque()
         self.closed = False
         self.short = False
+        self.has_lost_socket = False
         self.error: TooManyOpenFilesError | None = None
         self.on_backlog: Callable[[Connection], None] | None = None
         self._backlog: deque[tuple[memoryview, Sequence[int]]] = deque()
@@ -187,6 +189,8 @@ class Connection:
             if no_room or error.errno in _SHORTAGES:
                 self.short = True
                 return 0
+            if error.errno in (errno.EBADF, errno.ENOTSOCK):
+                self.has_lost_socket = not self.closed
             if error.errno not in _ENDS:
                 with contextlib.suppress(OSError):  # the socket is no longer connected
                     self.sock.shutdown(socket.SHUT_RDWR)  # a frame is lost, so the connection must end

@@ -151,6 +151,7 @@ class Worker:
             self._clocks.tick,
             lambda: kept_failures.tick(time.monotonic()),
             self._collect_garbage,
+            self._check_sockets,
             self._tick,
         ]
         session.on_end.append(lambda: os._exit(1))  # no process can receive the results
@@ -466,6 +467,11 @@ class Worker:
             self._output.tick(now)
             self._flush()
         self._rest.tick(now)
+
+    def _check_sockets(self) -> None:
+        """Let the node end this process if it cannot send results. Otherwise, the submitter would wait forever."""
+        if any(channel.connection.has_lost_socket for channel in list(self._channels.values())):
+            self._session.send(client_node.SocketLost())
 
     def _collect_garbage(self) -> None:
         """Free old definitions. Classes, and functions with their global variables, are parts of reference cycles.

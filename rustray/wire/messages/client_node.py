@@ -343,6 +343,10 @@ class StillBusy(ClientToNode):
     """The answer to `RetireWorker`: the worker owns objects or has tasks, so it continues."""
 
 
+class SocketLost(ClientToNode):
+    """The code of a task has closed a socket of its worker, which therefore cannot send results."""
+
+
 class WorkerSpent(ClientToNode):
     """The worker runs no further task, because it was interrupted or has reached `max_calls`."""
 

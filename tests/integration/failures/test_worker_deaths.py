@@ -34,6 +34,23 @@ def test_os_exit_raises_worker_exited_error():
         rustray.get(f.remote())
 
 
+def test_a_task_or_an_actor_that_closes_the_socket_of_its_worker_fails():
+    def close():
+        from rustray.worker.channel import running
+
+        os.close(running.get().channel.connection.fd)
+
+    @rustray.remote
+    class Closer:
+        def run(self):
+            close()
+
+    with pytest.raises(errors.WorkerCrashedError, match="has closed its socket"):
+        rustray.get(rustray.remote(max_retries=1)(close).remote())
+    with pytest.raises(errors.ActorDiedError, match="has closed its socket"):
+        rustray.get(Closer.remote().run.remote())
+
+
 def test_infinite_recursion_raises_recursion_error():
     @rustray.remote
     def f(n):
