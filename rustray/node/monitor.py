@@ -89,7 +89,7 @@ class Monitor:
             "failed": metrics.failed,
             "ran": metrics.ran,
             "ran_failed": metrics.errors,
-            "spilled": node.store.spilled,
+            "spilled": node.store.ledger.bytes_to_disk,
             "restored": node.store.restored,
         }
         if self._samples % MACHINE_SAMPLES == 0:

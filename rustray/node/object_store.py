@@ -119,7 +119,7 @@ class StoreService:
         self._segments: dict[int, SegmentFile] = {}
         self._spill_folder = spill_folder
         os.makedirs(spill_folder, mode=0o700, exist_ok=True)
-        self.spilled = self.restored = 0
+        self.restored = 0
         self._mapped: dict[int, set[int]] = {}  # the clients that have mapped each segment
         self._clients: set[int] = set()
         # The last two client numbers of a node are never assigned. The ledger uses the last one for prefetching.
@@ -381,7 +381,6 @@ class StoreService:
         except StoreError as error:
             text = str(error)
             return lambda: self.ledger.spill_failed(action.oid, text)
-        self.spilled += action.size
         return lambda: self.ledger.spilled(action.oid)
 
     def close(self) -> None:

@@ -334,6 +334,10 @@ class ObjectLedger:
         entry = self._table.entries.get(oid)
         return () if entry is None else entry.contains
 
+    @property
+    def bytes_to_disk(self) -> int:
+        return self._room.bytes_to_disk
+
     def stats(self) -> dict[str, int]:
         return {
             "objects": len(self._table.entries),

@@ -65,6 +65,8 @@ class Room:
         self.delayed: dict[BlockRequest, None] = {}
         self.unsealed: dict[ClientNumber, dict[tuple[int, int], Block]] = {}
         self.spills = 0
+        self.bytes_to_disk = 0
+        """Total size of the blocks that were given out on disk, for new objects and for those that leave the memory."""
         self.describe: Callable[[ClientNumber], str] = "client {:x}".format
         self._lifecycle = lifecycle
         self._table = lifecycle.table
@@ -249,6 +251,8 @@ class Room:
         entry = request.entry
         segment = block.segment.number
         offset = block.offset
+        if block.segment.is_on_disk:
+            self.bytes_to_disk += block.size
         if entry is None:
             assert request.client is not None
             count = 1

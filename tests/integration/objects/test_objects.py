@@ -218,6 +218,8 @@ class TestPressure:
         assert query(StoreStats())["spilled_bytes"] > 0
         for number, ref in enumerate(refs):
             assert (rustray.get(ref) == number).all()
+        # The writer of an object that was never moved reads it without a request.
+        assert rustray.get([rustray.remote(np.max).remote(ref) for ref in refs]) == list(range(50))
         for name in ("spilled_per_s", "restored_per_s"):
             eventually(lambda name=name: any(sample[name] > 0 for sample in query(ClusterSamples(began))))
 

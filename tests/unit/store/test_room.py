@@ -134,6 +134,7 @@ def test_the_least_recently_used_object_is_spilled() -> None:
     )
     assert store.do("spilled", oid(2)) == []
     assert store.do("reserve", A, 3, SIZE) == [SendToClient(A, Allocated(3, 2, 0, SIZE, 1))]
+    assert store.ledger.bytes_to_disk == 3 * SIZE, "one object was moved to disk, and two were written there"
 
 
 def test_a_spilled_object_is_read_from_disk_and_needs_no_memory() -> None:
