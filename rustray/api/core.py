@@ -17,7 +17,7 @@ from rustray.api import named_values
 from rustray.api.actors import ActorClass, ActorHandle, ActorProxy
 from rustray.api.functions import RemoteFunction
 from rustray.client.cancellation import Stop, Stopped, finish_stop, unfinished_tasks
-from rustray.client.objects import ObjectRef, task_of
+from rustray.client.objects import ObjectRef, is_owned, task_of
 from rustray.client.records import BLOCK, VALUE, Task
 from rustray.client.session import Session, auto_init, current
 from rustray.client.streams import ObjectRefGenerator
@@ -176,6 +176,7 @@ def get(
     """
     session = current()
     if type(refs) is ObjectRef:
+        # This is the most frequent call, so it reads the entry itself. The functions for that would slow it down.
         entry = refs._entry
         if refs._table is not session.objects:
             raise SessionError.shut_down("get()")
@@ -398,7 +399,7 @@ def cancel(ref: Any, *, force: bool = False, recursive: bool = True) -> None:
     else:
         _check_refs((ref,), session, "cancel")
         task = task_of(ref)
-        if not ref._entry.owned:
+        if not is_owned(ref):
             if (other := session.objects.submitter_of(ref)) is not None:
                 return other.cancel(ref, force, recursive)
             session.send(CancelObject(ref.binary(), force, recursive))

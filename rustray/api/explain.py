@@ -12,8 +12,7 @@ from rustray.api.actors import ActorHandle
 from rustray.api.explanation import Explanation
 from rustray.client import clock
 from rustray.client.cancellation import unfinished_tasks
-from rustray.client.objects import ObjectRef
-from rustray.client.records import PENDING
+from rustray.client.objects import ObjectRef, is_owned, is_ready
 from rustray.client.session import Session, current
 from rustray.client.streams import ObjectRefGenerator
 from rustray.errors import OptionError, SessionError
@@ -102,10 +101,9 @@ def explain(
     elif isinstance(task, ObjectRef):
         if task._table is not session.objects:
             raise SessionError.shut_down("explain()")
-        entry = task._entry
-        if entry.state == PENDING and not entry.owned:
+        if not is_ready(task) and not is_owned(task):
             return explainer.of_id(task.hex())
-        details = session.describer.of_entry(entry)
+        details = session.describer.of_ref(task)
     else:
         raise OptionError(
             f"explain() takes an ObjectRef, a map, a name, a task id, an actor handle or a placement group, "

@@ -93,7 +93,7 @@ class _ProgressDisplay:
         self._ended_at = self._started
         self._run_times = RunTimeQuery(session)
         self._screen = Screen(session)
-        session.objects.want(ref._entry for ref in refs if not ref._entry.ready)
+        session.objects.want_pending(refs)
 
     def run(self) -> None:
         try:

@@ -27,7 +27,7 @@ from dataclasses import dataclass, field
 from rustray.client import clock
 from rustray.client.inputs import input_of
 from rustray.client.node_link import NodeLink, Requests
-from rustray.client.objects import ObjectTable
+from rustray.client.objects import ObjectRef, ObjectTable
 from rustray.client.records import (
     ERROR,
     PENDING,
@@ -83,6 +83,9 @@ class TaskDescriber:
 
     def on_explain(self, token: int, number: int) -> None:
         self._link.send(TaskDescribed(token, self.of_number(number)))
+
+    def of_ref(self, ref: ObjectRef) -> Description:
+        return self.of_entry(ref._entry)
 
     def of_entry(self, entry: Entry) -> Description:
         with self._objects.lock:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import concurrent.futures
 import threading
 from collections import deque
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Generic, Protocol
 
 from rustray import serialization
@@ -367,6 +367,10 @@ class ObjectTable:
             self.flush_releases()  # the end of an old reading must arrive before a new one begins
             self._link.send(*asked)
 
+    def want_pending(self, refs: Iterable[ObjectRef]) -> None:
+        """Do the same as `want` for the objects that are not ready."""
+        self.want(ref._entry for ref in refs if not ref._entry.ready)
+
     def tick(self) -> None:
         """Report to the node which objects this process no longer reads, so that they may be spilled.
 
@@ -534,9 +538,39 @@ def when_ready(ref: ObjectRef, call: Callable[[], object]) -> None:
     ref._table.when_settled(ref._entry, call)
 
 
+def stop_waiting(refs: Iterable[ObjectRef], call: Callable[[], object]) -> None:
+    """Undo `when_ready`."""
+    for ref in refs:
+        with ref._table.lock:
+            ref._entry.remove_waiter(call)
+
+
+def is_owned(ref: ObjectRef) -> bool:
+    """Return whether this process has created the object, or has submitted its task."""
+    return ref._entry.owned
+
+
 def is_inline(ref: ObjectRef) -> bool:
     """Return whether the object has a small value that is in this process."""
     return ref._entry.state == VALUE
+
+
+def plain_parts(ref: ObjectRef) -> tuple[Any, Any] | None:
+    """Return (pickle, buffers) if the value is small, is in this process and contains no refs."""
+    entry = ref._entry
+    if entry.state != VALUE or entry.contains:
+        return None
+    return entry.payload if type(entry.payload) is tuple else (entry.payload, [])
+
+
+def entries_of(refs: Iterable[ObjectRef]) -> list[Entry]:
+    """Return the entries, for code that sends or settles objects in place of the client, such as an engine."""
+    return [ref._entry for ref in refs]
+
+
+def definitions_of(ref: ObjectRef) -> Collection[object]:
+    """See `Entry.definitions`."""
+    return ref._entry.definitions
 
 
 def error_of(ref: ObjectRef) -> bytes | None:

@@ -283,7 +283,7 @@ class ReadAhead:
         self._table.settle_drops()  # removes the entries, because the objects may have moved
         with self._sharing.reading():
             refs = self._refs[group[0]] = [self._sharing.ref_of(each) for each in group]
-        self._table.want(ref._entry for ref in refs if ref._entry.state == PENDING)
+        self._table.want_pending(refs)
 
     def _was_requested(self, oid: bytes) -> bool:
         entry = self._table.entries.get(oid)

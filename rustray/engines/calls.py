@@ -13,6 +13,7 @@ from rustray.client import clock
 from rustray.client.actor_target import KeepAlive, Method, call_name
 from rustray.client.functions import Code
 from rustray.client.losses import KILLED, cancelled, overdue
+from rustray.client.objects import entries_of
 from rustray.client.records import (
     QUEUED,
     SENT,
@@ -385,7 +386,7 @@ class EngineFunction(EngineTarget):
         self.queue.pop(task.number, None)
         if task.ended:
             return
-        request = calls.request(self.name, task.call(), [*task.pins, *(ref._entry for ref in self.code.refs)])
+        request = calls.request(self.name, task.call(), [*task.pins, *entries_of(self.code.refs)])
         sources = {entry.id: request.sources[entry.id] for _place, entry in task.deps}
         jobs = {oid: source.job for oid, source in sources.items() if isinstance(source, Promised)}
         known = (source.result for source in sources.values() if isinstance(source, Known))

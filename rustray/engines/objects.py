@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import SupportsIndex
 
 from rustray import serialization
-from rustray.client.objects import ObjectTable
+from rustray.client.objects import ObjectTable, entries_of
 from rustray.client.records import BLOCK, ERROR, VALUE, Entry, Task, small_value
 from rustray.client.tasks import results_of, unpack_result
 from rustray.engines import Engine
@@ -63,9 +63,7 @@ class EngineStore:
     def write_results(self, values: Sequence[serialization.Packed]) -> list[Native]:
         """Keep the large results of a task in this process. The task returns them, so that its submitter owns them."""
         return [
-            LargeValue(
-                one.pickle, list(map(Buffer, one.buffers)), self.sources_of(ref._entry for ref in one.refs)
-            )
+            LargeValue(one.pickle, list(map(Buffer, one.buffers)), self.sources_of(entries_of(one.refs)))
             for one in values
         ]
 

@@ -28,7 +28,7 @@ import grpc.aio
 
 from rustray import errors
 from rustray.api.actors import ActorHandle
-from rustray.client.objects import ObjectRef, error_of, is_ready, when_ready
+from rustray.client.objects import ObjectRef, error_of, is_ready, stop_waiting, when_ready
 from rustray.errors import OptionError
 from rustray.errors.error_packing import ErrorSummary, read_summary
 from rustray.grpc_api.session import (
@@ -162,7 +162,7 @@ class GrpcServer:
             session.calls -= 1
             session.last_call = time.monotonic()
 
-    async def _wait(self, driver: DriverSession, refs: Sequence[ObjectRef], count: int) -> None:
+    async def _wait(self, refs: Sequence[ObjectRef], count: int) -> None:
         """Wait until `count` of the objects have a value or an error."""
         loop = asyncio.get_running_loop()
         enough = asyncio.Event()
@@ -182,7 +182,7 @@ class GrpcServer:
             await enough.wait()
         finally:
             with contextlib.suppress(RuntimeError):  # the service is being stopped
-                self._threads.submit(driver.forget, refs, on_ready)
+                self._threads.submit(stop_waiting, refs, on_ready)
 
     # -- sessions --------------------------------------------------------------------------------------
 
@@ -242,19 +242,19 @@ class GrpcServer:
         pickled = pb.Pickle(data=bytes(data), buffers=[bytes(buffer) for buffer in buffers])
         return pb.TaskResult(value=pb.Value(pickle=pickled))
 
-    async def _wait_for_one(self, driver: DriverSession, ref: ObjectRef) -> ErrorSummary | None:
+    async def _wait_for_one(self, ref: ObjectRef) -> ErrorSummary | None:
         """Wait for an object. Return its error, or None if it has a value."""
-        await self._wait(driver, [ref], 1)
+        await self._wait([ref], 1)
         error = error_of(ref)
         return read_summary(error) if error else None
 
     async def _value(self, driver: DriverSession, oid: bytes, form: pb.Format) -> Parts | pb.TaskError:
         """Wait for an object. Return its pickle with buffers, or its JSON text without buffers, or its error."""
         ref = driver.ref(oid)
-        error = await self._wait_for_one(driver, ref)
+        error = await self._wait_for_one(ref)
         if error is None and form == pb.JSON:
             ref = await self._in_thread(driver.write_json, oid)
-            error = await self._wait_for_one(driver, ref)
+            error = await self._wait_for_one(ref)
         if error is not None:
             return error_message(error)
         pickle, buffers = await self._in_thread(driver.parts, ref)
@@ -280,7 +280,7 @@ class GrpcServer:
             cls = driver.classes.get(digest)
             if cls is None:
                 ref = await self._in_thread(driver.describe_class, code, options.get("runtime_env"))
-                error = await self._wait_for_one(driver, ref)
+                error = await self._wait_for_one(ref)
                 if error is not None:
                     raise OptionError(f"The class cannot be loaded: {error.type_name}: {error.message}")
                 _pickle, buffers = await self._in_thread(driver.parts, ref)
@@ -369,7 +369,7 @@ class GrpcServer:
             refs = [driver.ref(oid) for oid in request.refs]
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(timeout):
-                    await self._wait(driver, refs, count)
+                    await self._wait(refs, count)
             reply = pb.WaitObjectsReply()
             for ref in refs:
                 ready = len(reply.ready) < count and is_ready(ref)

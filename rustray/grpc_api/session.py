@@ -271,12 +271,6 @@ class DriverSession:
         """Convert a value to JSON in a worker. The text is the only buffer of the result (`parts`)."""
         return self._run_helper(plain_call.write_json, self.ref(oid))
 
-    def forget(self, refs: Sequence[ObjectRef], call: Callable[[], object]) -> None:
-        """Undo `when_ready`."""
-        with self._session.objects.lock:
-            for ref in refs:
-                ref._entry.remove_waiter(call)
-
     def parts(self, ref: ObjectRef) -> Parts:
         """Return the pickle and the buffers of a ready value. Buffers of a large value are views of shared memory."""
         while (parts := self._session.reader.packed(ref)) is None:

@@ -20,6 +20,7 @@ from weakref import WeakSet
 from rustray.cache.fingerprints import Subject
 from rustray.client.cancellation import Stopped
 from rustray.client.functions import LimitedCalls
+from rustray.client.objects import definitions_of
 from rustray.client.records import Task
 from rustray.client.repeated_parts import Keep
 from rustray.client.scheduling_classes import changed_surroundings, class_environment
@@ -391,7 +392,7 @@ class MapRun(MapReader):
     def _addition(self, definitions: set[object], read: Read) -> Seeded | None:
         """Return the snapshot for the code of own modules in the inputs so far."""
         for ref in () if read.is_plain else refs_in(read.items):
-            definitions.update(ref._entry.definitions)
+            definitions.update(definitions_of(ref))
         if not definitions <= self._definitions:
             self._definitions |= definitions
             taken = self._session.code.take(

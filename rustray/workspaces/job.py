@@ -16,7 +16,16 @@ from rustray import serialization
 from rustray.api.actors import ActorHandle
 from rustray.client.cancellation import Stopped
 from rustray.client.losses import error_line
-from rustray.client.objects import ObjectRef, error_of, is_inline, is_ready, task_of, when_ready
+from rustray.client.objects import (
+    ObjectRef,
+    entries_of,
+    error_of,
+    is_inline,
+    is_ready,
+    plain_parts,
+    task_of,
+    when_ready,
+)
 from rustray.client.records import ERROR, INTERRUPTED, VALUE, Entry, Sink, Task, inline
 from rustray.client.session import Session
 from rustray.client.tasks import TaskTemplate
@@ -65,11 +74,8 @@ class Ranks(NamedTuple):
 
 def item_or_ref(ref: ObjectRef) -> Item | ObjectRef:
     """Return the value if it is small, is in this process and contains no refs. Otherwise return the ref."""
-    entry = ref._entry
-    if entry.state != VALUE or entry.contains:
-        return ref
-    data, buffers = entry.payload if type(entry.payload) is tuple else (entry.payload, [])
-    return Item(data, buffers, [])
+    parts = plain_parts(ref)
+    return ref if parts is None else Item(*parts, [])
 
 
 class Repeats:
@@ -206,8 +212,8 @@ class RanksJob:
         report = Report(Status.DONE, [self._piece(error, time.monotonic() - began)], stopped=stopped)
         if error is not None and read_summary(error).cancelled:
             report = Report(self._stop_as or Status.STOPPED, stopped=stopped)
-        for position, ref in enumerate(self.refs, 1):
-            self._settle(ref._entry, [refs[position] for refs in self._results], error)
+        for position, entry in enumerate(entries_of(self.refs), 1):
+            self._settle(entry, [refs[position] for refs in self._results], error)
         self._results = []
         with self._changed:
             self.state = report
