@@ -352,10 +352,17 @@ NUMBA = "import numba\nx = numba.njit(lambda a: a + 1)"
 def test_another_process_has_the_same_key(package: str, more: str) -> None:
     pytest.importorskip(package)
     root = str(Path(__file__).parents[3])
-    program = f"from tests.unit.cache.programs import *; print(digest_of(rich(True) + {more!r}))"
-    variables = {**os.environ, "PYTHONHASHSEED": "7", "PYTHONPATH": root}
-    printed = subprocess.check_output([sys.executable, "-c", program], env=variables, text=True)
-    assert printed.strip() == digest_of(rich(False) + more)
+
+    # The key includes the settings of libraries, and other tests change them in pytest's own process. For example,
+    # Dask turns off pandas' option compute.use_numexpr.
+    def digest_in_new_process(moved: bool, hash_seed: str) -> str:
+        program = f"from tests.unit.cache.programs import *; print(digest_of(rich({moved}) + {more!r}))"
+        variables = {**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": root}
+        return subprocess.check_output([sys.executable, "-c", program], env=variables, text=True).strip()
+
+    first = digest_in_new_process(moved=False, hash_seed="random")
+    assert len(first) == 64
+    assert digest_in_new_process(moved=True, hash_seed="7") == first
 
 
 def test_cells() -> None:
