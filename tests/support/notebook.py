@@ -96,6 +96,8 @@ class Notebook:
         """Restart the kernel, as the restart button does. With `crash`, kill it first."""
         self.client.stop_channels()
         self.manager.restart_kernel(now=crash)
+        # The card of an attached cell has the id of its old card, which must not get the updates.
+        self.shown = {}
         self._connect()
 
     def interrupt(self) -> None:
