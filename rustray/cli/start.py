@@ -20,6 +20,7 @@ from rustray.errors import ClusterStartError, OptionError
 from rustray.model.option_checks import time_span
 from rustray.model.resources import is_shown
 from rustray.system.files import check_private_folder
+from rustray.system.signals import Handler, signal_handlers
 from rustray.text import short_duration
 from rustray.text.command_line import Parser
 from rustray.wire.security import (
@@ -161,24 +162,24 @@ def run(options: argparse.Namespace) -> int:
         is_draining = True
         _drain(started)
 
-    if options.block:
-        signal.signal(signal.SIGUSR1, drain)
+    handlers: dict[signal.Signals, Handler] = {signal.SIGUSR1: drain} if options.block else {}
     for number in (signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) != signal.SIG_IGN:  # nohup ignores SIGHUP
-            signal.signal(number, signal.default_int_handler)
-    try:
-        start(options, started)
-        if not options.block:
-            started.clear()  # the processes continue after this command
-            return 0
-        if is_draining:
-            _drain(started)
-        return wait(started, parent)
-    except KeyboardInterrupt:
-        return 0 if options.block else 130
-    finally:  # if the node could not start, its head must not keep running
-        for process in reversed(started):
-            process.stop()
+            handlers[number] = signal.default_int_handler
+    with signal_handlers(handlers):
+        try:
+            start(options, started)
+            if not options.block:
+                started.clear()  # the processes continue after this command
+                return 0
+            if is_draining:
+                _drain(started)
+            return wait(started, parent)
+        except KeyboardInterrupt:
+            return 0 if options.block else 130
+        finally:  # if the node could not start, its head must not keep running
+            for process in reversed(started):
+                process.stop()
 
 
 def _drain(started: Sequence[processes.StartedProcess]) -> None:

@@ -50,6 +50,7 @@ from rustray.maps.state import MapState
 from rustray.model.options import TaskOptions
 from rustray.serialization import serialize_code
 from rustray.serialization.hooks import noted_code
+from rustray.system.signals import signal_handlers
 from rustray.text import counted
 from rustray.text.file_names import cell_names
 from rustray.wire.messages.tasks import Notice, Printed
@@ -319,20 +320,15 @@ class MapRun(MapReader):
         def on_signal(_number: int, _frame: object) -> None:
             # The handler may have interrupted a save, so it cannot save itself.
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
-            if os.getpid() != pid:  # an iterator has forked
-                signal.raise_signal(signal.SIGTERM)
             self._is_terminated = True
-            threading.Timer(TERMINATE_S, os.kill, (pid, signal.SIGTERM)).start()
+            threading.Timer(TERMINATE_S, os.kill, (os.getpid(), signal.SIGTERM)).start()
 
-        pid = os.getpid()
         is_ours = self._reuse and not self._session.is_worker and _is_main_thread()
-        if is_ours and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
-            signal.signal(signal.SIGTERM, on_signal)
+        is_free = signal.getsignal(signal.SIGTERM) == signal.SIG_DFL
         try:
-            yield
+            with signal_handlers({signal.SIGTERM: on_signal} if is_ours and is_free else {}):
+                yield
         finally:
-            if signal.getsignal(signal.SIGTERM) is on_signal:
-                signal.signal(signal.SIGTERM, signal.SIG_DFL)
             self._end_if_terminated()
 
     def _end_if_terminated(self) -> None:

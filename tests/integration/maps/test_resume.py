@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import multiprocessing
 import os
 import signal
 import subprocess
 import sys
+import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +16,7 @@ import pytest
 
 import rustray
 from rustray.errors import OptionError
-from tests.support import eventually, ticks
+from tests.support import WAIT_S, eventually, ticks
 from tests.unit.cache.programs import run
 
 
@@ -120,3 +123,19 @@ def test_the_next_start_of_a_script_computes_only_the_rest(
     (tmp_path / "second").touch()
     subprocess.run(command, cwd=tmp_path, env=env, check=True)
     assert ticks(tmp_path / "started") == 7
+
+
+def test_sigterm_ends_a_process_that_the_iterator_has_just_forked() -> None:
+    def exit_codes() -> Iterator[int | None]:
+        for _ in range(10):
+            assert callable(signal.getsignal(signal.SIGTERM)), "the map does not save at SIGTERM"
+            child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(WAIT_S,))
+            child.start()
+            child.terminate()
+            child.join()
+            assert child.exitcode == -signal.SIGTERM
+            yield child.exitcode
+
+    assert rustray.map(abs, exit_codes()) == [signal.SIGTERM] * 10
+    assert signal.getsignal(signal.SIGTERM) == signal.SIG_DFL
+    assert signal.SIGTERM not in signal.pthread_sigmask(signal.SIG_BLOCK, [])

@@ -259,7 +259,9 @@ class TestCommandLine:
     def test_invalid_options_are_errors(
         self, arguments: list[str], message: str, capsys: pytest.CaptureFixture[str]
     ) -> None:
+        handler = signal.getsignal(signal.SIGTERM)
         assert main(arguments) == 1
+        assert signal.getsignal(signal.SIGTERM) == handler
         output = "".join(capsys.readouterr())
         assert output.startswith("rustray: ") and message in output and "Traceback" not in output
         assert registry.processes() == []
