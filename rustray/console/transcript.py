@@ -171,7 +171,7 @@ class Transcript:
 
     def _is_repeated(self, now: float, stream: str, line: str, source: OutputSource) -> bool:
         """Return whether another process has just printed the same line, and count it if so."""
-        if source.pid is None or not line.strip():
+        if source.pid is None or not line.strip() or self._limit.hides:
             return False
         key = (stream, source.name, line)
         repeated = self._repeated.get(key)
@@ -188,14 +188,21 @@ class Transcript:
 
     def _reports(self, now: float) -> Shown:
         shown: Shown = []
+        has_later_lines = self._limit.hides
+        now_or_latest = min(now, self._latest)
         while self._repeated:
             key, repeated = next(iter(self._repeated.items()))
             if repeated.report_at > now:
                 break
             del self._repeated[key]
-            if repeated.count and not self._limit.hides:
-                line = key[2] if repeated.count == 1 else f"{key[2]} [repeated {repeated.count:,}x]"
-                self._add_line(min(now, self._latest), key[0], line, repeated.source, shown)
+            stream, _name, line = key
+            if repeated.count and has_later_lines:
+                # These repetitions count as hidden, but they must not replace the last hidden lines.
+                self._limit.allows(now_or_latest, len(line) * repeated.count, lines=repeated.count)
+            elif repeated.count:
+                if repeated.count > 1:
+                    line += f" [repeated {repeated.count:,}x]"
+                self._add_line(now_or_latest, stream, line, repeated.source, shown)
         hidden = self._limit.report(now)
         if hidden is not None:
             self._report_hidden(*hidden, shown)

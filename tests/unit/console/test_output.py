@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import sys
 from types import SimpleNamespace
 from typing import Any
@@ -103,6 +104,27 @@ class TestRateLimit:
         assert len(lines) < 5000
         assert lines[0].endswith("line 0") and lines[-1].endswith("line 99999")
         assert lines[-1 - LAST_SHOWN].endswith("not shown; see rustray.logs(ref) ...")
+
+    @pytest.mark.parametrize("step", [1, 250, 5000])
+    def test_each_line_of_two_equal_floods_is_shown_or_counted(self, step: int) -> None:
+        cell = Transcript("")
+        shown = []
+        for first in range(0, 10_000, step):
+            now = first / 4000
+            lines = "".join(f"line {n}\n" for n in range(first, first + step))
+            shown += cell.take(now, "stdout", lines, worker(1))
+            shown += cell.take(now, "stdout", lines, worker(2))
+        output = text(shown + cell.due(FOREVER))
+        hidden = re.findall(r"([\d,]+) lines .* not shown", output)
+        assert output.count("(f pid=") + sum(int(count.replace(",", "")) for count in hidden) == 20_000
+
+    def test_a_flood_ends_with_its_last_lines_although_they_are_repeated(self) -> None:
+        cell = Transcript("")
+        cell.take(0, "stdout", "flood\n" * 10_000, None)
+        lines = [f"line {n}\n" for n in range(100)]
+        cell.take(0, "stdout", "".join(lines[50:]), worker(1))
+        cell.take(0, "stdout", "".join(lines), worker(2))
+        assert text(cell.due(FOREVER)).endswith("(f pid=2) line 98\n(f pid=2) line 99\n")
 
     def test_the_last_displays_are_shown(self) -> None:
         cell = Transcript("")
