@@ -118,14 +118,17 @@ def _start(given: Mapping[str, object]) -> None:
 
 
 def _join(address: str, given: Mapping[str, object]) -> None:
-    """Connect to a running cluster. Ray starts a server for each client, which may crash or start too slowly."""
-    failures = ("Starting Ray client server failed", "Proxy failed to Connect to backend")
+    """Connect to a running cluster. Ray starts a server for each client, which may crash or start too slowly.
+
+    Ray 2.60 reports this with various texts, depending on the moment of the crash (Ray's issue 63202). The type of the
+    error is always the same. A lasting cause, such as a wrong `runtime_env`, is raised after the last attempt.
+    """
     for attempt in range(1, START_ATTEMPTS + 1):
         try:
             ray.init(address, **given)
             return
-        except ConnectionAbortedError as error:
-            if attempt == START_ATTEMPTS or not any(failure in str(error) for failure in failures):
+        except ConnectionAbortedError:
+            if attempt == START_ATTEMPTS:
                 raise
 
 

@@ -66,7 +66,7 @@ def test_ray_uses_the_address_in_the_environment(address: str, tmp_path: Path) -
 
 
 @pytest.mark.parametrize(
-    "text", ["Starting Ray client server failed.", "Proxy failed to Connect to backend!"]
+    "text", ["Starting Ray client server failed.", "Proxy failed to Connect to backend!", "it's a zombie"]
 )
 def test_a_server_that_ray_cannot_start_is_tried_again(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
     ray = pytest.importorskip("ray")
