@@ -25,12 +25,12 @@ from heapq import heappop, heappush
 
 from report import table
 
-from rustray.clusters.daemon import GC_THRESHOLDS
-from rustray.model.ids import ClientNumber, JobNumber, LeaseNumber
-from rustray.model.resources import Resources
-from rustray.scheduler import events
-from rustray.scheduler.core import Scheduler
-from rustray.scheduler.events import Action, Grant, Resume, Revoke, Suspend
+from rustray._base.model.ids import ClientNumber, JobNumber, LeaseNumber
+from rustray._base.model.resources import Resources
+from rustray._cluster.deploy.daemon import GC_THRESHOLDS
+from rustray._cluster.scheduler import events
+from rustray._cluster.scheduler.core import Scheduler
+from rustray._cluster.scheduler.events import Action, Grant, Resume, Revoke, Suspend
 
 SLOTS = 16
 CLASSES_A_NODE = 10

@@ -94,7 +94,7 @@ def main() -> None:
         hosts.write(hosts.shared / "work/program.py", PROGRAM)
         for version in ("with", "without"):
             shutil.copytree(hosts.packages / "rustray", hosts.shared / version / "rustray")
-        with (hosts.shared / "without/rustray/wire/compression.py").open("a") as file:
+        with (hosts.shared / "without/rustray/_base/wire/compression.py").open("a") as file:
             file.write("IS_AVAILABLE = False\n")
         for link, (host, command, limited) in LINKS.items():
             if options.only not in link:

@@ -15,15 +15,20 @@ import gc as _gc
 import importlib
 from typing import TYPE_CHECKING
 
-import rustray.system as _system  # noqa: F401  first, because it refuses systems on which other imports would fail
+import rustray._base.system as _system  # noqa: F401  first, because it refuses systems on which other imports would fail
 
 _collects = _gc.isenabled()
 _gc.disable()  # it finds nothing during these imports, but would take a tenth of their time
 try:
-    from rustray import exceptions, kv
-    from rustray.api.actors import ActorClass, ActorHandle, method
-    from rustray.api.connect import init, is_initialized, shutdown
-    from rustray.api.core import (
+    from rustray import errors, exceptions, kv
+    from rustray._base.errors import MapError
+    from rustray._base.model.ids import ActorID, JobID, NodeID, PlacementGroupID, TaskID, UniqueID, WorkerID
+    from rustray._base.wire.builds import refuse_changed_modules as _refuse_changed_modules
+    from rustray._pickling.integrations.logging import LoggingConfig
+    from rustray._pickling.serialization import modules as _modules
+    from rustray._runtime.api.actors import ActorClass, ActorHandle, method
+    from rustray._runtime.api.connect import init, is_initialized, shutdown
+    from rustray._runtime.api.core import (
         available_resources,
         cancel,
         cancel_all,
@@ -37,10 +42,10 @@ try:
         remote,
         wait,
     )
-    from rustray.api.debug import debug
-    from rustray.api.explain import explain
-    from rustray.api.functions import RemoteFunction
-    from rustray.api.named_values import (
+    from rustray._runtime.api.debug import debug
+    from rustray._runtime.api.explain import explain
+    from rustray._runtime.api.functions import RemoteFunction
+    from rustray._runtime.api.named_values import (
         alias,
         delete,
         names,
@@ -51,17 +56,12 @@ try:
         versions,
         watch,
     )
-    from rustray.api.profile import profile
-    from rustray.api.progress import progress
-    from rustray.api.status import status, timeline
-    from rustray.client.objects import ObjectRef
-    from rustray.client.streams import DynamicObjectRefGenerator, ObjectRefGenerator
-    from rustray.errors import MapError
-    from rustray.integrations.logging import LoggingConfig
-    from rustray.model.ids import ActorID, JobID, NodeID, PlacementGroupID, TaskID, UniqueID, WorkerID
+    from rustray._runtime.api.profile import profile
+    from rustray._runtime.api.progress import progress
+    from rustray._runtime.api.status import status, timeline
+    from rustray._runtime.client.objects import ObjectRef
+    from rustray._runtime.client.streams import DynamicObjectRefGenerator, ObjectRefGenerator
     from rustray.runtime_context import get_gpu_ids, get_runtime_context
-    from rustray.serialization import modules as _modules
-    from rustray.wire.builds import refuse_changed_modules as _refuse_changed_modules
 finally:
     if _collects:
         _gc.enable()
@@ -98,6 +98,7 @@ __all__ = [
     "cluster_resources",
     "debug",
     "delete",
+    "errors",
     "exceptions",
     "explain",
     "get",
@@ -139,11 +140,11 @@ LOADED_ON_USE = frozenset(
     "actor cloudpickle clusters dashboard experimental runtime_env testing util".split()
 )
 _MODULE_OF = {
-    "map": "maps.function",
-    "grid": "maps.inputs",
-    "MapResults": "maps.results",
-    "per_worker": "worker.loaded_values",
-    "Workspace": "workspaces.workspace",
+    "map": "_runtime.maps.function",
+    "grid": "_runtime.maps.inputs",
+    "MapResults": "_runtime.maps.results",
+    "per_worker": "_runtime.worker.loaded_values",
+    "Workspace": "_runtime.workspaces.workspace",
 }
 """These names are also loaded on use. `map` is not in `__all__`, so that `import *` does not hide Python's `map`."""
 
@@ -151,18 +152,17 @@ if TYPE_CHECKING:  # with `__getattr__`, type checkers would accept every misspe
     from rustray import actor as actor
     from rustray import cloudpickle as cloudpickle
     from rustray import clusters as clusters
-    from rustray import errors as errors
     from rustray import experimental as experimental
     from rustray import runtime_context as runtime_context
     from rustray import runtime_env as runtime_env
     from rustray import testing as testing
     from rustray import util as util
-    from rustray.api.signatures import DashboardModule
-    from rustray.maps.function import map as map
-    from rustray.maps.inputs import grid
-    from rustray.maps.results import MapResults
-    from rustray.worker.loaded_values import per_worker
-    from rustray.workspaces.workspace import Workspace
+    from rustray._runtime.api.signatures import DashboardModule
+    from rustray._runtime.maps.function import map as map
+    from rustray._runtime.maps.inputs import grid
+    from rustray._runtime.maps.results import MapResults
+    from rustray._runtime.worker.loaded_values import per_worker
+    from rustray._runtime.workspaces.workspace import Workspace
 
     dashboard: DashboardModule
 else:
@@ -180,9 +180,9 @@ else:
 
 def load_ipython_extension(ipython):  # type: ignore[no-untyped-def]
     """Called by `%load_ext rustray`."""
-    importlib.import_module("rustray.notebook.extension").load(ipython)
+    importlib.import_module("rustray._ui.notebook.extension").load(ipython)
 
 
 def unload_ipython_extension(ipython):  # type: ignore[no-untyped-def]
     """Called by `%unload_ext rustray`."""
-    importlib.import_module("rustray.notebook.extension").unload(ipython)
+    importlib.import_module("rustray._ui.notebook.extension").unload(ipython)

@@ -2,6 +2,6 @@
 
 import sys
 
-from rustray.cli import main
+from rustray._ui.cli import main
 
 sys.exit(main())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NoReturn
 
-from rustray.api.actors import (
+from rustray._runtime.api.actors import (
     ActorClass,
     ActorClassInheritanceException,
     ActorHandle,
@@ -12,7 +12,7 @@ from rustray.api.actors import (
     ActorProxy,
     method,
 )
-from rustray.client.session import current_or_none
+from rustray._runtime.client.session import current_or_none
 
 __all__ = [
     "ActorClass",

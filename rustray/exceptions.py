@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from rustray import errors
-from rustray.errors import *  # noqa: F403
+from rustray._base import errors
+from rustray._base.errors import *  # noqa: F403
 
 RayError = errors.RustRayError
 RayTaskError = errors.TaskError

@@ -20,10 +20,10 @@ from __future__ import annotations
 
 from typing import TypeVar, overload
 
-from rustray.client.session import current
-from rustray.errors import OptionError
-from rustray.model.option_checks import plain, text, type_text
-from rustray.wire.messages.queries import KvDelete, KvExists, KvGet, KvKeys, KvPut
+from rustray._base.errors import OptionError
+from rustray._base.model.option_checks import plain, text, type_text
+from rustray._base.wire.messages.queries import KvDelete, KvExists, KvGet, KvKeys, KvPut
+from rustray._runtime.client.session import current
 
 MAX_KEY_BYTES = 4 << 10
 MAX_VALUE_BYTES = (16 << 20) - (64 << 10)

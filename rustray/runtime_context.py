@@ -6,11 +6,11 @@ import json
 import os
 from typing import Any
 
-from rustray.api.actors import ActorHandle
-from rustray.client.session import auto_init
-from rustray.model.ids import ActorID, JobID, NodeID, PlacementGroupID, TaskID, make_object_id, task_of
-from rustray.runtime_env import RuntimeEnv
-from rustray.wire.messages.queries import ListNodes
+from rustray._base.model.ids import ActorID, JobID, NodeID, PlacementGroupID, TaskID, make_object_id, task_of
+from rustray._base.runtime_env import RuntimeEnv
+from rustray._base.wire.messages.queries import ListNodes
+from rustray._runtime.api.actors import ActorHandle
+from rustray._runtime.client.session import auto_init
 
 
 class RuntimeContext:

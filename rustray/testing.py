@@ -14,10 +14,10 @@ from typing import TypeVar
 
 import psutil
 
-from rustray.clusters import processes
-from rustray.clusters.registry import Process
-from rustray.errors import ClusterStartError, OptionError
-from rustray.system.processes import create_time
+from rustray._base.errors import ClusterStartError, OptionError
+from rustray._base.system.processes import create_time
+from rustray._cluster.deploy import processes
+from rustray._cluster.deploy.registry import Process
 
 __all__ = ["Cluster", "ClusterProcess", "Head", "Host", "Node"]
 
@@ -180,7 +180,7 @@ class Cluster:
 
     def wait_for_nodes(self, count: int, timeout: float = 30.0) -> None:
         """Wait until the cluster has `count` nodes, or raise TimeoutError. This process must be connected."""
-        from rustray.api.core import nodes
+        from rustray._runtime.api.core import nodes
 
         until(
             lambda: sum(1 for row in nodes() if row["Alive"] and row["Resources"]) == count,

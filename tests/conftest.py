@@ -71,7 +71,7 @@ def use_own_ports() -> socket.socket:
 
     The returned socket has the first port of the range, and so reserves the range, also against other runs of pytest.
     """
-    from rustray.clusters import processes
+    from rustray._cluster.deploy import processes
 
     for first in range(11_000, 20_000, 400):
         with contextlib.suppress(OSError):

@@ -23,15 +23,15 @@ from jupyter_core.application import JupyterApp
 from jupyter_core.paths import jupyter_runtime_dir
 
 import rustray.clusters
-from rustray import cli
-from rustray.cli import clusters, status, top
-from rustray.cli.common import echo
-from rustray.cli.start import add_resource_options
-from rustray.clusters.registry import ADDRESS_VARIABLE
+from rustray._base.system.files import write_private
+from rustray._base.text import counted
+from rustray._base.text.command_line import Parser
+from rustray._cluster.deploy.registry import ADDRESS_VARIABLE
+from rustray._ui import cli
+from rustray._ui.cli import clusters, status, top
+from rustray._ui.cli.common import echo
+from rustray._ui.cli.start import add_resource_options
 from rustray.errors import ClusterStartError, OptionError
-from rustray.system.files import write_private
-from rustray.text import counted
-from rustray.text.command_line import Parser
 
 PAGE_TIMEOUT_S = 3.0
 DASHBOARD = "rustray/dashboard"
@@ -137,7 +137,7 @@ def dashboard_url(panel: str, cluster: str) -> str:
     """Return the URL of a panel on the user's newest Jupyter server with a dashboard. "" means all panels."""
     from jupyter_server.serverapp import list_running_servers
 
-    from rustray.dashboard.feed import check_panels
+    from rustray._ui.dashboard.feed import check_panels
 
     if panel:
         check_panels([panel])

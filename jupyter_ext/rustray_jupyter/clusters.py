@@ -16,11 +16,11 @@ from threading import Lock
 from typing import Any, TypedDict, TypeVar, cast
 
 import rustray.clusters
+from rustray._base.wire.messages import queries
+from rustray._cluster.deploy.connection import reach
+from rustray._cluster.deploy.registry import ADDRESS_VARIABLE, default_cluster, is_name, preferred_name
 from rustray.clusters import Contact
-from rustray.clusters.connection import reach
-from rustray.clusters.registry import ADDRESS_VARIABLE, default_cluster, is_name, preferred_name
 from rustray.errors import RustRayError, SessionError
-from rustray.wire.messages import queries
 
 T = TypeVar("T")
 

@@ -11,11 +11,11 @@ from jupyter_server.extension.application import ExtensionApp
 from tornado.ioloop import PeriodicCallback
 from traitlets import Float
 
-from rustray.dashboard.columns import PanelTable
-from rustray.dashboard.feed import Feed
+from rustray._base.model.rows import Sample
+from rustray._base.wire.messages.queries import ClusterSamples
+from rustray._ui.dashboard.columns import PanelTable
+from rustray._ui.dashboard.feed import Feed
 from rustray.errors import RustRayError
-from rustray.model.rows import Sample
-from rustray.wire.messages.queries import ClusterSamples
 from rustray_jupyter.clusters import QUERIES, ClusterManager, Contacts, connect
 from rustray_jupyter.handlers import (
     ClusterHandler,

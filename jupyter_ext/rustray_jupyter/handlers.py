@@ -23,12 +23,12 @@ from jupyter_server.base.handlers import APIHandler, JupyterHandler
 from jupyter_server.utils import url_path_join
 from tornado import web
 
-import rustray.dashboard
-from rustray.clusters.registry import NameTakenError, preferred_name
-from rustray.dashboard import PANELS, prometheus
-from rustray.dashboard.diagnosis_tables import details_html
+from rustray._base.model.option_checks import unknown_name
+from rustray._cluster.deploy.registry import NameTakenError, preferred_name
+from rustray._ui import dashboard
+from rustray._ui.dashboard import PANELS, prometheus
+from rustray._ui.dashboard.diagnosis_tables import details_html
 from rustray.errors import ClusterStartError, OptionError, RustRayError, SessionError
-from rustray.model.option_checks import unknown_name
 from rustray_jupyter.clusters import LOG_LINES, ClusterManager, NoSuchClusterError
 
 Number = TypeVar("Number", int, float)
@@ -196,7 +196,7 @@ class MetricsHandler(ClusterAPIHandler):
 # The pages of the dashboard load nothing from other servers.
 
 HERE = Path(__file__).parent
-FEED_SCRIPT = Path(rustray.dashboard.__file__).with_name("feed.js")
+FEED_SCRIPT = Path(dashboard.__file__).with_name("feed.js")
 """Draws and updates panels, here and in notebooks."""
 THEMES = ("light", "dark")
 YEAR_S = 365 * 24 * 3600
@@ -288,7 +288,7 @@ class ScriptHandler(JupyterHandler):
 
 
 def _bokehjs() -> bytes:
-    from rustray.dashboard import plots
+    from rustray._ui.dashboard import plots
 
     return plots.bokehjs()
 
@@ -301,6 +301,6 @@ def parse_panels(text: str, known: Collection[str]) -> list[str]:
 
 def items(panels: Collection[str]) -> Sequence[object]:
     """Return the empty plots that `feed.js` draws. The first call takes long, because it imports Bokeh."""
-    from rustray.dashboard import plots
+    from rustray._ui.dashboard import plots
 
     return plots.items(list(panels))

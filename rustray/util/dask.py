@@ -27,12 +27,12 @@ from dask.local import get_async, nested_get
 from dask.typing import Key
 from dask.utils import key_split
 
-from rustray.api import core
-from rustray.api.functions import RemoteFunction
-from rustray.client.objects import ObjectRef
-from rustray.errors import UnsupportedError
-from rustray.integrations.dask import Annotations, separate_writes
-from rustray.model.options import TaskOptions
+from rustray._base.errors import UnsupportedError
+from rustray._base.model.options import TaskOptions
+from rustray._pickling.integrations.dask import Annotations, separate_writes
+from rustray._runtime.api import core
+from rustray._runtime.api.functions import RemoteFunction
+from rustray._runtime.client.objects import ObjectRef
 from rustray.util.pool_workers import capacity
 
 # Dask's own default is "disk", which writes to a folder of one machine. Tasks on other machines would lose these rows

@@ -7,8 +7,8 @@ import itertools
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, TypeVar
 
-from rustray.integrations.settings import call_settings
-from rustray.model.options import ActorOptions, TaskOptions
+from rustray._base.model.options import ActorOptions, TaskOptions
+from rustray._pickling.integrations.settings import call_settings
 from rustray.util.pool_workers import ActorWorkers, TaskWorkers, capacity
 
 T = TypeVar("T")

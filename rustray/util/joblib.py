@@ -26,10 +26,10 @@ from joblib.parallel import (
     register_parallel_backend,
 )
 
-from rustray.api.core import cluster_resources, get, put
-from rustray.integrations.settings import call_settings
-from rustray.serialization.pickler import OnArrival
-from rustray.system.modules import imported
+from rustray._base.system.modules import imported
+from rustray._pickling.integrations.settings import call_settings
+from rustray._pickling.serialization.pickler import OnArrival
+from rustray._runtime.api.core import cluster_resources, get, put
 from rustray.util.executor import Executor
 
 SHARED_BYTES = 1 << 20  # larger arrays and tables are stored once, and not sent with each task

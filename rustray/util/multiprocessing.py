@@ -17,10 +17,10 @@ from multiprocessing.pool import _helper_reraises_exception  # type: ignore[attr
 from queue import SimpleQueue
 from typing import Any
 
-from rustray.api.connect import init, is_initialized
-from rustray.api.core import get, wait
-from rustray.errors import ActorDiedError
-from rustray.model.options import ActorOptions
+from rustray._base.errors import ActorDiedError
+from rustray._base.model.options import ActorOptions
+from rustray._runtime.api.connect import init, is_initialized
+from rustray._runtime.api.core import get, wait
 from rustray.util.pool_workers import ActorWorkers, capacity
 
 __all__ = ["Pool", "TimeoutError"]

@@ -13,19 +13,19 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Literal
 
-from rustray.api import core
-from rustray.api.functions import RemoteFunction
-from rustray.client.objects import ObjectRef
-from rustray.client.session import auto_init, current
-from rustray.errors import OptionError, PlacementGroupNotFoundError, RustRayError
-from rustray.model import option_checks
-from rustray.model.ids import PlacementGroupID
-from rustray.model.options import TaskOptions
-from rustray.model.resources import Resources
-from rustray.model.rows import GroupRow
-from rustray.model.strategies import PlacementGroupSchedulingStrategy, check_label_selector
-from rustray.wire.messages.queries import CreateGroup, FindGroup, ListGroups, RemoveGroup
-from rustray.wire.messages.specs import GroupSpec
+from rustray._base.errors import OptionError, PlacementGroupNotFoundError, RustRayError
+from rustray._base.model import option_checks
+from rustray._base.model.ids import PlacementGroupID
+from rustray._base.model.options import TaskOptions
+from rustray._base.model.resources import Resources
+from rustray._base.model.rows import GroupRow
+from rustray._base.model.strategies import PlacementGroupSchedulingStrategy, check_label_selector
+from rustray._base.wire.messages.queries import CreateGroup, FindGroup, ListGroups, RemoveGroup
+from rustray._base.wire.messages.specs import GroupSpec
+from rustray._runtime.api import core
+from rustray._runtime.api.functions import RemoteFunction
+from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.session import auto_init, current
 
 VALID_PLACEMENT_GROUP_STRATEGIES = ("PACK", "SPREAD", "STRICT_PACK", "STRICT_SPREAD")
 

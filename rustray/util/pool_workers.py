@@ -19,21 +19,22 @@ from functools import partial
 from types import FunctionType
 from typing import Any
 
-from rustray import errors, serialization
-from rustray.api.actors import ActorHandle
-from rustray.api.core import cancel, cluster_resources, get, kill, remote
-from rustray.api.functions import RemoteFunction
-from rustray.client.objects import ObjectRef
-from rustray.client.session import auto_init, is_connected
-from rustray.client.snapshots import use_context
-from rustray.integrations.registry import integration
-from rustray.integrations.settings import call_settings
-from rustray.model.options import ActorOptions, TaskOptions
-from rustray.serialization.changes import Watch
-from rustray.serialization.hooks import noted_code
-from rustray.serialization.namespaces import Receiver, SharingPickler
-from rustray.serialization.pickler import ByValuePickler, OnArrival, dumps
-from rustray.system.modules import imported
+from rustray._base import errors
+from rustray._base.model.options import ActorOptions, TaskOptions
+from rustray._base.system.modules import imported
+from rustray._pickling import serialization
+from rustray._pickling.integrations.registry import integration
+from rustray._pickling.integrations.settings import call_settings
+from rustray._pickling.serialization.changes import Watch
+from rustray._pickling.serialization.hooks import noted_code
+from rustray._pickling.serialization.namespaces import Receiver, SharingPickler
+from rustray._pickling.serialization.pickler import ByValuePickler, OnArrival, dumps
+from rustray._runtime.api.actors import ActorHandle
+from rustray._runtime.api.core import cancel, cluster_resources, get, kill, remote
+from rustray._runtime.api.functions import RemoteFunction
+from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.session import auto_init, is_connected
+from rustray._runtime.client.snapshots import use_context
 
 STORED_BYTES = 100 << 10  # larger calls wait in the object store, which can move them to disk
 MAX_FUNCTIONS = 128  # number of functions that are pickled only once for many calls

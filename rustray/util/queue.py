@@ -12,10 +12,10 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from rustray.api.actors import ActorHandle
-from rustray.api.core import cancel, get, kill, remote, wait
-from rustray.client.objects import ObjectRef
-from rustray.errors import ActorDiedError, GetTimeoutError, OptionError, RustRayError
+from rustray._base.errors import ActorDiedError, GetTimeoutError, OptionError, RustRayError
+from rustray._runtime.api.actors import ActorHandle
+from rustray._runtime.api.core import cancel, get, kill, remote, wait
+from rustray._runtime.client.objects import ObjectRef
 
 __all__ = ["Empty", "Full", "Queue"]
 

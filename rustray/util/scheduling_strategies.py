@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rustray.model.strategies import (
+from rustray._base.model.strategies import (
     DoesNotExist,
     Exists,
     In,

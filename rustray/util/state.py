@@ -15,16 +15,16 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import islice
 from typing import Any, NamedTuple, TypeVar
 
-from rustray.client.cancellation import unfinished_tasks
-from rustray.client.session import Session, current
-from rustray.errors import OptionError
-from rustray.metrics.task_events import CANCELLED, FAILED, OK, RUNNING
-from rustray.model.ids import is_internal_code, node_of
-from rustray.model.option_checks import unknown_name
-from rustray.model.rows import ObjectRow, StoreRow
-from rustray.text import amounts, byte_size, duration
-from rustray.text.table import Column, Row, Table
-from rustray.wire.messages import queries
+from rustray._base.errors import OptionError
+from rustray._base.metrics.task_events import CANCELLED, FAILED, OK, RUNNING
+from rustray._base.model.ids import is_internal_code, node_of
+from rustray._base.model.option_checks import unknown_name
+from rustray._base.model.rows import ObjectRow, StoreRow
+from rustray._base.text import amounts, byte_size, duration
+from rustray._base.text.table import Column, Row, Table
+from rustray._base.wire.messages import queries
+from rustray._runtime.client.cancellation import unfinished_tasks
+from rustray._runtime.client.session import Session, current
 
 __all__ = [
     "get_actor",

@@ -8,8 +8,8 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from rustray import clusters
+from rustray._base.wire.messages.queries import CountTasks
 from rustray.clusters import Cluster, Contact
-from rustray.wire.messages.queries import CountTasks
 
 from .lab import Lab
 from .notebook import cell_with, errors_of, kernel_is_ready, output_of, press, run_cell, write_notebook

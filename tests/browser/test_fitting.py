@@ -6,9 +6,9 @@ from pathlib import Path
 
 from playwright.sync_api import Page
 
-import rustray.dashboard
+from rustray._ui import dashboard
 
-SCRIPT = Path(rustray.dashboard.__file__).with_name("feed.js")
+SCRIPT = Path(dashboard.__file__).with_name("feed.js")
 NAME = "a_long_function_name_17"
 
 

@@ -8,12 +8,12 @@ from collections.abc import Callable
 
 import pytest
 
-from rustray.text import short_duration, time_left
+from rustray._base.text import short_duration, time_left
 from tests.coverage.__main__ import measure
 
 PROGRAM = """
 import os, signal, rustray
-from rustray import text
+from rustray._base import text
 
 rustray.init(num_cpus=1)
 
@@ -33,8 +33,8 @@ rustray.wait(refs, num_returns=2)
 @pytest.mark.slow
 @pytest.mark.skipif(hasattr(sys, "is_measured"), reason="a process has only one recorder")
 def test_killed_workers_and_their_node_are_measured() -> None:
-    from rustray.clusters.cluster import Cluster
-    from rustray.scheduler.core import Scheduler
+    from rustray._cluster.deploy.cluster import Cluster
+    from rustray._cluster.scheduler.core import Scheduler
 
     status, executed = measure([sys.executable, "-c", PROGRAM])
 

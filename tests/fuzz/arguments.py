@@ -20,7 +20,7 @@ from typing import Any
 import numpy as np
 
 import rustray
-from rustray.model.options import ActorOptions, TaskOptions
+from rustray._base.model.options import ActorOptions, TaskOptions
 from rustray.util import get_placement_group, placement_group, remove_placement_group
 from tests.fuzz.reports import Report, kind_of
 from tests.fuzz.values import JUNK

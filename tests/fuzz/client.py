@@ -11,14 +11,14 @@ import sys
 import time
 from typing import Any
 
-from rustray.errors import error_packing
-from rustray.model.ids import ClientNumber, JobNumber, LeaseNumber, NodeNumber, make_object_id, node_of
-from rustray.model.structs import Id
-from rustray.wire.builds import VERSIONS
-from rustray.wire.frames import Connection, ConnectionClosed
-from rustray.wire.messages.client_node import Answer, Ask, Hello, SessionEnded, Welcome
-from rustray.wire.messages.directions import ClientToNode, NodeToClient
-from rustray.wire.messages.specs import Amounts
+from rustray._base.errors import error_packing
+from rustray._base.model.ids import ClientNumber, JobNumber, LeaseNumber, NodeNumber, make_object_id, node_of
+from rustray._base.model.structs import Id
+from rustray._base.wire.builds import VERSIONS
+from rustray._base.wire.frames import Connection, ConnectionClosed
+from rustray._base.wire.messages.client_node import Answer, Ask, Hello, SessionEnded, Welcome
+from rustray._base.wire.messages.directions import ClientToNode, NodeToClient
+from rustray._base.wire.messages.specs import Amounts
 from tests.fuzz.reports import Report, kind_of
 from tests.fuzz.values import Values
 from tests.support.head import job_spec

@@ -14,17 +14,24 @@ import sys
 import time
 from typing import Any
 
+from rustray._base.model.ids import (
+    ClientNumber,
+    JobNumber,
+    LeaseNumber,
+    NodeNumber,
+    make_object_id,
+    node_client,
+)
+from rustray._base.model.structs import Id
+from rustray._base.wire.builds import VERSIONS
+from rustray._base.wire.channels import Channel, dial
+from rustray._base.wire.messages import Message, node_head
+from rustray._base.wire.messages.client_node import Answer
+from rustray._base.wire.messages.directions import HeadToNode, NodeToHead
+from rustray._base.wire.messages.node_head import ToClient
+from rustray._base.wire.messages.specs import Amounts
+from rustray._base.wire.security import Security
 from rustray.errors import RustRayError
-from rustray.model.ids import ClientNumber, JobNumber, LeaseNumber, NodeNumber, make_object_id, node_client
-from rustray.model.structs import Id
-from rustray.wire.builds import VERSIONS
-from rustray.wire.channels import Channel, dial
-from rustray.wire.messages import Message, node_head
-from rustray.wire.messages.client_node import Answer
-from rustray.wire.messages.directions import HeadToNode, NodeToHead
-from rustray.wire.messages.node_head import ToClient
-from rustray.wire.messages.specs import Amounts
-from rustray.wire.security import Security
 from tests.fuzz.reports import Report
 from tests.fuzz.values import Values
 from tests.support.head import node_spec

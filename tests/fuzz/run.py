@@ -14,9 +14,9 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 
-from rustray.clusters.registry import socket_path
+from rustray._base.wire.security import TOKEN_VARIABLE
+from rustray._cluster.deploy.registry import socket_path
 from rustray.testing import Cluster, family
-from rustray.wire.security import TOKEN_VARIABLE
 from tests.fuzz.machine import Machine
 from tests.support import ROOT, eventually
 

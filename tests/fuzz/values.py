@@ -7,10 +7,10 @@ from collections.abc import Callable, Mapping
 from types import UnionType
 from typing import Annotated, Any, Literal, NotRequired, Union, get_args, get_origin, get_type_hints
 
+from rustray._base.errors.error_packing import pack_system_error
+from rustray._base.model.structs import Int, Text
+from rustray._base.wire.messages import Message, messages_of
 from rustray.errors import SessionError
-from rustray.errors.error_packing import pack_system_error
-from rustray.model.structs import Int, Text
-from rustray.wire.messages import Message, messages_of
 
 
 def _nested(depth: int) -> list[Any]:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 import rustray
-from rustray.clusters import registry
+from rustray._cluster.deploy import registry
 from tests.support import eventually
 
 if TYPE_CHECKING:

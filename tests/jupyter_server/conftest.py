@@ -15,8 +15,8 @@ from tornado.httpclient import HTTPResponse
 
 import rustray
 from rustray import clusters
+from rustray._base.wire.messages.queries import ClusterSamples
 from rustray.clusters import Cluster
-from rustray.wire.messages.queries import ClusterSamples
 from tests.support import WAIT_S, eventually
 
 NAME = "shown"

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from rustray._base.wire.messages.queries import ClusterSamples
 from rustray.errors import SessionError
-from rustray.wire.messages.queries import ClusterSamples
 from tests.support import WAIT_S
 
 

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
+from rustray._base.wire.messages.queries import ClusterSamples, ListNodes
 from rustray.errors import ClusterStartError, SessionError
-from rustray.wire.messages.queries import ClusterSamples, ListNodes
 from rustray_jupyter.clusters import THREADS, Contacts
 from tests.support import WAIT_S
 

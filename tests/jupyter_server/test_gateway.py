@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from rustray import clusters
-from rustray.clusters import Cluster, registry
+from rustray._cluster.deploy import registry
+from rustray._cluster.deploy.cluster import Cluster
 
 from .conftest import Fetch
 

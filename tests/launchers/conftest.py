@@ -17,9 +17,9 @@ import psutil
 import pytest
 
 import rustray
-from rustray.clusters import registry
-from rustray.clusters.processes import free_ports
-from rustray.wire.security import reachable_host, resolves_to_loopback
+from rustray._base.wire.security import reachable_host, resolves_to_loopback
+from rustray._cluster.deploy import registry
+from rustray._cluster.deploy.processes import free_ports
 from tests.conftest import is_marked
 from tests.support import eventually, rustray_command
 

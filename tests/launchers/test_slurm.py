@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 import rustray
+from rustray._base.wire.messages.queries import ListNodes
 from rustray.clusters import Cluster
 from rustray.errors import ClusterStartError, InfeasibleError, WorkerCrashedError
-from rustray.wire.messages.queries import ListNodes
 from tests.support import Gate, eventually, rustray_command, tick, ticks
 
 pytestmark = pytest.mark.usefixtures("slurm")

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 import rustray
-from rustray.clusters import Cluster, registry
+from rustray._cluster.deploy import registry
+from rustray._cluster.deploy.cluster import Cluster
 from rustray.errors import ClusterStartError, OptionError
 from tests.support import eventually
 

@@ -16,7 +16,7 @@ import pytest
 
 import rustray
 from rustray import clusters
-from rustray.system import processes
+from rustray._base.system import processes
 from tests.support import WAIT_S, Gate, eventually, is_running
 
 
@@ -100,8 +100,8 @@ def file_lock():
 
 def workers_and_zygote_are_no_forks():
     worker = psutil.Process(get(rustray.remote(lambda: os.getpid()).remote()))
-    assert "rustray.worker" in worker.cmdline()
-    assert "rustray.node.zygote" in worker.parent().cmdline()
+    assert "rustray._runtime.worker" in worker.cmdline()
+    assert "rustray._cluster.node.zygote" in worker.parent().cmdline()
 
 
 def memory_is_in_bytes():

@@ -6,12 +6,12 @@ import marshal
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from rustray.client.actors import ActorChannel
-from rustray.client.records import Task
-from rustray.head import records
-from rustray.head.control_plane import Head
-from rustray.model import ids
-from rustray.scheduler import events
+from rustray._base.model import ids
+from rustray._cluster.head import records
+from rustray._cluster.head.control_plane import Head
+from rustray._cluster.scheduler import events
+from rustray._runtime.client.actors import ActorChannel
+from rustray._runtime.client.records import Task
 from tests.simulation.clients import error_text
 from tests.support import invariants
 

@@ -11,15 +11,15 @@ import threading
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
-from rustray.client.actors import ActorChannel, Actors
-from rustray.client.functions import Code
-from rustray.client.leases import LeaseManager
-from rustray.client.project import ProjectLink
-from rustray.client.records import FAILED, FINISHED, Entry, Task, WorkerHooks
-from rustray.errors import RustRayError, SessionError, error_packing
-from rustray.wire.frames import ConnectionClosed
-from rustray.wire.messages import Dispatcher, Message, client_node
-from rustray.wire.messages.tasks import Failure, TaskAnswer
+from rustray._base.errors import RustRayError, SessionError, error_packing
+from rustray._base.wire.frames import ConnectionClosed
+from rustray._base.wire.messages import Dispatcher, Message, client_node
+from rustray._base.wire.messages.tasks import Failure, TaskAnswer
+from rustray._runtime.client.actors import ActorChannel, Actors
+from rustray._runtime.client.functions import Code
+from rustray._runtime.client.leases import LeaseManager
+from rustray._runtime.client.project import ProjectLink
+from rustray._runtime.client.records import FAILED, FINISHED, Entry, Task, WorkerHooks
 from tests.simulation.clock import VirtualLoop
 from tests.simulation.machine import Connection
 from tests.support.task_invariants import check_tasks
@@ -126,7 +126,7 @@ class _Tasks:
 
 
 class Session:
-    """Replaces `rustray.client.session.Session`."""
+    """Replaces `rustray._runtime.client.session.Session`."""
 
     def __init__(self, cluster: Cluster, loop: VirtualLoop, connection: Connection) -> None:
         self.cluster = cluster

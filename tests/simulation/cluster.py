@@ -10,8 +10,8 @@ from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
-from rustray.wire.messages import node_head
-from rustray.wire.messages.node_head import SAMPLED, UsageSample
+from rustray._base.wire.messages import node_head
+from rustray._base.wire.messages.node_head import SAMPLED, UsageSample
 from tests.simulation.checks import Checks
 from tests.simulation.clock import START, Clock, VirtualLoop
 from tests.simulation.drivers import SimulatedDriver
@@ -268,11 +268,11 @@ class _FailOnLoggedError(logging.Handler):
             )
 
     def __enter__(self) -> None:
-        from rustray.client.task_queue import SchedulingClass
-        from rustray.head import connections
-        from rustray.node import monitor, neighbours, server
-        from rustray.node import server as node_process
-        from rustray.wire import channels
+        from rustray._base.wire import channels
+        from rustray._cluster.head import connections
+        from rustray._cluster.node import monitor, neighbours, server
+        from rustray._cluster.node import server as node_process
+        from rustray._runtime.client.task_queue import SchedulingClass
 
         clock = self._cluster.clock
         time = SimpleNamespace(monotonic=lambda: clock.now, time=clock.wall)

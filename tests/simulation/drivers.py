@@ -6,13 +6,13 @@ import hashlib
 import marshal
 from typing import TYPE_CHECKING, Any
 
-from rustray.client.actors import ActorChannel
-from rustray.model import ids
-from rustray.wire.builds import VERSIONS
-from rustray.wire.messages.client_node import ActorArguments, Ask, CreateActor, Hello
-from rustray.wire.messages.directions import NodeToClient
-from rustray.wire.messages.queries import FindActor, KvPut
-from rustray.wire.messages.specs import Changes
+from rustray._base.model import ids
+from rustray._base.wire.builds import VERSIONS
+from rustray._base.wire.messages.client_node import ActorArguments, Ask, CreateActor, Hello
+from rustray._base.wire.messages.directions import NodeToClient
+from rustray._base.wire.messages.queries import FindActor, KvPut
+from rustray._base.wire.messages.specs import Changes
+from rustray._runtime.client.actors import ActorChannel
 from tests.simulation.clients import Session
 from tests.simulation.clock import VirtualLoop
 from tests.simulation.machine import Connection

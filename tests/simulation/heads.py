@@ -5,16 +5,16 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
-from rustray.clusters.daemon import Daemon
-from rustray.consensus.replica import raft_address
-from rustray.head.server import HeadProcess
-from rustray.wire.frames import Message
+from rustray._base.wire.frames import Message
+from rustray._cluster.consensus.replica import raft_address
+from rustray._cluster.deploy.daemon import Daemon
+from rustray._cluster.head.server import HeadProcess
 from tests.simulation.clock import VirtualLoop
 from tests.simulation.network import Channel, Host
 from tests.simulation.raft import Disk, Replica
 
 if TYPE_CHECKING:
-    from rustray.head.control_plane import Head
+    from rustray._cluster.head.control_plane import Head
     from tests.simulation.cluster import Cluster
 
 

@@ -15,10 +15,10 @@ from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
-from rustray.client import clock as client_clock
-from rustray.wire.frames import ConnectionClosed, FrameReader, encode_parts
-from rustray.wire.messages import Message
-from rustray.wire.messages.client_node import Hold, HoldFor, Publish, Release, Retract
+from rustray._base.wire.frames import ConnectionClosed, FrameReader, encode_parts
+from rustray._base.wire.messages import Message
+from rustray._base.wire.messages.client_node import Hold, HoldFor, Publish, Release, Retract
+from rustray._runtime.client import clock as client_clock
 from tests.simulation.clock import Clock, VirtualLoop
 
 _LENGTH = struct.Struct("<I")
@@ -282,10 +282,10 @@ class Store:
 @contextlib.contextmanager
 def installed(kernel: Kernel, dial: Callable[..., Any]) -> Iterator[None]:
     """Let the modules of nodes and clients use `kernel`, and `dial` for channels."""
-    from rustray.client import actors, leases
-    from rustray.node import agent, client_messages, clients, head_link, relays, worker_pool
-    from rustray.node import leases as node_leases
-    from rustray.wire import page
+    from rustray._base.wire import page
+    from rustray._cluster.node import agent, client_messages, clients, head_link, relays, worker_pool
+    from rustray._cluster.node import leases as node_leases
+    from rustray._runtime.client import actors, leases
 
     os = SimpleNamespace(
         close=kernel.close,

@@ -11,10 +11,10 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from rustray.wire.channels import ChannelUnavailable
-from rustray.wire.codec import decoder_of, encode
-from rustray.wire.messages import Message
-from rustray.wire.messages.directions import HeadToNode, NodeToHead, NodeToNode
+from rustray._base.wire.channels import ChannelUnavailable
+from rustray._base.wire.codec import decoder_of, encode
+from rustray._base.wire.messages import Message
+from rustray._base.wire.messages.directions import HeadToNode, NodeToHead, NodeToNode
 from tests.simulation.clock import Clock, VirtualLoop
 
 _CLOSE, _RESET = b"close", b"reset"
@@ -34,7 +34,7 @@ class Host:
 
 
 class Channel:
-    """One end of a connection, with the interface of `rustray.wire.channels.Channel`."""
+    """One end of a connection, with the interface of `rustray._base.wire.channels.Channel`."""
 
     def __init__(self, network: Network, host: Host, peer: str) -> None:
         self.peer = peer

@@ -5,13 +5,13 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
-from rustray.node.agent import NodeAgent
-from rustray.node.head_link import HeadLink
-from rustray.node.neighbours import Neighbours
-from rustray.node.server import DRAIN_S, NodeProcess
-from rustray.wire.messages import Invalid, Message
-from rustray.wire.messages.node_head import Epoch, Joined, Leaving
-from rustray.wire.messages.node_zygote import Fork
+from rustray._base.wire.messages import Invalid, Message
+from rustray._base.wire.messages.node_head import Epoch, Joined, Leaving
+from rustray._base.wire.messages.node_zygote import Fork
+from rustray._cluster.node.agent import NodeAgent
+from rustray._cluster.node.head_link import HeadLink
+from rustray._cluster.node.neighbours import Neighbours
+from rustray._cluster.node.server import DRAIN_S, NodeProcess
 from tests.simulation.clock import VirtualLoop
 from tests.simulation.heads import VirtualDaemon
 from tests.simulation.network import Channel, Host

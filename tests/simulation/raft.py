@@ -1,6 +1,6 @@
 """A simple implementation of Raft (Ongaro and Ousterhout, 2014) for a network that loses messages.
 
-It replaces `rustray.consensus.replica.Replica`. `Disk` survives a crash.
+It replaces `rustray._cluster.consensus.replica.Replica`. `Disk` survives a crash.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ import marshal
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from rustray.head.state import ClusterState
+from rustray._cluster.head.state import ClusterState
 from tests.simulation.clock import Clock, VirtualLoop
 from tests.simulation.network import Network
 
@@ -88,7 +88,7 @@ class Replica:
     # -- commands
 
     def submit(self, op: str, payload: dict[str, Any], then: Then) -> None:
-        """See `rustray.consensus.replica.Replica.submit`."""
+        """See `rustray._cluster.consensus.replica.Replica.submit`."""
         if not self.is_leader:
             self._loop.call_soon(then, {"error": "not_leader", "message": "this head is not the leader"})
             return
@@ -104,7 +104,7 @@ class Replica:
         self._append(Entry(self._disk.term, op, marshal.dumps(payload, 4), operation))
 
     def broadcast(self, data: bytes) -> None:
-        """See `rustray.consensus.replica.Replica.broadcast`."""
+        """See `rustray._cluster.consensus.replica.Replica.broadcast`."""
         if self.is_leader:
             self._broadcast("on_broadcast", self._disk.term, data)
 

@@ -6,11 +6,10 @@ import marshal
 from collections import deque
 from typing import TYPE_CHECKING, Any
 
-from rustray.errors import TaskCancelledError
-from rustray.errors.error_packing import pack_system_error
-from rustray.wire.messages import client_node
-from rustray.wire.messages.directions import NodeToClient
-from rustray.wire.messages.tasks import (
+from rustray._base.errors.error_packing import pack_system_error
+from rustray._base.wire.messages import client_node
+from rustray._base.wire.messages.directions import NodeToClient
+from rustray._base.wire.messages.tasks import (
     Call,
     CancelTask,
     Failure,
@@ -22,7 +21,8 @@ from rustray.wire.messages.tasks import (
     TasksReturned,
     TaskWaits,
 )
-from rustray.wire.page import LeasePage
+from rustray._base.wire.page import LeasePage
+from rustray.errors import TaskCancelledError
 from tests.simulation.clients import Session
 from tests.simulation.clock import VirtualLoop
 from tests.simulation.machine import Connection

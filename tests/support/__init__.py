@@ -15,7 +15,7 @@ from typing import TypeVar
 
 import psutil
 
-from rustray.client.session import current
+from rustray._runtime.client.session import current
 
 T = TypeVar("T")
 

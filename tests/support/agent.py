@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from rustray.model.ids import node_client
-from rustray.node.agent import NodeAgent
-from rustray.node.clients import Client
-from rustray.node.neighbours import Neighbours
-from rustray.wire.messages import node_head
-from rustray.wire.messages.node_zygote import Fork
+from rustray._base.model.ids import node_client
+from rustray._base.wire.messages import node_head
+from rustray._base.wire.messages.node_zygote import Fork
+from rustray._cluster.node.agent import NodeAgent
+from rustray._cluster.node.clients import Client
+from rustray._cluster.node.neighbours import Neighbours
 from tests.support.head import job_spec
 
 INFO = job_spec({"prestart": False})

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from rustray.wire.channels import Channel, ChannelServer, dial
-from rustray.wire.messages import Message
-from rustray.wire.messages.node_node import PullHello
-from rustray.wire.security import Security
+from rustray._base.wire.channels import Channel, ChannelServer, dial
+from rustray._base.wire.messages import Message
+from rustray._base.wire.messages.node_node import PullHello
+from rustray._base.wire.security import Security
 
 SECURITY = Security("a token of thirty-two characters")
 HELLO = PullHello(1)

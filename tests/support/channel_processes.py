@@ -11,10 +11,10 @@ from tests.support.channel_ends import SECURITY
 
 PRELUDE = f"""
 import asyncio, sys
-from rustray.wire.channels import ChannelServer, dial
-from rustray.wire.messages.node_head import Ack
-from rustray.wire.messages.node_node import PullHello
-from rustray.wire.security import Security
+from rustray._base.wire.channels import ChannelServer, dial
+from rustray._base.wire.messages.node_head import Ack
+from rustray._base.wire.messages.node_node import PullHello
+from rustray._base.wire.security import Security
 SECURITY = Security({SECURITY.token!r})
 """
 SERVER = """

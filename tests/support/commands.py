@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from rustray.head import commands
-from rustray.head.commands import Command
-from rustray.head.state import ClusterState
+from rustray._cluster.head import commands
+from rustray._cluster.head.commands import Command
+from rustray._cluster.head.state import ClusterState
 
 DRIVER = 1 << 28 | 1
 A, B, C = (bytes([n]) * 16 for n in (1, 2, 3))

@@ -3,8 +3,8 @@
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from rustray.model.ids import ClientNumber
-from rustray.wire.messages.queries import CommitVersions, Selector
+from rustray._base.model.ids import ClientNumber
+from rustray._base.wire.messages.queries import CommitVersions, Selector
 
 
 def commit_query(

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from rustray.head.commands import NODE_LEFT
-from rustray.metrics.errors import ErrorGroup
-from rustray.text.colours import GREY
+from rustray._base.metrics.errors import ErrorGroup
+from rustray._base.text.colours import GREY
+from rustray._cluster.head.commands import NODE_LEFT
 
 GIB = 2**30
 NOW = 1_000.5

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections import deque
 from typing import Any
 
-from rustray.model.ids import make_object_id, node_client
-from rustray.store.allocator import MIB
-from rustray.store.ledger import ObjectLedger
-from rustray.store.records import Action, CreateSegment, DropSegment, Pull, SendToClient, SendToNode
-from rustray.wire.messages.client_node import Allocated
+from rustray._base.model.ids import make_object_id, node_client
+from rustray._base.wire.messages.client_node import Allocated
+from rustray._storage.store.allocator import MIB
+from rustray._storage.store.ledger import ObjectLedger
+from rustray._storage.store.records import Action, CreateSegment, DropSegment, Pull, SendToClient, SendToNode
 from tests.support.ledger_checks import check_ledger
 
 A1, A2 = node_client(1) + 1, node_client(1) + 2

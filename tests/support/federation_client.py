@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import Counter, deque
 from typing import TYPE_CHECKING, Any
 
-from rustray.model.ids import make_object_id
-from rustray.store.records import IN_BLOCK, STORE_FULL, Deliver
+from rustray._base.model.ids import make_object_id
+from rustray._storage.store.records import IN_BLOCK, STORE_FULL, Deliver
 
 if TYPE_CHECKING:
     from tests.support.federation_node import NodeSim

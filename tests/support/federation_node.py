@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from rustray.model.ids import node_client
-from rustray.store.allocator import MIB, PAGE
-from rustray.store.ledger import ObjectLedger
-from rustray.store.records import (
+from rustray._base.model.ids import node_client
+from rustray._storage.store.allocator import MIB, PAGE
+from rustray._storage.store.ledger import ObjectLedger
+from rustray._storage.store.records import (
     LOST,
     UNKNOWN,
     Action,

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Any
 
-from rustray.store.allocator import PAGE
-from rustray.wire.messages.client_node import Allocated
+from rustray._base.wire.messages.client_node import Allocated
+from rustray._storage.store.allocator import PAGE
 from tests.support.federation_client import Client
 
 if TYPE_CHECKING:

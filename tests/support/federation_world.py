@@ -12,9 +12,9 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
-from rustray.model.ids import node_of, owner_node_of
-from rustray.wire.messages.client_node import HoldFor
-from rustray.wire.messages.node_node import Borrow, OfferCopy, SmallValue
+from rustray._base.model.ids import node_of, owner_node_of
+from rustray._base.wire.messages.client_node import HoldFor
+from rustray._base.wire.messages.node_node import Borrow, OfferCopy, SmallValue
 from tests.support.federation_node import NodeSim, Tag
 from tests.support.federation_process import Process
 

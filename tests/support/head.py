@@ -5,15 +5,15 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
+from rustray._base.errors.error_packing import pack_system_error
+from rustray._base.model import ids
+from rustray._base.wire.messages import Message, node_head
+from rustray._base.wire.messages.client_node import ActorDead, Answer, CreateActor
+from rustray._base.wire.messages.node_head import ToClient
+from rustray._base.wire.messages.specs import Changes
+from rustray._cluster.head.commits import LocalLog, Responder, Then
+from rustray._cluster.head.control_plane import Head
 from rustray.errors import SessionError
-from rustray.errors.error_packing import pack_system_error
-from rustray.head.commits import LocalLog, Responder, Then
-from rustray.head.control_plane import Head
-from rustray.model import ids
-from rustray.wire.messages import Message, node_head
-from rustray.wire.messages.client_node import ActorDead, Answer, CreateActor
-from rustray.wire.messages.node_head import ToClient
-from rustray.wire.messages.specs import Changes
 from tests.support import invariants
 
 DRIVER, OTHER = ids.node_client(1) + 1, ids.node_client(1) + 2

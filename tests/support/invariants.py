@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from rustray.model.resources import CPU
-from rustray.scheduler.core import Scheduler
-from rustray.scheduler.dispatch import can_resume, exceeds_limit
-from rustray.scheduler.ledger import Ledger
-from rustray.scheduler.placement import fits_now
-from rustray.scheduler.records import (
+from rustray._base.model.resources import CPU
+from rustray._cluster.scheduler.core import Scheduler
+from rustray._cluster.scheduler.dispatch import can_resume, exceeds_limit
+from rustray._cluster.scheduler.ledger import Ledger
+from rustray._cluster.scheduler.placement import fits_now
+from rustray._cluster.scheduler.records import (
     GUARANTEED,
     HELD,
     LENT,

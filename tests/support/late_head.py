@@ -8,9 +8,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import ClassVar
 
-from rustray.clusters.processes import HeadSettings
-from rustray.consensus import replica
-from rustray.head import server
+from rustray._cluster.consensus import replica
+from rustray._cluster.deploy.processes import HeadSettings
+from rustray._cluster.head import server
 from tests.support.patient_head import PatientCluster
 
 

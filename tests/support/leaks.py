@@ -8,8 +8,8 @@ import os
 import pytest
 
 import rustray
-from rustray.client.session import current
-from rustray.wire.messages.queries import StoreStats
+from rustray._base.wire.messages.queries import StoreStats
+from rustray._runtime.client.session import current
 from tests.support import eventually
 from tests.support.fixtures import cluster_fixture
 

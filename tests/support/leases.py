@@ -10,25 +10,25 @@ from typing import Any
 
 import pytest
 
-from rustray.client.functions import Code
-from rustray.client.node_backend import NodeBackend
-from rustray.client.reactor import NEVER
-from rustray.client.records import ERROR
-from rustray.client.session import Session
-from rustray.client.task_queue import SchedulingClass
-from rustray.client.tasks import TaskTemplate
-from rustray.errors import error_packing
-from rustray.wire.frames import Connection
-from rustray.wire.messages.client_node import NeedLeases
-from rustray.wire.messages.directions import ClientToNode
-from rustray.wire.messages.tasks import (
+from rustray._base.errors import error_packing
+from rustray._base.wire.frames import Connection
+from rustray._base.wire.messages.client_node import NeedLeases
+from rustray._base.wire.messages.directions import ClientToNode
+from rustray._base.wire.messages.tasks import (
     FromSubmitter,
     RunTasks,
     TaskAnswer,
     TasksDone,
     ToSubmitter,
 )
-from rustray.wire.page import LeasePage, new_page
+from rustray._base.wire.page import LeasePage, new_page
+from rustray._runtime.client.functions import Code
+from rustray._runtime.client.node_backend import NodeBackend
+from rustray._runtime.client.reactor import NEVER
+from rustray._runtime.client.records import ERROR
+from rustray._runtime.client.session import Session
+from rustray._runtime.client.task_queue import SchedulingClass
+from rustray._runtime.client.tasks import TaskTemplate
 
 KEY, CODE = b"class", b"code"
 

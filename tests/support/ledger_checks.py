@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections import Counter
 
-from rustray.model.ids import is_node
-from rustray.store.allocator import Allocator
-from rustray.store.ledger import ObjectLedger
-from rustray.store.object_table import StoreTable
-from rustray.store.records import (
+from rustray._base.model.ids import is_node
+from rustray._storage.store.allocator import Allocator
+from rustray._storage.store.ledger import ObjectLedger
+from rustray._storage.store.object_table import StoreTable
+from rustray._storage.store.records import (
     BLOCK,
     INLINE,
     LOCAL,
@@ -22,8 +22,8 @@ from rustray.store.records import (
     Segment,
     StoredObject,
 )
-from rustray.store.remote_copies import MAX_OFFERS
-from rustray.store.room import Room
+from rustray._storage.store.remote_copies import MAX_OFFERS
+from rustray._storage.store.room import Room
 
 
 def ledger_stats(ledger: ObjectLedger) -> dict[str, int]:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import Any
 
-from rustray.metrics.functions import Owned, Ran
-from rustray.metrics.histogram import SECONDS
-from rustray.wire.messages.node_head import (
+from rustray._base.metrics.functions import Owned, Ran
+from rustray._base.metrics.histogram import SECONDS
+from rustray._base.wire.messages.node_head import (
     SAMPLED,
     UsageSample,
 )

@@ -8,8 +8,8 @@ from __future__ import annotations
 from dataclasses import asdict, dataclass
 from typing import ClassVar
 
-from rustray.clusters.processes import HeadSettings
-from rustray.head import nodes, server
+from rustray._cluster.deploy.processes import HeadSettings
+from rustray._cluster.head import nodes, server
 from rustray.testing import Cluster, Head
 
 NODE_TIMEOUT_S = 30.0

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import rustray
-from rustray.client import cancellation
-from rustray.client.session import current
-from rustray.notebook import cell_client, commands, map_owner
+from rustray._runtime.client import cancellation
+from rustray._runtime.client.session import current
+from rustray._ui.notebook import cell_client, commands, map_owner
 from tests.support import WAIT_S, Gate
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any
 
-from rustray.model.resources import Resources
-from rustray.scheduler.core import Scheduler
-from rustray.scheduler.events import (
+from rustray._base.model.resources import Resources
+from rustray._cluster.scheduler.core import Scheduler
+from rustray._cluster.scheduler.events import (
     ANYWHERE,
     ClassAdded,
     Constraint,

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from rustray.dashboard.feed import QUERIES
-from rustray.wire.messages import queries
+from rustray._base.wire.messages import queries
+from rustray._ui.dashboard.feed import QUERIES
 
 _NAMES: dict[object, str] = {
     **{kind: name for name, kind in QUERIES.items()},

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from rustray.clusters.processes import free_ports
+from rustray._cluster.deploy.processes import free_ports
 from tests.support import ROOT, WAIT_S, eventually
 from tests.support.raft_head import FAST, receive, send
 from tests.support.raft_network import RaftNetwork

@@ -16,10 +16,10 @@ import sys
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from rustray.consensus import journal, snapshot
-from rustray.consensus.raft import Timing
-from rustray.consensus.replica import Replica
-from rustray.head.state import ClusterState
+from rustray._cluster.consensus import journal, snapshot
+from rustray._cluster.consensus.raft import Timing
+from rustray._cluster.consensus.replica import Replica
+from rustray._cluster.head.state import ClusterState
 
 LENGTH = struct.Struct("<I")
 FAST = Timing(heartbeat=0.03, election=(0.2, 0.45), fallback=0.8, tick=0.01)

@@ -10,7 +10,7 @@ import time
 
 import psutil
 
-from rustray.clusters.processes import free_ports
+from rustray._cluster.deploy.processes import free_ports
 
 
 class RaftNetwork:

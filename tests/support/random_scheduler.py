@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import random
 
-from rustray.model.resources import Resources
-from rustray.scheduler.core import Scheduler
-from rustray.scheduler.events import (
+from rustray._base.model.resources import Resources
+from rustray._cluster.scheduler.core import Scheduler
+from rustray._cluster.scheduler.events import (
     ClassAdded,
     ClientGone,
     DemandChanged,

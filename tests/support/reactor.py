@@ -7,11 +7,11 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from rustray.client.reactor import Reactor
-from rustray.client.records import VALUE, Entry
-from rustray.wire.frames import Connection
-from rustray.wire.messages.client_node import Abandon
-from rustray.wire.messages.directions import ClientToNode
+from rustray._base.wire.frames import Connection
+from rustray._base.wire.messages.client_node import Abandon
+from rustray._base.wire.messages.directions import ClientToNode
+from rustray._runtime.client.reactor import Reactor
+from rustray._runtime.client.records import VALUE, Entry
 from tests.support import eventually
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 from typing import Any
 
-from rustray.clusters import registry
-from rustray.clusters.registry import Process
-from rustray.system.processes import create_time, this_machine
+from rustray._base.system.processes import create_time, this_machine
+from rustray._cluster.deploy import registry
+from rustray._cluster.deploy.registry import Process
 
 UNUSED_PID = 2**22 + 1
 """More than any pid."""

@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from typing import Any
 
-from rustray.model.resources import CPU, UNIT, Resources
-from rustray.scheduler.core import Scheduler
-from rustray.scheduler.events import (
+from rustray._base.model.resources import CPU, UNIT, Resources
+from rustray._cluster.scheduler.core import Scheduler
+from rustray._cluster.scheduler.events import (
     ClassAdded,
     DemandChanged,
     Event,

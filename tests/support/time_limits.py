@@ -34,7 +34,7 @@ def hold_the_lock(path=None):
     ctypes.PyDLL(None).system(b"sleep 3600")
 
 def run_elements(*functions):
-    hooks = rustray.client.session.current().hooks
+    hooks = rustray._runtime.client.session.current().hooks
     clock, results = hooks.clock(hooks.running()), []
     for index, function in enumerate(functions):
         try:

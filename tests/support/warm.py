@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import rustray
-from rustray.client import imports
+from rustray._runtime.client import imports
 from tests.support import WAIT_S, eventually
 
 os.environ[imports.SWITCH_VARIABLE] = "+" + ",".join(

@@ -15,7 +15,7 @@ from tests.support.clocks import ManualClock
 def clock(monkeypatch: pytest.MonkeyPatch) -> ManualClock:
     """Stops the time of the client's state machines."""
     made = ManualClock()
-    monkeypatch.setattr("rustray.client.clock.now", made.monotonic)
+    monkeypatch.setattr("rustray._runtime.client.clock.now", made.monotonic)
     return made
 
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from rustray._base.text.command_line import Parser, parse_line
 from rustray.errors import OptionError
-from rustray.text.command_line import Parser, parse_line
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rustray.node.embedded import must_end
+from rustray._cluster.node.embedded import must_end
 
 
 @pytest.mark.parametrize("detached", [False, True])

@@ -11,7 +11,7 @@ import grimp
 import pytest
 
 import rustray
-from rustray.integrations import registry
+from rustray._pickling.integrations import registry
 
 PACKAGE = Path(__file__).resolve().parents[2] / "rustray"
 
@@ -20,12 +20,11 @@ MAX_CYCLE = 3
 
 MODULE_IN_TEXT = re.compile(r'''(?<!getLogger\()(?<!ClassVar\[str\] = )"(?:module://)?(rustray\.[\w.]+)"''')
 """A text that is the name of a module. It counts as an import, because it may reach `importlib.import_module`.
-Names of loggers and of the programs in `clusters.processes` do not count."""
+Names of loggers and of the programs in `deploy.processes` do not count."""
 COMPUTED_NAME = re.compile(r'f"(?:rustray\.[\w.]*|\{__\w+__\}\.)\{')
 BY_NAME = {
     "rustray": [f"rustray.{name}" for name in rustray.LOADED_ON_USE],
-    "rustray.clusters": ["rustray.clusters.cluster", "rustray.clusters.connection"],
-    "rustray.integrations.registry": [
+    "rustray._pickling.integrations.registry": [
         registry.integration_name(name)
         for name in (
             *registry.WITH_REDUCERS,
@@ -39,23 +38,23 @@ BY_NAME = {
 
 # What a driver or a worker imports before the user's own code runs.
 CLIENTS = (
-    "rustray.api",
-    "rustray.client",
-    "rustray.console",
-    "rustray.clusters.discovery",
-    "rustray.clusters.processes",
-    "rustray.clusters.registry",
-    "rustray.worker",
+    "rustray._runtime.api",
+    "rustray._runtime.client",
+    "rustray._runtime.console",
+    "rustray._cluster.deploy.discovery",
+    "rustray._cluster.deploy.processes",
+    "rustray._cluster.deploy.registry",
+    "rustray._runtime.worker",
 )
 # Workers import these after asyncio.
-LATE = ("rustray.worker.coroutines", "rustray.worker.debugger")
+LATE = ("rustray._runtime.worker.coroutines", "rustray._runtime.worker.debugger")
 
 # Drivers and workers must not load these. The threads of gRPC do not survive a fork. The others cost start-up time
 # and memory in every process.
 HEAVY = (
     *("grpc", "google.protobuf", "numpy", "psutil", "IPython", "bokeh", "asyncio", "jupyter_core"),
     *("sqlite3", "traitlets"),
-    *("rustray.clusters.cluster", "rustray.clusters.launcher_process"),
+    *("rustray._cluster.deploy.cluster", "rustray._cluster.deploy.launcher_process"),
 )
 
 
@@ -98,8 +97,8 @@ def test_modules_with_computed_names_are_known() -> None:
 
 
 def test_the_package_has_only_public_modules() -> None:
-    public = "__init__ __main__ actor cloudpickle exceptions kv runtime_context testing"
-    assert sorted(path.stem for path in PACKAGE.glob("*.py")) == public.split()
+    public = "actor cloudpickle clusters dashboard errors exceptions kv runtime_context runtime_env testing"
+    assert sorted(path.stem for path in PACKAGE.glob("[a-z]*.py")) == public.split()
 
 
 def test_drivers_and_workers_load_no_large_libraries() -> None:

@@ -4,7 +4,7 @@ Generated code needs a protobuf that is at least as new as its generator. So the
 That generator needs Python 3.11 or 3.12. In the root of the repository, in a new virtual environment, run:
 
     pip install grpcio-tools==1.62.0 "setuptools<80"
-    python -m grpc_tools.protoc -I. --python_out=. --pyi_out=. rustray/wire/rustray.proto
+    python -m grpc_tools.protoc -I. --python_out=. --pyi_out=. rustray/_base/wire/rustray.proto
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-GENERATED = Path("rustray/wire/rustray_pb2.py")
+GENERATED = Path("rustray/_base/wire/rustray_pb2.py")
 
 
 def contents(root: Path) -> tuple[bytes, list[str]]:
@@ -30,7 +30,12 @@ def contents(root: Path) -> tuple[bytes, list[str]]:
 
 def test_generated_code_is_current(tmp_path: Path) -> None:
     pytest.importorskip("grpc_tools", reason="grpcio-tools of the test extra is not installed")
-    arguments = ["-I.", f"--python_out={tmp_path}", f"--pyi_out={tmp_path}", "rustray/wire/rustray.proto"]
+    arguments = [
+        "-I.",
+        f"--python_out={tmp_path}",
+        f"--pyi_out={tmp_path}",
+        "rustray/_base/wire/rustray.proto",
+    ]
     subprocess.run([sys.executable, "-m", "grpc_tools.protoc", *arguments], cwd=ROOT, check=True)
     assert contents(ROOT) == contents(tmp_path), __doc__
 

@@ -10,8 +10,7 @@ from typing import Any
 
 import pytest
 
-from rustray.errors import OptionError, RuntimeEnvSetupError
-from rustray.runtime_env import (
+from rustray._base.runtime_env import (
     RuntimeEnv,
     apply,
     key,
@@ -20,7 +19,8 @@ from rustray.runtime_env import (
     set_warning_filters,
     warning_filters,
 )
-from rustray.runtime_env.files import copy_once
+from rustray._base.runtime_env.files import copy_once
+from rustray.errors import OptionError, RuntimeEnvSetupError
 
 
 @pytest.fixture
@@ -144,7 +144,7 @@ def test_the_top_folder_of_an_archive_is_the_working_directory(session: str, tmp
 
 
 def test_too_large(project: Path, session: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rustray.runtime_env.files.MAX_BYTES", 10)
+    monkeypatch.setattr("rustray._base.runtime_env.files.MAX_BYTES", 10)
     with pytest.raises(RuntimeEnvSetupError, match=r"largest files are .*excludes"):
         copy_once(str(project), (), session, keep_name=False)
     assert not os.path.exists(session)

@@ -12,8 +12,8 @@ import sys
 import cloudpickle
 import pytest
 
-from rustray.engines.records import Origin, Request
-from rustray.wire.messages.tasks import Call, Plain
+from rustray._base.wire.messages.tasks import Call, Plain
+from rustray._runtime.engines.records import Origin, Request
 from tests.support import ROOT
 from tests.support.leases import Bench
 from tests.support.task_invariants import checked_locks
@@ -32,13 +32,13 @@ def test_no_class_outside_the_client_inherits_from_a_class_of_the_client() -> No
     heirs = []
     for path in (ROOT / "rustray").rglob("*.py"):
         source = path.read_text()
-        if path.parent.name == "client" or "rustray.client" not in source:
+        if path.parent.name == "client" or "rustray._runtime.client" not in source:
             continue
         nodes = list(ast.walk(ast.parse(source)))
         imports = [
             node
             for node in nodes
-            if isinstance(node, ast.ImportFrom) and "rustray.client" in str(node.module)
+            if isinstance(node, ast.ImportFrom) and "rustray._runtime.client" in str(node.module)
         ]
         names = {alias.asname or alias.name for node in imports for alias in node.names}
         for cls in (node for node in nodes if isinstance(node, ast.ClassDef)):
@@ -51,8 +51,8 @@ WORKER = """
 import pickle, sys
 
 sys.modules.update(dict.fromkeys(("msgspec", "setproctitle", "pathspec", "platformdirs", "psutil", "grpc")))
-import rustray.notebook.worker_cell, rustray.worker.coroutines
-from rustray.engines.worker import run_task
+import rustray._ui.notebook.worker_cell, rustray._runtime.worker.coroutines
+from rustray._runtime.engines.worker import run_task
 
 class Engine:
     name, runs_one_task, lend, event_address = "Test", False, None, None

@@ -8,9 +8,9 @@ import sys
 from typing import Any
 
 import rustray
+from rustray._base.wire.messages.queries import ListActors
+from rustray._runtime.client.session import current
 from rustray.actor import exit_actor
-from rustray.client.session import current
-from rustray.wire.messages.queries import ListActors
 
 
 def state_of(actor: Any) -> dict[str, Any]:

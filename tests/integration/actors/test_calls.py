@@ -11,8 +11,8 @@ import numpy as np
 import pytest
 
 import rustray
+from rustray._runtime.client.session import current
 from rustray.actor import exit_actor
-from rustray.client.session import current
 from rustray.errors import (
     ActorDiedError,
     OptionError,

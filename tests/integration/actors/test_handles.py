@@ -11,11 +11,11 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray.client.node_link import HeadContact
-from rustray.client.session import current
+from rustray._base.wire.messages.queries import ListWorkers, StoreStats
+from rustray._runtime.client.node_link import HeadContact
+from rustray._runtime.client.session import current
 from rustray.errors import ActorAlreadyExistsError, ActorNotFoundError
 from rustray.util import list_named_actors
-from rustray.wire.messages.queries import ListWorkers, StoreStats
 from tests.integration.actors.classes import Counter, Keeper, value_after_gate
 from tests.support import Gate, eventually, is_running
 

@@ -6,9 +6,9 @@ import random
 
 import pytest
 
-from rustray.wire import channels, compression
-from rustray.wire.channels import dial
-from rustray.wire.messages.node_node import ObjectChunk
+from rustray._base.wire import channels, compression
+from rustray._base.wire.channels import dial
+from rustray._base.wire.messages.node_node import ObjectChunk
 from tests.support.channel_ends import HELLO, SECURITY, TIMEOUT_S, End, Server, run, until
 
 REPEATED = b"station 7,15.5\n" * 70_000

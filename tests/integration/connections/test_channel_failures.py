@@ -8,11 +8,11 @@ import socket
 import grpc.aio
 import pytest
 
-from rustray.wire import channels
-from rustray.wire.channels import ChannelUnavailable, dial
-from rustray.wire.frames import encode_parts
-from rustray.wire.messages import Message
-from rustray.wire.messages.node_head import Ack
+from rustray._base.wire import channels
+from rustray._base.wire.channels import ChannelUnavailable, dial
+from rustray._base.wire.frames import encode_parts
+from rustray._base.wire.messages import Message
+from rustray._base.wire.messages.node_head import Ack
 from tests.support import close_pipes
 from tests.support.channel_ends import HELLO, SECURITY, TIMEOUT_S, End, Server, pair, run, until
 from tests.support.channel_processes import DIALLER, other_process, start

@@ -10,13 +10,13 @@ import grpc
 import psutil
 import pytest
 
-from rustray.wire import channels
-from rustray.wire.channels import LOW_WATER, dial
-from rustray.wire.messages import Message
-from rustray.wire.messages.client_node import HeadFound
-from rustray.wire.messages.node_head import Ack
-from rustray.wire.messages.node_node import ChunksFailed, EndRelay, ObjectChunk, RelayData
-from rustray.wire.security import split_address
+from rustray._base.wire import channels
+from rustray._base.wire.channels import LOW_WATER, dial
+from rustray._base.wire.messages import Message
+from rustray._base.wire.messages.client_node import HeadFound
+from rustray._base.wire.messages.node_head import Ack
+from rustray._base.wire.messages.node_node import ChunksFailed, EndRelay, ObjectChunk, RelayData
+from rustray._base.wire.security import split_address
 from tests.support import close_pipes
 from tests.support.channel_ends import HELLO, SECURITY, TIMEOUT_S, End, Server, pair, run, until
 from tests.support.channel_processes import other_process

@@ -7,11 +7,11 @@ from pathlib import Path
 import grpc.aio
 import pytest
 
-from rustray.clusters import certificates
+from rustray._base.wire.channels import ChannelRefused, dial
+from rustray._base.wire.messages.node_head import Ack
+from rustray._base.wire.security import Security, check_bind, read_token
+from rustray._cluster.deploy import certificates
 from rustray.errors import ClusterStartError
-from rustray.wire.channels import ChannelRefused, dial
-from rustray.wire.messages.node_head import Ack
-from rustray.wire.security import Security, check_bind, read_token
 from tests.support.channel_ends import HELLO, SECURITY, TIMEOUT_S, Server, run, until
 
 

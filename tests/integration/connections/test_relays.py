@@ -12,14 +12,14 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from rustray.node.neighbours import BUSY_S, RETRY_S, UNREACHABLE_S, Neighbours, _Neighbour
-from rustray.node.relays import WINDOW, Relays
-from rustray.wire import channels
-from rustray.wire.channels import Channel, ChannelServer, ChannelUnavailable, dial
-from rustray.wire.messages import Message
-from rustray.wire.messages.client_node import HeadFound, LeaseLost, NewLease
-from rustray.wire.messages.node_head import ToClient
-from rustray.wire.security import Security
+from rustray._base.wire import channels
+from rustray._base.wire.channels import Channel, ChannelServer, ChannelUnavailable, dial
+from rustray._base.wire.messages import Message
+from rustray._base.wire.messages.client_node import HeadFound, LeaseLost, NewLease
+from rustray._base.wire.messages.node_head import ToClient
+from rustray._base.wire.security import Security
+from rustray._cluster.node.neighbours import BUSY_S, RETRY_S, UNREACHABLE_S, Neighbours, _Neighbour
+from rustray._cluster.node.relays import WINDOW, Relays
 from tests.support import WAIT_S
 
 CLIENT = 7

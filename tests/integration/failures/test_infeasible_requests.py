@@ -10,8 +10,8 @@ import pytest
 
 import rustray
 from rustray import exceptions as errors
-from rustray.client.session import current
-from rustray.wire.messages.queries import KeepObject
+from rustray._base.wire.messages.queries import KeepObject
+from rustray._runtime.client.session import current
 from tests.support import WAIT_S
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import rustray
-from rustray.clusters import discovery, processes, registry
+from rustray._cluster.deploy import discovery, processes, registry
 from rustray.testing import Cluster
 from tests.support import ROOT, eventually, is_running
 
@@ -37,7 +37,7 @@ def stubs(tmp_path: Path) -> Path:
     """A folder with the stubs, created as in docs/grpc.md."""
     pytest.importorskip("grpc_tools", reason="grpcio-tools of the test extra is not installed")
     out = [f"--python_out={tmp_path}", f"--grpc_python_out={tmp_path}"]
-    proto = ["-I", str(ROOT / "rustray/wire"), "rustray.proto"]
+    proto = ["-I", str(ROOT / "rustray/_base/wire"), "rustray.proto"]
     subprocess.run([sys.executable, "-m", "grpc_tools.protoc", *out, *proto], check=True, cwd=tmp_path)
     return tmp_path
 

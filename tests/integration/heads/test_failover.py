@@ -8,8 +8,8 @@ from collections.abc import Iterator
 import pytest
 
 import rustray
-from rustray.api import connect
-from rustray.client import node_link
+from rustray._runtime.api import connect
+from rustray._runtime.client import node_link
 from rustray.errors import GetTimeoutError, OutcomeUnknownError, SessionError
 from rustray.testing import Cluster
 from tests.support import WAIT_S, Gate, eventually

@@ -12,7 +12,7 @@ import pytest
 
 import rustray
 from rustray import errors
-from rustray.clusters import processes
+from rustray._cluster.deploy import processes
 from rustray.testing import Cluster
 from tests.support import eventually, run_program, small_disk
 

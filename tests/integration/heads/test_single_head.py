@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from rustray.consensus import links, replica
-from rustray.consensus.replica import Replica
+from rustray._cluster.consensus import links, replica
+from rustray._cluster.consensus.replica import Replica
 from rustray.errors import ClusterStartError, OptionError
 from tests.support.raft_cluster import free_addresses
 from tests.support.raft_head import Tape

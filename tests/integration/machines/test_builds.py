@@ -10,14 +10,14 @@ from pathlib import Path
 
 import pytest
 
-from rustray.clusters import processes
+from rustray._base.wire.builds import BUILD, FOLDER
+from rustray._cluster.deploy import processes
 from rustray.errors import VersionMismatchError
-from rustray.wire.builds import BUILD, FOLDER
 
 PRELUDE = """
 import pathlib, pytest, rustray
 from rustray.exceptions import RustRayError, VersionMismatchError
-from rustray.wire import builds
+from rustray._base.wire import builds
 
 def edit(module):
     with pathlib.Path(builds.FOLDER, module).open("a") as file:
@@ -91,7 +91,7 @@ for address in ("local", "dask://127.0.0.1:1"):
 def test_head_refuses_the_journal_of_other_commands(copy: Path) -> None:
     storage = copy / "storage"
     start = f"""
-from rustray.clusters import processes
+from rustray._cluster.deploy import processes
 processes.start(processes.HeadSettings(storage={str(storage)!r}, lifeline=True)).stop()
 """
     run(copy, "edit('kv.py')")

@@ -13,13 +13,14 @@ from pathlib import Path
 import pytest
 
 import rustray
-from rustray.clusters import Cluster, processes, registry
-from rustray.clusters.connection import reach
+from rustray._base.system.processes import create_time
+from rustray._base.wire.messages.queries import ListJobs, ListNodes, ListObjects
+from rustray._cluster.deploy import processes, registry
+from rustray._cluster.deploy.cluster import Cluster
+from rustray._cluster.deploy.connection import reach
+from rustray._ui.notebook import connect
 from rustray.errors import ClusterStartError, OptionError
-from rustray.notebook import connect
-from rustray.system.processes import create_time
 from rustray.testing import family, wait_until_gone
-from rustray.wire.messages.queries import ListJobs, ListNodes, ListObjects
 from tests.support import Gate, eventually, is_running, run_program, rustray_command
 from tests.support.registry import register
 

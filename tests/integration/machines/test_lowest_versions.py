@@ -38,7 +38,7 @@ import dataclasses, importlib.metadata, os, sys
 sys.path.insert(0, sys.argv[2])
 os.environ["PYTHONPATH"] = os.pathsep.join([sys.argv[2], os.environ["PYTHONPATH"]])  # for heads and nodes
 import rustray, rustray.testing
-from rustray.clusters import certificates
+from rustray._cluster.deploy import certificates
 
 for name, (module, version) in {expected!r}.items():
     assert importlib.import_module(module).__file__.startswith(sys.argv[2]), module

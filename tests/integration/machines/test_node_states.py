@@ -7,7 +7,7 @@ import time
 import pytest
 
 import rustray
-from rustray.head.nodes import HUNG_S, NODE_TIMEOUT_S
+from rustray._cluster.head.nodes import HUNG_S, NODE_TIMEOUT_S
 from rustray.testing import Cluster
 from rustray.util.state import list_nodes
 from tests.integration.actors.classes import Counter

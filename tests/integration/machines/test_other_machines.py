@@ -16,14 +16,14 @@ from pathlib import Path
 import pytest
 
 import rustray
-from rustray.client.session import current
-from rustray.clusters import registry
+from rustray._base.model.ids import FILE_SERVER_PREFIX
+from rustray._base.wire.messages.queries import ListActorNames
+from rustray._cluster.deploy import registry
+from rustray._runtime.client.session import current
+from rustray._runtime.project import folders
 from rustray.errors import RuntimeEnvSetupError
-from rustray.model.ids import FILE_SERVER_PREFIX
-from rustray.project import folders
 from rustray.testing import Cluster, Host
 from rustray.util import state
-from rustray.wire.messages.queries import ListActorNames
 from tests.support import WAIT_S, Gate, eventually
 from tests.support.notebook import Notebook
 
@@ -60,7 +60,7 @@ def project(laptop: Path, request: pytest.FixtureRequest, monkeypatch: pytest.Mo
     monkeypatch.chdir(folder)
     monkeypatch.syspath_prepend(folder)
     # Without the registry, the program starts a gateway, as on a laptop.
-    monkeypatch.setattr("rustray.clusters.discovery.find_node", lambda _address: None)
+    monkeypatch.setattr("rustray._cluster.deploy.discovery.find_node", lambda _address: None)
     yield folder
     rustray.shutdown()
     for name in ("helper", "local_lib"):
@@ -269,7 +269,7 @@ def test_local_packages_and_requirements(
 def test_secrets_stay_at_home(cluster: Cluster, project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     secret = os.urandom(8).hex()
     # pytest-xdist sets the title of its processes, which overwrites their first variables.
-    monkeypatch.setattr("rustray.api.functions.variables_at_start", dict(os.environ).copy)
+    monkeypatch.setattr("rustray._runtime.api.functions.variables_at_start", dict(os.environ).copy)
     monkeypatch.setenv("API_KEY", secret)
     monkeypatch.setenv("EARLY", "early")
     rustray.init(cluster.address, runtime_env={"env_vars": {"NAMED": "named"}})

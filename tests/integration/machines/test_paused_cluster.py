@@ -7,7 +7,7 @@ import time
 import pytest
 
 import rustray
-from rustray.head.nodes import HUNG_S
+from rustray._cluster.head.nodes import HUNG_S
 from rustray.testing import Cluster
 from tests.support import WAIT_S
 

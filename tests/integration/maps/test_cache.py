@@ -12,12 +12,12 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray.cache.fingerprints import Fingerprint, Subject
-from rustray.client.session import current
+from rustray._base.model.options import TaskOptions
+from rustray._runtime.cache.fingerprints import Fingerprint, Subject
+from rustray._runtime.client.session import current
 from rustray.errors import OptionError
-from rustray.model.options import TaskOptions
 from tests.support import run_program
-from tests.unit.cache.programs import run
+from tests.unit.runtime.cache.programs import run
 
 DRAW = "import os, rustray\ndef f(*args): return os.urandom(8), "
 

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 import rustray
-from rustray.maps.reuse import UNSEEN
-from tests.unit.cache.programs import run
+from rustray._runtime.maps.reuse import UNSEEN
+from tests.unit.runtime.cache.programs import run
 
 
 @pytest.fixture(autouse=True)

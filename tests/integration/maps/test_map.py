@@ -34,7 +34,7 @@ from rustray.errors import (
     WorkerCrashedError,
 )
 from tests.support import Gate, eventually, tick, ticks
-from tests.unit.cache.programs import run
+from tests.unit.runtime.cache.programs import run
 
 
 def test_values_are_in_order() -> None:
@@ -394,7 +394,7 @@ def test_a_map_in_a_task() -> None:
 
 def test_an_import_of_a_library_without_settings_prints_nothing() -> None:
     def notes(_item: int) -> str:
-        from rustray.integrations import worker_setup
+        from rustray._pickling.integrations import worker_setup
 
         with contextlib.redirect_stderr(io.StringIO()) as printed:
             importlib.import_module("joblib.parallel")

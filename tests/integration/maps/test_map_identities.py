@@ -11,9 +11,9 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray.text.code import line_of
+from rustray._base.text.code import line_of
 from tests.support import Gate
-from tests.unit.cache.programs import run
+from tests.unit.runtime.cache.programs import run
 
 PROGRAM = """
 import dataclasses, functools

@@ -14,8 +14,8 @@ import pandas as pd
 import pytest
 
 import rustray
+from rustray._runtime.maps import inputs
 from rustray.errors import OptionError
-from rustray.maps import inputs
 from tests.support import tick, ticks
 
 

@@ -17,7 +17,7 @@ import pytest
 import rustray
 from rustray.errors import OptionError
 from tests.support import WAIT_S, eventually, ticks
-from tests.unit.cache.programs import run
+from tests.unit.runtime.cache.programs import run
 
 
 @pytest.fixture(autouse=True)
@@ -79,14 +79,14 @@ def test_refs_are_the_same_while_their_cluster_runs() -> None:
 
 
 def test_a_quick_success_does_not_touch_the_disk(store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rustray.maps.reuse.SAVE_S", 1000.0)
+    monkeypatch.setattr("rustray._runtime.maps.reuse.SAVE_S", 1000.0)
     assert sweep("x", ["a", "b"]) == ["a", "b"]
     assert not store.exists()
 
 
 SCRIPT = """
 import os, sys, time, rustray
-from rustray.maps import reuse
+from rustray._runtime.maps import reuse
 reuse.SAVE_S = float(sys.argv[1])
 def fit(x):
     with open("started", "a") as file:

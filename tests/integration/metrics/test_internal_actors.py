@@ -7,9 +7,9 @@ import time
 import pytest
 
 import rustray
-from rustray.client.session import current
-from rustray.model.ids import CELL_SERVER_CLASS
-from rustray.wire.messages.queries import NodeSamples
+from rustray._base.model.ids import CELL_SERVER_CLASS
+from rustray._base.wire.messages.queries import NodeSamples
+from rustray._runtime.client.session import current
 from tests.support import eventually
 from tests.support.fixtures import cluster_fixture
 

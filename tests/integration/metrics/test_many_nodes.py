@@ -12,12 +12,12 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray.cli import main
-from rustray.dashboard import prometheus
-from rustray.head.metrics import SEND_EVERY_S
+from rustray._base.wire.messages import queries
+from rustray._cluster.head.metrics import SEND_EVERY_S
+from rustray._ui.cli import main
+from rustray._ui.dashboard import prometheus
 from rustray.testing import Cluster
 from rustray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
-from rustray.wire.messages import queries
 from tests.integration.metrics import work
 from tests.integration.metrics.work import query
 from tests.support import WAIT_S, eventually

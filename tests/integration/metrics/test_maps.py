@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 import rustray
-from rustray.dashboard import prometheus
-from rustray.wire.messages import queries
+from rustray._base.wire.messages import queries
+from rustray._ui.dashboard import prometheus
 from tests.integration.metrics.work import query
 from tests.support import WAIT_S, Gate, eventually
 from tests.support.fixtures import cluster_fixture

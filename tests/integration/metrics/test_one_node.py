@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 import rustray
-from rustray.dashboard import prometheus
-from rustray.wire.messages import queries
+from rustray._base.wire.messages import queries
+from rustray._ui.dashboard import prometheus
 from tests.integration.metrics import work
 from tests.integration.metrics.work import query
 from tests.support import Gate, eventually

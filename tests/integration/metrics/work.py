@@ -8,8 +8,8 @@ from typing import Any
 import numpy as np
 
 import rustray
-from rustray.client.session import current
-from rustray.wire.messages.queries import ListFunctionMetrics, ListTaskEvents
+from rustray._base.wire.messages.queries import ListFunctionMetrics, ListTaskEvents
+from rustray._runtime.client.session import current
 from tests.integration.actors.classes import Counter
 from tests.support import eventually
 

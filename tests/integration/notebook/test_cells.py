@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from rustray.text.colours import CANCELLED
+from rustray._base.text.colours import CANCELLED
 from tests.support import eventually
 from tests.support.notebook import STOPPED, Notebook
 
@@ -26,7 +26,7 @@ def test_errors_of_the_cell_server_are_raised(notebook: Notebook) -> None:
     for how in ("", "-b", "--map 'n in range(2)'"):
         refused = notebook.run(f"%%remote {how} --priority 99\n1")
         assert "priority=99" in refused.text["stderr"], refused
-    server = "rustray.notebook.cell_client.cell_client(rustray.client.session.current()).server"
+    server = "rustray._ui.notebook.cell_client.cell_client(rustray._runtime.client.session.current()).server"
     notebook.run(
         "def refuse(_request): raise rustray.errors.OptionError('not today')\n"
         f"rustray.get({server}.__ray_call__.remote(lambda server: setattr(server, '_start', refuse)))"
@@ -120,7 +120,8 @@ def test_the_dashboard_names_the_cell_of_an_error(notebook: Notebook, source: st
     kind = f"Failure{len(source)}"
     notebook.run(f"class {kind}(Exception): pass")
     notebook.run(
-        "from rustray.client.session import current\nfrom rustray.wire.messages.queries import ListErrors"
+        "from rustray._runtime.client.session import current\n"
+        "from rustray._base.wire.messages.queries import ListErrors"
     )
     notebook.run(source.format(kind))
     lines = f"print(*[one.line for one in current().requests.query(ListErrors()) if one.type == {kind!r}])"
@@ -265,7 +266,7 @@ def test_values_of_finished_elements_are_kept_after_a_stop(notebook: Notebook, s
 
 def test_the_card_of_a_cell_that_cannot_be_submitted_shows_the_failure(notebook: Notebook) -> None:
     notebook.run(
-        "from rustray.notebook.cell_client import CellClient\nkept = CellClient.submit\n"
+        "from rustray._ui.notebook.cell_client import CellClient\nkept = CellClient.submit\n"
         "def refuse(*_arguments): raise rustray.errors.RustRayError('no')\n"
         "CellClient.submit = refuse"
     )
@@ -306,8 +307,8 @@ def test_a_card_shows_the_expected_end_from_earlier_runs(notebook: Notebook) -> 
     (card,) = notebook.finish(cell).cards.values()
     took = re.fullmatch(r"first: done after ([\d.]+) s", card)
     assert took
-    notebook.run("from rustray.client.session import current")
-    notebook.run("from rustray.wire.messages.queries import ListEstimates")
+    notebook.run("from rustray._runtime.client.session import current")
+    notebook.run("from rustray._base.wire.messages.queries import ListEstimates")
     learned = "[f['name'] for f in current().requests.query(ListEstimates()) if f['run_s']]"
     eventually(lambda: "'first'" in (notebook.run(learned).value or ""))
     shown = notebook.run(f"%%remote -b --name again\n{body}")

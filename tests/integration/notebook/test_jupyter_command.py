@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 
 import rustray
-from rustray.clusters import registry
+from rustray._cluster.deploy import registry
 from rustray.errors import ClusterStartError, OptionError
 from tests.support import ROOT, eventually
 
@@ -112,7 +112,7 @@ def test_stop_without_a_cluster() -> None:
 
 def test_an_interrupted_start_stops_all_processes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     # The node never starts, so the command cannot finish before the signal.
-    hang = "import sys, time\nif 'rustray.node.server' in sys.orig_argv: time.sleep(3600)"
+    hang = "import sys, time\nif 'rustray._cluster.node.server' in sys.orig_argv: time.sleep(3600)"
     (tmp_path / "sitecustomize.py").write_text(hang)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
     process = start("start", "--heads", "3")

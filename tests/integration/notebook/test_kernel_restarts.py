@@ -12,8 +12,8 @@ import psutil
 import pytest
 
 import rustray.clusters
-from rustray.durable import store_folder
-from rustray.durable.results import ResultTable
+from rustray._storage.durable import store_folder
+from rustray._storage.durable.results import ResultTable
 from tests.support import WAIT_S, eventually, is_running, ticks
 from tests.support.notebook import OPEN, STOPPED, Notebook
 
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 def server_of(notebook: Notebook) -> int:
     """Return the pid of the notebook's own cluster."""
     shown = notebook.run(
-        "from rustray.clusters import registry\nfrom rustray.client.session import current\n"
+        "from rustray._cluster.deploy import registry\nfrom rustray._runtime.client.session import current\n"
         "next(p.pid for p in registry.processes() if p.socket == current().info['socket'])"
     )
     return int(shown.value or 0)
@@ -206,11 +206,13 @@ def test_attached_cells_can_be_cancelled(tmp_path: Path) -> None:
         gate.wait_for_waiters(2)
         # The threads that follow the cells must not stop them while the old kernel leaves its cluster.
         assert not notebook.run(
-            "rustray.client.session.current().on_leave.append(lambda: time.sleep(1))"
+            "rustray._runtime.client.session.current().on_leave.append(lambda: time.sleep(1))"
         ).error
         notebook.restart()
         notebook.run(OPEN)
-        notebook.run("cells = rustray.notebook.attach.attach()\ncells = rustray.notebook.attach.attach()")
+        notebook.run(
+            "cells = rustray._ui.notebook.attach.attach()\ncells = rustray._ui.notebook.attach.attach()"
+        )
         printed = notebook.run("%rustray cancel one").text["stdout"]
         assert printed.startswith("rustray: one") and STOPPED.search(printed)
         notebook.run("rustray.cancel(cells['two'])")

@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray.client.session import current
-from rustray.serialization import snapshot
+from rustray._pickling.serialization import snapshot
+from rustray._runtime.client.session import current
 from tests.support import eventually
 from tests.support.notebook import Notebook
 

@@ -9,10 +9,10 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray.client.session import current
+from rustray._base.wire.messages.queries import LoseObject
+from rustray._runtime.client.session import current
+from rustray._runtime.worker.channel import Channel
 from rustray.exceptions import RustRayError, TaskCancelledError
-from rustray.wire.messages.queries import LoseObject
-from rustray.worker.channel import Channel
 from tests.support import Gate, eventually, tick, ticks
 from tests.support.leaks import cluster as cluster  # a fixture
 from tests.support.leaks import nothing_is_left as nothing_is_left  # a fixture

@@ -21,8 +21,8 @@ import psutil
 import pytest
 
 import rustray
-from rustray.durable import store_folder
-from rustray.durable.store import DurableStore
+from rustray._storage.durable import store_folder
+from rustray._storage.durable.store import DurableStore
 from rustray.errors import (
     DurableStoreError,
     NotCommittedError,

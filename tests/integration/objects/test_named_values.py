@@ -14,7 +14,8 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray.client.node_link import Requests
+from rustray._base.wire.messages.queries import KeepObject, Query
+from rustray._runtime.client.node_link import Requests
 from rustray.errors import (
     ConflictError,
     ObjectNotFoundError,
@@ -24,7 +25,6 @@ from rustray.errors import (
 )
 from rustray.testing import Cluster
 from rustray.util import state
-from rustray.wire.messages.queries import KeepObject, Query
 from tests.support import eventually, run_program
 from tests.support.notebook import OPEN, Notebook
 from tests.support.patient_head import PatientCluster
@@ -93,8 +93,8 @@ def test_removed_and_unnamed_objects_are_freed(cluster: Cluster) -> None:
         rustray.put(np.zeros(900_000), name="removed", expect=7)
     program = """
         import os, sys, numpy, rustray
-        from rustray.client.session import current
-        from rustray.wire.messages.queries import KeepObject
+        from rustray._runtime.client.session import current
+        from rustray._base.wire.messages.queries import KeepObject
         rustray.init(sys.argv[1])
         ref = rustray.put(numpy.zeros(900_000))
         current().requests.query(KeepObject(ref.binary()))

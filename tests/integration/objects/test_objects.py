@@ -15,8 +15,8 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray.client.session import current
-from rustray.wire.messages.queries import ClusterSamples, StoreStats
+from rustray._base.wire.messages.queries import ClusterSamples, StoreStats
+from rustray._runtime.client.session import current
 from tests.support import WAIT_S, eventually, run_program, small_disk
 from tests.support.fixtures import cluster_fixture
 

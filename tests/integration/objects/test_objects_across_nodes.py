@@ -11,9 +11,9 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray.client.session import current
+from rustray._base.wire.messages.queries import StoreStats
+from rustray._runtime.client.session import current
 from rustray.testing import Cluster
-from rustray.wire.messages.queries import StoreStats
 from tests.support import WAIT_S, Gate, eventually, tick, ticks
 
 MIB = 1 << 20

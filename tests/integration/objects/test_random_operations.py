@@ -18,7 +18,8 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray.client.session import current
+from rustray._base.wire.messages.queries import LoseObject
+from rustray._runtime.client.session import current
 from rustray.exceptions import (
     ActorDiedError,
     ActorUnavailableError,
@@ -26,7 +27,6 @@ from rustray.exceptions import (
     SerializationError,
     TaskCancelledError,
 )
-from rustray.wire.messages.queries import LoseObject
 from tests.support import eventually, tick
 from tests.support.leaks import cluster, nothing_is_left, objects_left  # noqa: F401
 from tests.support.task_invariants import check_session

@@ -9,10 +9,10 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray.client.session import current
+from rustray._base.wire.messages.client_node import Abandon
+from rustray._base.wire.messages.queries import ListObjects, StoreStats
+from rustray._runtime.client.session import current
 from rustray.testing import Cluster
-from rustray.wire.messages.client_node import Abandon
-from rustray.wire.messages.queries import ListObjects, StoreStats
 from tests.support import Gate, eventually, start_program
 
 SIZES = [200_000, 5 << 20]  # a block in a shared segment, and a block with its own segment

@@ -7,7 +7,7 @@ import time
 import pytest
 
 import rustray
-from rustray.clusters import certificates
+from rustray._cluster.deploy import certificates
 from rustray.testing import Cluster
 from tests.integration.partitions.work import BOUND_S, Counter, OtherDriver, Writer, alive, index, on, once
 from tests.support import Gate, eventually

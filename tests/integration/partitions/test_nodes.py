@@ -10,8 +10,8 @@ import pytest
 
 import rustray
 from rustray import errors
-from rustray.head.nodes import NODE_TIMEOUT_S
-from rustray.node.neighbours import UNREACHABLE_S
+from rustray._cluster.head.nodes import NODE_TIMEOUT_S
+from rustray._cluster.node.neighbours import UNREACHABLE_S
 from rustray.testing import Cluster
 from tests.integration.partitions.work import BOUND_S, Counter, Writer, alive, on, once
 from tests.support import Gate, eventually

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import rustray
-from rustray.clusters import processes
+from rustray._cluster.deploy import processes
 from rustray.testing import Cluster
 from tests.support import Gate
 

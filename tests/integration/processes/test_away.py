@@ -11,11 +11,11 @@ import psutil
 import pytest
 
 import rustray
-from rustray.clusters import registry
-from rustray.clusters.connection import Contact
+from rustray._base.wire.messages.queries import GetResources, ListJobs, ListNodes, ListWaiting
+from rustray._base.wire.security import TOKEN_VARIABLE
+from rustray._cluster.deploy import registry
+from rustray._cluster.deploy.connection import Contact
 from rustray.testing import Cluster
-from rustray.wire.messages.queries import GetResources, ListJobs, ListNodes, ListWaiting
-from rustray.wire.security import TOKEN_VARIABLE
 from tests.support import WAIT_S, Gate, eventually, start_program, tick, ticks
 from tests.support.notebook import Notebook
 

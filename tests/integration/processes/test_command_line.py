@@ -14,12 +14,12 @@ import psutil
 import pytest
 
 import rustray
-from rustray.cli import main
-from rustray.clusters import registry
-from rustray.clusters.processes import free_ports
+from rustray._base.wire.security import TOKEN_VARIABLE
+from rustray._cluster.deploy import registry
+from rustray._cluster.deploy.processes import free_ports
+from rustray._ui.cli import main
 from rustray.errors import ClusterStartError
 from rustray.testing import Cluster
-from rustray.wire.security import TOKEN_VARIABLE
 from tests.support import (
     ROOT,
     close_pipes,

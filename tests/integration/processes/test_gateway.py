@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 import rustray
-from rustray.clusters import registry
+from rustray._base.wire.security import TOKEN_VARIABLE
+from rustray._cluster.deploy import registry
 from rustray.errors import AuthenticationError, ClusterStartError
 from rustray.testing import Cluster
-from rustray.wire.security import TOKEN_VARIABLE
 from tests.integration.processes.functions import names
 from tests.support import eventually, run_program, start_program
 
@@ -90,8 +90,8 @@ class TestGateway:
         monkeypatch.setenv(TOKEN_VARIABLE, cluster.token)
         program = """
             import sys, rustray
-            from rustray.client.session import current
-            from rustray.wire.messages.queries import StoreStats
+            from rustray._runtime.client.session import current
+            from rustray._base.wire.messages.queries import StoreStats
             from tests.support import eventually
             rustray.init(sys.argv[1])
             for number in range(4):

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import rustray
-from rustray.clusters import certificates, processes
+from rustray._cluster.deploy import certificates, processes
 from rustray.errors import AuthenticationError, ClusterStartError
 from rustray.testing import Cluster
 from tests.integration.processes.functions import names, node_settings, where

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from rustray.client.session import current
+from rustray._base.wire.messages.queries import ListFunctionMetrics, ListTaskEvents
+from rustray._runtime.client.session import current
 from rustray.testing import Cluster
-from rustray.wire.messages.queries import ListFunctionMetrics, ListTaskEvents
 from tests.support import eventually, run_program
 
 pytestmark = pytest.mark.slow

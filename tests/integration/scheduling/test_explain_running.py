@@ -14,12 +14,12 @@ from pathlib import Path
 import pytest
 
 import rustray
-from rustray.api import progress
-from rustray.api.explanation import Explanation
-from rustray.client.session import current
-from rustray.dashboard.diagnosis_tables import details_html
+from rustray._base.wire.messages.queries import LastProfile, ListErrors, ListTaskEvents, ListWorkerLoads
+from rustray._runtime.api import progress
+from rustray._runtime.api.explanation import Explanation
+from rustray._runtime.client.session import current
+from rustray._ui.dashboard.diagnosis_tables import details_html
 from rustray.errors import OptionError
-from rustray.wire.messages.queries import LastProfile, ListErrors, ListTaskEvents, ListWorkerLoads
 from tests.support import WAIT_S, Gate, eventually, run_program
 from tests.support.fixtures import cluster_fixture
 

@@ -16,9 +16,9 @@ import time
 import pytest
 
 import rustray
-from rustray.client.session import current
+from rustray._base.system.processes import private_memory
+from rustray._runtime.client.session import current
 from rustray.exceptions import OutOfMemoryError
-from rustray.system.processes import private_memory
 from tests.support import WAIT_S, Gate, eventually, is_running
 
 MIB = 1 << 20

@@ -10,8 +10,8 @@ import psutil
 import pytest
 
 import rustray
-from rustray.client.session import current
-from rustray.wire.messages.queries import StoreStats
+from rustray._base.wire.messages.queries import StoreStats
+from rustray._runtime.client.session import current
 from tests.integration.sessions.functions import double
 from tests.support import close_pipes, eventually, is_running, run_program, start_program
 
@@ -106,8 +106,8 @@ OWN_CLUSTER = """
     actor = Actor.remote()
     big = rustray.put(np.ones(1 << 20))
     worker, child = rustray.get(start.remote())
-    from rustray.client.session import current
-    from rustray.api.connect import _server
+    from rustray._runtime.client.session import current
+    from rustray._runtime.api.connect import _server
     pids = _server.process.pid, worker, child, rustray.get(actor.pid.remote())
     try:  # the test interrupts the program after this line
         print(*pids, context["session_dir"], flush=True)

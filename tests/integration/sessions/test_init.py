@@ -10,7 +10,7 @@ import tempfile
 import pytest
 
 import rustray
-from rustray.clusters import registry
+from rustray._cluster.deploy import registry
 from rustray.errors import ClusterStartError
 from rustray.exceptions import SessionError
 from tests.integration.sessions.functions import double

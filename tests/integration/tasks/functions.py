@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import rustray
-from rustray.client.session import current
-from rustray.wire.messages.queries import LoseObject
+from rustray._base.wire.messages.queries import LoseObject
+from rustray._runtime.client.session import current
 from tests.support import eventually
 
 CPUS = 2

@@ -8,11 +8,11 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray.client import lineage
-from rustray.client.session import current
+from rustray._base.model import ids
+from rustray._base.wire.messages.queries import StoreStats
+from rustray._runtime.client import lineage
+from rustray._runtime.client.session import current
 from rustray.exceptions import ObjectLostError
-from rustray.model import ids
-from rustray.wire.messages.queries import StoreStats
 from tests.integration.tasks.functions import BIG, hold, lose
 from tests.support import WAIT_S, Gate, eventually, tick, ticks
 

@@ -16,11 +16,11 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray.client.session import current
+from rustray._base.errors.task_error import Frame
+from rustray._base.wire.messages.queries import ListWorkers, StoreStats
+from rustray._pickling.integrations.py_spy import _without_lock
+from rustray._runtime.client.session import current
 from rustray.errors import ObjectLostError, OptionError, TaskError
-from rustray.errors.task_error import Frame
-from rustray.integrations.py_spy import _without_lock
-from rustray.wire.messages.queries import ListWorkers, StoreStats
 from tests.support import Gate, eventually, tick, ticks
 
 Debug = Callable[..., str]

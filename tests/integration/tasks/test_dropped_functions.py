@@ -10,10 +10,10 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray.client import class_cache
-from rustray.client.session import current
-from rustray.wire.messages.queries import LoseObject
-from rustray.worker import function_cache
+from rustray._base.wire.messages.queries import LoseObject
+from rustray._runtime.client import class_cache
+from rustray._runtime.client.session import current
+from rustray._runtime.worker import function_cache
 from tests.integration.tasks.functions import BIG, CPUS
 from tests.support import eventually, tick, ticks
 

@@ -16,7 +16,7 @@ import pytest
 import rustray
 from rustray.errors import RustRayError, SerializationError
 from tests.support import ticks
-from tests.unit.cache.programs import run
+from tests.unit.runtime.cache.programs import run
 
 Load = Callable[[str], Any]
 _numbers = itertools.count()
@@ -165,7 +165,7 @@ def test_a_task_starts_from_the_values_of_its_call_but_keeps_what_it_has_loaded(
 def test_a_large_variable_is_loaded_once_per_worker_and_a_slow_one_is_named(
     load: Load, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("rustray.client.snapshots.NOTABLE_S", 0.001)
+    monkeypatch.setattr("rustray._runtime.client.snapshots.NOTABLE_S", 0.001)
     module = load(
         "import os\nfrom tests.support import tick\nclass Table:\n    def __setstate__(self, state):\n"
         "        vars(self).update(state)\n        tick(self.path)\ntable = Table()\n"

@@ -9,8 +9,8 @@ import threading
 import pytest
 
 import rustray
-from rustray.client.session import current
-from rustray.wire.messages.queries import LoseObject
+from rustray._base.wire.messages.queries import LoseObject
+from rustray._runtime.client.session import current
 from tests.integration.tasks.functions import BIG, add, echo, hold
 from tests.support import Gate, eventually, threads_in_get
 

@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 
 import rustray
+from rustray._cluster.node import worker_pool
 from rustray.errors import OptionError, TaskTimeoutError
-from rustray.node import worker_pool
 from tests.support import is_running, models, run_program
 from tests.support.fixtures import cluster_fixture
 from tests.support.models import Model, download, follow, slow_pid

@@ -1,0 +1,10 @@
+"""What all other groups use. This is the bottom group.
+
+- `system`: all that differs between Linux and macOS.
+- `errors`: exceptions and remote tracebacks.
+- `model`: plain values, such as ids, resources and options.
+- `metrics`: counters and histograms.
+- `text`: sizes, times and tables as people read them.
+- `runtime_env`: the variables, files and packages of a task's environment.
+- `wire`: messages, sockets, gRPC channels and TLS.
+"""

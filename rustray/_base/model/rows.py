@@ -1,0 +1,298 @@
+"""The rows in the answers to queries. docs/metrics.md describes their fields.
+
+A client drops the keys that are not declared here. Sizes are in bytes.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple, NotRequired, TypedDict, cast
+
+from rustray._base.model.ids import ClientNumber
+from rustray._base.model.structs import Count, Number
+
+
+class _NodeName(TypedDict):
+    name: str
+    number: int
+    alive: bool
+    hostname: str
+    address: str
+    labels: dict[str, str]
+
+
+class NodeRow(_NodeName):
+    """`silent_s` is the time since the latest sample. A node that has not joined the leader has no `pid`."""
+
+    resources: dict[str, float]
+    available: dict[str, float]
+    leases: int
+    draining: bool
+    silent_s: float
+    pid: NotRequired[int]
+    gateway: NotRequired[bool]
+    away: NotRequired[bool]
+    socket: NotRequired[str]
+
+
+class GoneNodeRow(_NodeName):
+    removed: float
+    cause: str
+
+
+class HeadRow(TypedDict):
+    """The log knows all fields except `epoch`."""
+
+    address: str
+    state: str
+    term: int
+    committed: int
+    lag: int
+    rtt_s: float | None
+    epoch: NotRequired[int]
+
+
+LinkRow = TypedDict("LinkRow", {"from": str, "to": str, "rtt_s": float | None, "bytes_per_s": float | None})
+
+
+class ObjectRow(TypedDict):
+    """The head adds `name`, which is "" unless the object is a named value."""
+
+    id: str
+    size: int
+    place: str
+    owner: int
+    owner_node: int
+    references: int
+    origin: str
+    holders: list[str]
+    name: NotRequired[str]
+
+
+class StoreRow(TypedDict):
+    """The object store of a node, with its largest objects. The head adds `node`."""
+
+    node: NotRequired[str]
+    used: int
+    capacity: int
+    spilled: int
+    count: int
+    objects: list[ObjectRow]
+
+
+class GroupRow(TypedDict):
+    id: bytes
+    name: str
+    namespace: str
+    job: int
+    strategy: str
+    state: str
+    bundles: list[dict[str, float]]
+    selectors: list[dict[str, str]]
+    nodes: list[str]
+    detached: bool
+    reason: str
+
+
+class EstimateRow(TypedDict):
+    name: str
+    run_s: float | None
+    memory: int
+
+
+class TaskCountRow(TypedDict):
+    function: str
+    state: str
+    node: str
+    count: int
+
+
+DemandOwner = TypedDict("DemandOwner", {"job": int, "class": str, "client": ClientNumber})
+
+
+class WaitingRow(DemandOwner):
+    """The demand of one client for leases of one scheduling class. `since` is in monotonic seconds of the head."""
+
+    key: bytes
+    wanted: int
+    held: int
+    promised: int
+    since: float
+    infeasible: bool
+    request: dict[str, float]
+
+
+class WorkerRow(TypedDict):
+    worker: ClientNumber
+    pid: int
+    job: int
+    leases: int
+    actor: str | None
+
+
+class RunningFor(NamedTuple):
+    task: str
+    function: str
+    seconds: float
+
+
+class WorkerLoad(TypedDict):
+    """`cpu` is in percent of one core, or None before the second query."""
+
+    node: str
+    worker: ClientNumber
+    pid: int
+    actor: str  # the id of its actor, or ""
+    function: str  # the function of its lease or the class of its actor; "" if it is idle
+    running: list[RunningFor]
+    suspended: bool
+    cpu: float | None
+    memory: int
+
+
+class ProfileRow(TypedDict):
+    """A `rustray.profile` that has ended at `time`. `seconds` is the time of all its tasks."""
+
+    time: float
+    seconds: float
+    # Depth, start, seconds, name and colour in the flame graph.
+    boxes: list[tuple[int, float, float, str, str]]
+    lines: list[tuple[float, str, str]]  # seconds, place and source of the slowest lines
+
+
+class ActorRow(TypedDict):
+    """See `head.records.ActorRecord`."""
+
+    id: str
+    job: int
+    name: str
+    namespace: str
+    class_name: str
+    detached: bool
+    max_restarts: int
+    complete: bool
+    created: float
+    restarts: int
+    state: str
+    incarnation: int
+    node: str
+    worker: ClientNumber
+    pid: int
+    cause: str
+
+
+class JobRow(TypedDict):
+    """See `head.records.JobRecord`."""
+
+    id: int
+    client: ClientNumber
+    name: str
+    namespace: str
+    options: dict[str, int | float]
+    start: float
+    detached: int
+    end: float | None
+    cause: str
+
+
+class LevelRow(TypedDict):
+    """The leases of one priority level. `waiting` leases are requested, but not granted."""
+
+    level: int
+    waiting: int
+    running: int
+    suspended: int
+    quantum_s: float | None
+
+
+class HistogramRow(TypedDict):
+    bounds: Sequence[float]
+    counts: Sequence[int]
+    sum: float
+
+
+class MapRow(TypedDict):
+    """The elements of one map, as its card shows them. An iterator without a length has no total."""
+
+    done: Count
+    failed: Count
+    cancelled: Count
+    running: Count
+    waiting: Count
+    total: Count | None
+    rate: Number  # computed elements per second
+    remaining_s: float | None
+
+
+class FunctionRow(TypedDict):
+    name: str
+    finished: int
+    failed: int
+    cancelled: int
+    retried: int
+    running: int
+    waiting: int
+    ahead: int  # the runs that workers have reported and owners have not
+    maps: list[MapRow]  # the running maps, or the last one if nothing has run since
+    last: float
+    mean_s: float | None
+    p50_s: float | None
+    p95_s: float | None
+    max_s: float | None
+    wait_p50_s: float | None
+    wait_p95_s: float | None
+    cpu_s: float
+    peak_memory: int
+    run_histogram: NotRequired[HistogramRow]
+    wait_histogram: NotRequired[HistogramRow]
+    memory_histogram: NotRequired[HistogramRow]
+
+
+class GpuRow(TypedDict):
+    """The utilisation is in percent."""
+
+    index: Count
+    utilisation: Number
+    memory: Count
+    memory_total: Count
+
+
+class Sample(TypedDict):
+    """The usage of a node or of the cluster at one time. Counts are floats in the samples of nodes."""
+
+    time: float
+    cpu: float  # the share of the cores that nodes and workers use, in percent
+    machine_cpu: float  # with all other programs; 0 if it is unknown
+    cpus: int | float
+    memory: int | float
+    memory_total: int | float
+    disk_read_per_s: float
+    disk_write_per_s: float
+    net_in_per_s: float
+    net_out_per_s: float
+    tasks_per_s: float
+    failed_per_s: float
+    workers: int | float
+    busy: int | float
+    suspended: int | float
+    store: int | float
+    store_capacity: int | float
+    spilled: int | float
+    spilled_per_s: float
+    restored_per_s: float
+
+
+class NodeSample(Sample):
+    objects: float
+    gpus: list[GpuRow]
+
+
+class ClusterSample(Sample):
+    """`levels` has the waiting leases of each priority level."""
+
+    waiting: int
+    levels: list[int]
+    leases: int
+
+
+def numbers(row: Sample | LevelRow | FunctionRow) -> Mapping[str, float]:
+    """Return the row for code that chooses its numeric fields at run time."""
+    return cast("Mapping[str, float]", row)

@@ -1,0 +1,141 @@
+"""Lists the files of a project's folder, and decides which of them stay on this machine."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import os
+import re
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from rustray._base.errors import RuntimeEnvSetupError
+
+if TYPE_CHECKING:
+    from pathspec import GitIgnoreSpec
+
+IGNORE_FILE = ".rustrayignore"
+CODE = ("!*.py", "!*.so")
+"""Patterns for a package. It needs its generated and compiled modules, which Git usually ignores."""
+_NEVER = frozenset(
+    """.git .venv __pycache__ .ipynb_checkpoints node_modules
+    .ssh .gnupg .aws .azure .kube .docker .netrc .rustray""".split()
+)
+
+_Rules = tuple[tuple[str, str], ...]
+"""Folders with the text of their patterns. Later rules take precedence."""
+
+
+def never_travels(path: str, is_folder: bool) -> bool:
+    """Return whether a path belongs to Git, has credentials or caches, or is an environment of Python."""
+    marks = ("pyvenv.cfg", "conda-meta") if is_folder else ()
+    return os.path.basename(path) in _NEVER or any(os.path.exists(f"{path}/{mark}") for mark in marks)
+
+
+def walk(
+    top: str,
+    patterns: Sequence[str],
+    with_ignored: bool = False,
+    limit: int | None = None,
+    enter: Callable[[str], bool] = lambda _folder: True,
+    project: str = "",
+    on_too_many: Callable[[str], object] = lambda _folder: None,
+) -> Iterator[tuple[str, bool]]:
+    """Yield the path of each file and folder below `top`, and whether it is ignored. Paths of folders end with "/".
+
+    `.gitignore` files decide what is ignored. `patterns` take precedence, and then `.rustrayignore` in the outer folder
+    `project` and in `top`. The order is fixed, and ignored folders come last. Links are followed, except in circles.
+    `enter` is called before a folder is listed, and can refuse it.
+    There are at most `limit` entries. A folder whose entries do not all fit gives none, and goes to `on_too_many`.
+    """
+    top = os.path.join(top, "")
+    project = os.path.join(project or top, "")
+    last = (top, "\n".join(patterns)), *_read(project, IGNORE_FILE), *_read(top, IGNORE_FILE)
+    folders = deque([(top, _inherited(top), frozenset[str]())])
+    ignored = deque[tuple[str, _Rules, frozenset[str]]]()
+    while folders or ignored:
+        folder, rules, outer = (folders or ignored).popleft()
+        if (real := os.path.realpath(folder)) in outer or not os.access(folder, os.R_OK) or not enter(folder):
+            continue
+        rules += _read(folder, ".gitignore")
+        entries = []
+        with contextlib.suppress(FileNotFoundError), os.scandir(folder) as listing:
+            entries = list(islice(listing, None if limit is None else limit + 1))
+        if limit is not None:
+            if len(entries) > limit:
+                on_too_many(folder)
+                continue
+            limit -= len(entries)
+        for entry in sorted(entries, key=lambda entry: entry.name):
+            # Only a link needs a system call.
+            is_file = entry.is_file(follow_symlinks=False) or os.path.isfile(entry)
+            is_folder = not is_file and os.path.isdir(entry)
+            if never_travels(entry.path, is_folder) or not (is_folder or is_file):
+                continue  # also sockets, pipes and broken links
+            path = entry.path + "/" * is_folder
+            is_ignored = _is_ignored(rules + last, path)
+            if is_ignored and (entry.name.startswith(".") or not with_ignored):
+                continue
+            yield path, is_ignored
+            if is_folder:
+                (ignored if is_ignored else folders).append((path, rules, outer | {real}))
+
+
+def included_names(top: str) -> list[str]:
+    """Return the last part of each pattern with "!" in `.rustrayignore`."""
+    lines = [line.strip() for _folder, text in _read(top, IGNORE_FILE) for line in text.split("\n")]
+    return [os.path.basename(line[1:].rstrip("/")) for line in lines if line.startswith("!")]
+
+
+def _inherited(top: str) -> _Rules:
+    """Return the rules from the outer folders of the Git repository, unless they ignore `top` itself."""
+    rules: _Rules = ()
+    for folder in (Path(top), *Path(top).parents):
+        if os.path.exists(folder / ".git"):
+            return () if _is_ignored(rules, top) else rules
+        rules = _read(os.path.join(folder.parent, ""), ".gitignore") + rules
+    return ()
+
+
+def _read(folder: str, name: str) -> _Rules:
+    try:
+        lines = Path(folder, name).read_text(errors="surrogateescape").splitlines()
+    except OSError:
+        return ()
+    return ((folder, "\n".join(filter(_is_pattern, lines))),)
+
+
+@functools.lru_cache(4096)
+def _is_pattern(line: str) -> bool:
+    """Git skips the lines that are not valid."""
+    try:
+        _compiled(line)
+    except RuntimeEnvSetupError:
+        return False
+    return True
+
+
+@functools.lru_cache(1 << 16)
+def _is_ignored(rules: _Rules, path: str) -> bool:
+    verdicts = (
+        _compiled(text).check_file(path[len(folder) :]).include for folder, text in rules[::-1] if text
+    )
+    return next((verdict for verdict in verdicts if verdict is not None), False)
+
+
+@functools.lru_cache(1024)
+def _compiled(text: str) -> GitIgnoreSpec:
+    from pathspec import GitIgnoreSpec  # only now, because workers of Ray and Dask may not have it
+
+    # In pathspec, "data/**" also matches the folder itself. Then "!data/keep" could not include a file again.
+    try:
+        return GitIgnoreSpec.from_lines(
+            f"{line}/*" if line.endswith("/**") else line for line in text.split("\n")
+        )
+    except (ValueError, re.error) as error:
+        raise RuntimeEnvSetupError(
+            f"runtime_env['excludes'] needs patterns of .gitignore: {error}."
+        ) from None

@@ -1,0 +1,211 @@
+"""The CPUs, GPUs, memory and files that a process may use, with the limits of containers and batch systems."""
+
+from __future__ import annotations
+
+import contextlib
+import glob
+import math
+import os
+import re
+import resource
+from collections.abc import Callable, Iterator
+from functools import cache
+from pathlib import Path
+
+from rustray._base.system import batch_jobs
+
+ROOT = Path("/")
+
+
+def usable_cpus(root: Path = ROOT) -> int:
+    """Return the number of CPUs that this process may use, at least 1. `root` contains `proc` and `sys`.
+
+    This is the smallest of three limits: the process's CPU affinity, the CPU quotas of its control groups (Docker,
+    Kubernetes), and the CPUs that a batch system has allocated on this machine.
+    """
+    counts = [len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1]
+    for folder in _limited_groups("cpu", root):
+        quota = _quota(folder)
+        if quota is not None:
+            counts.append(math.ceil(quota))
+    counts.append(batch_jobs.cpus() or counts[0])
+    return max(1, min(counts))
+
+
+def memory(root: Path = ROOT, own: Callable[[], int] = int) -> tuple[int, int]:
+    """Return the used memory and its limit, in bytes.
+
+    The limit is the smallest of these: the machine's memory, the limits of the process's control groups, and the limit
+    of Slurm. The used memory includes other processes with the same limit, but not cached files. If only
+    Slurm has the limit, nothing separates the jobs of the machine. Then `own` must return the memory of this job.
+    """
+    total, used = _machine_memory(root)
+    for folder in _limited_groups("memory", root):
+        limit = _read_number(folder / "memory.max") or _read_number(folder / "memory.limit_in_bytes")
+        if limit is not None and limit < total:
+            current = _read_number(folder / "memory.current") or _read_number(
+                folder / "memory.usage_in_bytes"
+            )
+            total = limit
+            used = max(0, (current or 0) - _cached(folder))
+    if "SLURM_JOB_ID" in os.environ:
+        megabytes = _number(os.environ.get("SLURM_MEM_PER_NODE", ""))
+        if not megabytes:
+            for_each = _number(os.environ.get("SLURM_MEM_PER_CPU", ""))
+            megabytes = for_each * usable_cpus(root) if for_each else None
+        if megabytes and megabytes << 20 < total:
+            total = megabytes << 20
+            used = own()
+    return used, total
+
+
+def oom_kills(root: Path = ROOT) -> int:
+    """Return how many processes Linux has killed for lack of memory, in this control group or else on this machine."""
+    groups = _limited_groups("memory", root)[:1]
+    paths = [group / name for group in groups for name in ("memory.events", "memory.oom_control")]
+    for path in (*paths, root / "proc/vmstat"):
+        with contextlib.suppress(OSError):  # each version of control groups has only one of the files
+            if count := re.search(r"^oom_kill (\d+)", path.read_text(), re.MULTILINE):
+                return int(count[1])
+    return 0
+
+
+def _machine_memory(root: Path) -> tuple[int, int]:
+    try:
+        with open(root / "proc/meminfo") as file:  # importing psutil would slow down the start of each driver
+            fields = dict(line.split(":", 1) for line in file)
+    except FileNotFoundError:
+        import psutil
+
+        machine = psutil.virtual_memory()
+        return machine.total, machine.total - machine.available
+    total, available = (int(fields[name].split()[0]) * 1024 for name in ("MemTotal", "MemAvailable"))
+    return total, total - available
+
+
+_LIMIT_FILES = {
+    "cpu": ("cpu.max", "cpu.cfs_quota_us"),
+    "memory": ("memory.max", "memory.limit_in_bytes"),
+}
+
+
+@cache
+def _limited_groups(controller: str, root: Path) -> tuple[Path, ...]:
+    """Return the folders of the control groups that can have a limit.
+
+    The result is cached, because nodes measure their memory several times a second.
+    """
+    names = _LIMIT_FILES[controller]
+    return tuple(
+        folder for folder in _groups(controller, root) if any((folder / name).exists() for name in names)
+    )
+
+
+def _groups(controller: str, root: Path) -> Iterator[Path]:
+    """Yield the folders of the process's control groups, from its own to the top one, which a container sees as `/`."""
+    top = root / "sys/fs/cgroup"
+    try:
+        lines = (root / "proc/self/cgroup").read_text().splitlines()
+    except OSError:
+        return
+    for line in lines:
+        _number, controllers, path = line.split(":", 2)
+        if controllers and controller not in controllers.split(","):
+            continue
+        base = top / controller if controllers else top
+        inner = base / path.lstrip("/")
+        while inner != base:
+            yield inner
+            inner = inner.parent
+        yield base
+
+
+def _quota(folder: Path) -> float | None:
+    """Return how many CPUs a control group may use, or None if it has no quota."""
+    try:
+        limit, period = (folder / "cpu.max").read_text().split()
+    except (OSError, ValueError):
+        limit = str(_read_number(folder / "cpu.cfs_quota_us") or -1)
+        period = str(_read_number(folder / "cpu.cfs_period_us") or 0)
+    quota = _number(limit)
+    length = _number(period)
+    return quota / length if quota and length else None
+
+
+def _cached(folder: Path) -> int:
+    """Return how much memory of a control group holds files that the kernel can drop."""
+    try:
+        fields = dict(line.split() for line in (folder / "memory.stat").read_text().splitlines())
+    except (OSError, ValueError):
+        return 0
+    return sum(
+        int(fields.get(f"total_{name}", fields.get(name, 0))) for name in ("inactive_file", "active_file")
+    )
+
+
+def _read_number(path: Path) -> int | None:
+    try:
+        return _number(path.read_text())
+    except OSError:
+        return None
+
+
+def _number(text: str) -> int | None:
+    """Return a positive number, or None for other text, such as "max" or "-1"."""
+    text = text.strip()
+    return int(text) if text.isdigit() else None
+
+
+def gpu_type(folder: str = "/proc/driver/nvidia/gpus") -> str:
+    """Return the type of this machine's GPUs for the option `accelerator_type`, such as "A100", or "" if unknown."""
+    for path in glob.glob(f"{folder}/*/information"):
+        with contextlib.suppress(OSError), open(path) as file:
+            # For example "Model:  NVIDIA A100-SXM4-40GB" or "Model:  Tesla V100-SXM2-16GB".
+            if model := re.search(r"Model:.*?\s([A-Z]+[0-9]+[A-Z]*)\b", file.read()):
+                return model[1]
+    return ""
+
+
+def count_gpus() -> int:
+    """Return the number of NVIDIA GPUs that this process may use."""
+    visible = os.environ.get("CUDA_VISIBLE_DEVICES")
+    if visible is not None:
+        return len([device for device in visible.split(",") if device.strip() not in ("", "-1")])
+    try:
+        return len([name for name in os.listdir("/proc/driver/nvidia/gpus") if not name.startswith(".")])
+    except OSError:
+        return 0
+
+
+# The limit of open files. A client needs two descriptors for each worker or actor that it calls, and a node needs
+# several for each worker. The usual limit is 1024, but a process can raise it up to the hard limit, which is much
+# higher.
+
+MAX_OPEN_FILES = 1 << 16
+"""The limit is not set higher, because some programs close every possible descriptor when they start a process."""
+
+
+def raise_file_limit() -> None:
+    """Raise the limit of open files for this process and its children."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = MAX_OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, MAX_OPEN_FILES)
+    while soft != resource.RLIM_INFINITY and soft < wanted:
+        try:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+            return
+        except (ValueError, OSError):  # macOS has a limit below the hard limit: kern.maxfilesperproc
+            wanted = wanted * 3 // 4
+
+
+def can_open_files() -> bool:
+    """Return whether this process can open 16 more files now."""
+    probes: list[int] = []
+    try:
+        for _ in range(16):
+            probes.append(os.dup(2))
+    except OSError:
+        return False
+    finally:
+        for probe in probes:
+            os.close(probe)
+    return True

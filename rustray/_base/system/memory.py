@@ -1,0 +1,132 @@
+"""Files without a name, which processes map to share memory. Such a file exists as long as a process has it open.
+
+Linux has such files in memory (memfd). macOS does not, and its POSIX shared memory supports neither `pwrite` nor
+private mappings. There, a file in the temporary folder is used. The system caches its pages in memory.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import functools
+import os
+import sys
+import warnings
+
+from rustray._base.system.files import allocate
+
+_libc = ctypes.CDLL(None, use_errno=True)
+_MFD_CLOEXEC = 1
+
+
+def memory_file(name: str, size: int) -> int:
+    """Create `size` bytes of shared memory and return their descriptor. Raises OSError.
+
+    Linux shows `name` in the lists of a process's files and mappings.
+    """
+    folder = memory_folder()
+    if folder is not None:
+        return disk_file(folder, size)
+    fd = _memfd_create(name)
+    try:
+        os.ftruncate(fd, size)
+    except OSError:
+        os.close(fd)
+        raise
+    return fd
+
+
+def memory_folder() -> str | None:
+    """Return the folder in which `memory_file` needs space, or None if it needs only memory."""
+    if _has_memfd():
+        return None
+    import tempfile
+
+    return tempfile.gettempdir()
+
+
+def warn_without_memfd() -> None:
+    """Warn if this is a Linux without memory files. Its users expect that the object store needs no disk."""
+    if sys.platform == "linux" and (folder := memory_folder()):
+        warnings.warn(
+            f"This system does not offer memfd_create, so the object store uses files in {folder}. "
+            "To use another folder, such as /dev/shm, set TMPDIR.",
+            stacklevel=2,
+        )
+
+
+@functools.cache
+def _has_memfd() -> bool:
+    if sys.platform != "linux" or not hasattr(_libc, "memfd_create"):  # glibc has it since 2.27
+        return False
+    try:
+        os.close(_memfd_create("rustray"))
+    except OSError as error:  # other errors, such as too many open files, are temporary
+        return error.errno not in (errno.ENOSYS, errno.EPERM, errno.EACCES)
+    return True
+
+
+def _memfd_create(name: str) -> int:
+    # The Pythons of conda-forge have no `os.memfd_create`, because they are built for an older C library.
+    fd: int = _libc.memfd_create(name.encode(), _MFD_CLOEXEC)
+    if fd < 0:
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number))
+    return fd
+
+
+def disk_file(folder: str, size: int) -> int:
+    """Create a file of `size` bytes without a name, and return its descriptor. Raises OSError.
+
+    All space is reserved now. So a full disk is an error here, and not a crash (SIGBUS) at a later write.
+    """
+    import tempfile
+
+    with tempfile.TemporaryFile(buffering=0, prefix="rustray-", dir=folder) as file:
+        try:
+            allocate(file.fileno(), size)
+        except OSError as error:
+            raise OSError(error.errno, error.strerror, folder) from None
+        return os.dup(file.fileno())
+
+
+def send_range(source: int, offset: int, size: int, target: int, target_offset: int) -> None:
+    """Let the system copy bytes between files. This needs half the processor time of reading and writing them.
+
+    Raises OSError, also on all systems but Linux.
+    """
+    file = os.open(f"/proc/self/fd/{target}", os.O_WRONLY)  # has its own position
+    try:
+        os.lseek(file, target_offset, os.SEEK_SET)
+        end = offset + size
+        while offset < end:
+            offset += os.sendfile(file, source, offset, end - offset)
+    finally:
+        os.close(file)
+
+
+# glibc returns the memory of large buffers to the system when they are freed. The next buffer then needs a page fault
+# for every 4 KiB. With gRPC's own buffers this costs about 300 us per MiB on each side of a copy between nodes, as much
+# as all other work.
+
+_TRIM_THRESHOLD = -1
+_MMAP_THRESHOLD = -3
+"""From glibc's malloc.h."""
+SEPARATE_BYTES = 16 << 20
+"""Buffers of at least this size are still returned to the system."""
+KEPT_BYTES = 64 << 20
+"""Maximum amount of free memory that each heap of malloc keeps."""
+
+
+def keep_big_buffers() -> None:
+    """Keep freed memory in this process for the next buffers. Only glibc needs and supports this setting."""
+    mallopt = getattr(_libc, "mallopt", None)
+    if mallopt is not None:
+        mallopt(_MMAP_THRESHOLD, SEPARATE_BYTES)
+        mallopt(_TRIM_THRESHOLD, KEPT_BYTES)
+
+
+def return_free_memory() -> None:
+    """Return freed memory to the system. glibc would keep all gaps below the last block that is in use."""
+    if (trim := getattr(_libc, "malloc_trim", None)) is not None:
+        trim(0)

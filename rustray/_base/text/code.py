@@ -1,0 +1,40 @@
+"""Names the line of the user's code at which a task stands or has failed."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from rustray._base.errors.error_packing import read_summary
+from rustray._base.errors.task_error import is_rustray_file, is_standard_file
+from rustray._base.text.file_names import short_file
+
+
+class Kind(NamedTuple):
+    """Errors of the same kind have the same type, and come from the same line."""
+
+    type: str
+    line: str
+
+
+def line_text(file: str, line: object, function: str = "<module>") -> str:
+    """Return "solver.py:88 in step()" or "Cell In[3]:2". Only tracebacks name a line of code in another way."""
+    where = f"{short_file(file)}:{line}"
+    return where if function == "<module>" else f"{where} in {function}()"
+
+
+def line_of(frames: Sequence[Sequence[Any]]) -> str:
+    """Return the innermost line of the user's code, such as "solver.py:88 in step()".
+
+    Each frame begins with its file, line number and function. The outermost frame is first.
+    """
+    frames = [frame for frame in frames if not is_rustray_file(frame[0])]
+    own = [frame for frame in frames if "-packages" not in frame[0] and not is_standard_file(frame[0])]
+    # Cython's frames have no full path. Generated code, such as the methods of a dataclass, has no file.
+    own = [frame for frame in own if not frame[0].endswith((".pyx", ".pxi", ".pxd", "<string>"))] or own
+    return line_text(*own[-1][:3]) if own else ""
+
+
+def kind_of(error: bytes) -> Kind:
+    summary = read_summary(error)
+    return Kind(summary.type_name.rpartition(".")[2], line_of(summary.frames))

@@ -1,0 +1,139 @@
+"""Command lines: the commands `rustray` and `jupyter rustray` and all magics parse their arguments with `Parser`."""
+
+from __future__ import annotations
+
+import argparse
+import re
+import shlex
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NoReturn
+
+from rustray._base.errors import OptionError
+from rustray._base.model.option_checks import suggestion
+
+_COMMENT = re.compile(r"""('[^']*'|"[^"]*")|(?:^|(?<=\s))#.*""")
+"""A comment. The first alternative skips quoted text, where # has no special meaning."""
+
+
+class _HelpFormatter(argparse.HelpFormatter):
+    """Keeps the paragraphs of a description apart."""
+
+    def __init__(self, prog: str, **options: Any) -> None:
+        super().__init__(prog, max_help_position=28, **options)
+        self._action_max_length = 15  # argparse underestimates the width of subcommands
+
+    def _fill_text(self, text: str, width: int, indent: str) -> str:
+        return "\n\n".join(
+            super(_HelpFormatter, self)._fill_text(part, width, indent) for part in text.split("\n\n")
+        )
+
+
+class Parser(argparse.ArgumentParser):
+    """An argument parser that raises OptionError. The message is one line with the closest valid name.
+
+    Attributes
+    ----------
+    commands: the parsers of its subcommands, by name.
+    live_names: the names that completion offers for an argument: {argument: a kind of `notebook.commands.names`}.
+    takes_expression: whether its argument is Python code. `parse_line` returns the code unchanged.
+    rest: the key under which `parse_line` returns the words after "--"; "" if they are normal arguments.
+    """
+
+    def __init__(
+        self, prog: str, description: str | None = None, epilog: str | None = None, **options: Any
+    ) -> None:
+        # argparse passes its own options to the parser of a subcommand, such as `color` since Python 3.14.
+        super().__init__(
+            prog,
+            description=description,
+            epilog=epilog,
+            **options,
+            formatter_class=_HelpFormatter,
+            allow_abbrev=False,
+        )
+        # Python 3.14 would colour all help in a kernel, because ipykernel sets FORCE_COLOR.
+        self.color = False
+        self.commands: Mapping[str, Parser] = {}
+        self.live_names: Mapping[str, str] = {}
+        self.takes_expression = False
+        self.rest = ""
+
+    def add_command(
+        self,
+        name: str,
+        run: Callable[..., object],
+        help: str,
+        details: str = "",
+        python: str = "",
+        live_names: Mapping[str, str] | None = None,
+    ) -> Parser:
+        """Add a subcommand. Its parsed options have the attribute `run`. `python` is the equivalent Python code."""
+        if not self.commands:
+            self._subcommands = self.add_subparsers(
+                title="commands", metavar="COMMAND", required=True, dest="command"
+            )
+            self.commands = self._subcommands.choices
+        command: Parser = self._subcommands.add_parser(
+            name,
+            help=help,
+            description=f"{help} {details}".strip(),
+            epilog=f"In Python: {python}" if python else None,
+            argument_default=self.argument_default,
+        )
+        command.set_defaults(run=run)
+        command.live_names = live_names or {}
+        return command
+
+    @property
+    def options(self) -> dict[str, argparse.Action]:
+        return {flag: one for flag, one in self._option_string_actions.items() if one.dest != "help"}
+
+    @property
+    def positionals(self) -> list[argparse.Action]:
+        return self._get_positional_actions()
+
+    def parse_known_args(  # type: ignore[override]
+        self, args: Sequence[str] | None = None, namespace: argparse.Namespace | None = None
+    ) -> tuple[argparse.Namespace, list[str]]:
+        """Report unknown names first, because argparse would report missing arguments instead."""
+        words = list(args or ())
+        if self.commands and words and words[0] not in self.commands and not words[0].startswith("-"):
+            self.error(f"unknown command {words[0]!r}.{suggestion(words[0], self.commands)}")
+        end = words.index("--") if "--" in words else None
+        for word in words[: 1 if self.commands else end]:
+            option = word.partition("=")[0]
+            if option.startswith("--") and option not in self._option_string_actions:
+                self.error(f"unknown option {option!r}.{suggestion(option, self._option_string_actions)}")
+        options, rest = super().parse_known_args(words, namespace)
+        if rest:
+            self.error(f"unexpected argument {rest[0]!r}.")
+        return options, []
+
+    def error(self, message: str) -> NoReturn:
+        end = "" if message.endswith((".", "?")) else "."
+        raise OptionError(f"{self.prog}: {message}{end} See: {self.prog} --help")
+
+
+def parse_line(parser: Parser, line: str) -> dict[str, Any] | None:
+    """Parse the line of a magic, and return the options that it contains. Comments are ignored.
+
+    If the line contains --help or no command, print the help and return None. Raises OptionError.
+    """
+    name, _space, rest = line.strip().partition(" ")
+    command = parser.commands.get(name)
+    if command is not None and command.takes_expression and rest and not rest.lstrip().startswith("-"):
+        words = [name, rest.strip()]
+    else:
+        try:
+            words = shlex.split(_COMMENT.sub(lambda match: match[1] or "", line))
+        except ValueError as error:  # a missing quotation mark
+            parser.error(f"{error} in {line!r}")
+    if parser.commands and not words:
+        words = ["--help"]
+    options = {}
+    if command is not None and command.rest and "--" in words:
+        words, options[command.rest] = words[: words.index("--")], words[words.index("--") + 1 :]
+    try:
+        return vars(parser.parse_args(words)) | options
+    except SystemExit:  # after --help
+        return None

@@ -1,0 +1,118 @@
+"""The build of RustRay and the version of Python, which all processes of a cluster must share.
+
+Messages and pickles refer to RustRay's own code, so any change of that code may break them. The build is therefore a
+checksum of the source files. It does not depend on their folder, their times, or how they were installed.
+
+The files can change while a process runs, for example by an upgrade or `git pull`. So the build is computed on import,
+and `refuse_changed_modules` keeps later imports from mixing two builds in one process.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import zlib
+from collections.abc import Iterator, Sequence
+
+from rustray._base.errors import VersionMismatchError
+
+FOLDER = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
+
+
+def _modules(folder: str) -> Iterator[str]:
+    """Yield the paths of the modules in a package. Editors leave other files there, such as ".#core.py"."""
+    try:
+        entries = list(os.scandir(folder))
+    except OSError:  # RustRay was uninstalled
+        return
+    for entry in entries:
+        if entry.name.endswith(".py") and entry.name[:-3].isidentifier():
+            yield entry.path
+        elif entry.name.isidentifier() and entry.name != "__pycache__" and entry.is_dir():
+            yield from _modules(entry.path)
+
+
+def _checksum(path: str) -> int | None:
+    try:
+        with open(path, "rb", buffering=0) as file:
+            return zlib.crc32(file.read())
+    except FileNotFoundError:
+        return None
+
+
+def _checksums() -> dict[str, int | None]:
+    return {path: _checksum(path) for path in sorted(_modules(FOLDER))}
+
+
+_AT_IMPORT = _checksums()
+
+
+def build_of(*prefixes: str) -> str:
+    """Return the checksum of the modules whose path in the package begins with one of `prefixes`."""
+    modules = [(path[len(FOLDER) + 1 :], checksum) for path, checksum in _AT_IMPORT.items()]
+    chosen = [module for module in modules if module[0].startswith(prefixes)]
+    return f"{zlib.crc32(repr(chosen).encode()):08x}"
+
+
+BUILD = build_of("")
+PYTHON = f"{sys.version_info[0]}.{sys.version_info[1]}"
+"""Pickled functions contain bytecode, which works only with the same minor version of Python."""
+VERSIONS = (BUILD, PYTHON)
+
+
+def changed_files(what: str) -> str:
+    """Return a message if RustRay's files have changed since this process loaded them, otherwise "".
+
+    `what` names this process, such as "program" or "node".
+    """
+    if _checksums() == _AT_IMPORT:
+        return ""
+    kernel = " (in a notebook, the kernel)" if what == "program" else ""
+    return f"The files in {FOLDER} have changed since the {what} started. Restart the {what}{kernel}."
+
+
+def version_mismatch(versions: object, what: str, pickles: bool = True) -> str:
+    """Return why a process with other versions cannot join the cluster, or "" if it can.
+
+    `what` names the process, such as "program" or "node". Its version of Python only matters if it `pickles` values.
+    """
+    build, python = versions if isinstance(versions, tuple) and len(versions) == 2 else ("unknown", "unknown")
+    if build != BUILD:
+        return f"The {what} has build {build} of RustRay, but the cluster has build {BUILD}. " + (
+            changed_files("cluster") or f"Restart the {what} with the same files as in {FOLDER}."
+        )
+    if pickles and python != PYTHON:
+        return (
+            f"The {what} runs Python {python}, but the cluster runs Python {PYTHON}. They cannot exchange functions "
+            f"and values. Restart the {what} with Python {PYTHON}."
+        )
+    return ""
+
+
+def with_remedy(reason: str, what: str) -> str:
+    """Add to the cluster's `version_mismatch` what only the refused process knows."""
+    if changed := changed_files(what):
+        return f"The cluster has another build of RustRay than this {what}. {changed}"
+    return (
+        f"{reason} To keep this {what}'s Python and RustRay, restart all heads and nodes of the cluster with them: "
+        "'rustray stop', then 'rustray start'."
+    )
+
+
+class _ChangedModules:
+    """An import hook that finds no modules. It only raises for a module of RustRay whose file has changed."""
+
+    def find_spec(self, name: str, path: Sequence[str] | None, target: object = None) -> None:
+        if path and name.startswith("rustray.") and target is None:  # `importlib.reload` has a target
+            base = os.path.join(next(iter(path)), name.rpartition(".")[2])
+            for file in (f"{base}.py", os.path.join(base, "__init__.py")):
+                if file in _AT_IMPORT and _checksum(file) != _AT_IMPORT[file]:
+                    raise VersionMismatchError(
+                        f"Cannot import {name}: {file} has changed since this process loaded RustRay. Restart the "
+                        "cluster, and the program or kernel."
+                    )
+
+
+def refuse_changed_modules() -> None:
+    """From now on, the first import of a module of RustRay raises VersionMismatchError if its file has changed."""
+    sys.meta_path.insert(0, _ChangedModules())

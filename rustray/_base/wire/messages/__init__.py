@@ -1,0 +1,67 @@
+"""The messages between the processes of a cluster. There is one module for each pair of processes.
+
+Each message is a class with typed fields. Its base classes name the directions in which it may travel. A receiver
+accepts one direction (`wire.codec`), and passes each message to the handler of its class (`Dispatcher`).
+`docs/protocol.md` is generated from these classes.
+"""
+
+from collections.abc import Callable
+from typing import Concatenate, Generic, ParamSpec, TypeVar, Union
+
+from rustray._base.errors import OptionError
+from rustray._base.model.structs import Struct
+
+
+class Message(Struct, tag=True):
+    """A message travels with the name of its class, so no two messages may have the same name.
+
+    Fields travel with their names too. A direction with `array_like=True` leaves them out, which is faster.
+    """
+
+
+def messages_of(direction: type[Message]) -> tuple[type[Message], ...]:
+    """Return the messages of a direction: the classes that inherit from it and have no subclasses."""
+    subclasses = direction.__subclasses__()
+    if not subclasses:
+        return (direction,)
+    return tuple(dict.fromkeys(kind for subclass in subclasses for kind in messages_of(subclass)))
+
+
+def union_of(*directions: type[Message]) -> object:
+    """Return the annotation of a field that holds a message of these directions. msgspec needs all its classes."""
+    return Union[sum(map(messages_of, directions), ())]  # noqa: UP007
+
+
+class Invalid(Message):
+    """Takes the place of a received message that is unknown, or that has a field of a wrong type.
+
+    `unchecked` has the fields as they have arrived, or is None. It only serves to send the error to the right place.
+    """
+
+    name: str
+    problem: str
+    unchecked: Message | None = None
+
+
+class FieldError(OptionError):
+    """A message is `Invalid`. The text names the field."""
+
+
+M = TypeVar("M", bound=Message)
+P = ParamSpec("P")
+
+
+class Dispatcher(Generic[P]):
+    """Passes each message to the handler of its class. `P` are further arguments, such as the sender."""
+
+    def __init__(self) -> None:
+        self.handlers: dict[type[Message], Callable[..., object]] = {}
+
+    def on(self, kind: type[M], handler: Callable[Concatenate[M, P], object]) -> None:
+        self.handlers[kind] = handler
+
+    def __call__(self, message: Message, /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Call the handler. Raises FieldError for an `Invalid` message."""
+        if type(message) is Invalid:
+            raise FieldError(message.problem)
+        self.handlers[type(message)](message, *args, **kwargs)

@@ -1,0 +1,239 @@
+"""The records inside messages that describe jobs, scheduling classes, actors, placement groups and nodes.
+
+Heads store some of them in their journals. A receiver drops the keys that are not declared here.
+"""
+
+from collections.abc import Sequence
+from typing import Annotated, Literal, NamedTuple, NotRequired, TypedDict
+
+from rustray._base.errors.error_packing import is_packed_error
+from rustray._base.errors.task_error import Frame
+from rustray._base.model.ids import ClientNumber, JobNumber, NodeNumber
+from rustray._base.model.option_checks import MOST_URGENT
+from rustray._base.model.strategies import ConstraintSpec
+from rustray._base.model.structs import Amount, Count, Id, Int, Meta, Text
+from rustray._base.runtime_env import Filter, PreparedEnv
+
+Amounts = dict[Text, Amount]
+"""Resources by name, such as {"CPU": 2.0}."""
+Payload = bytes | tuple[bytes, tuple[bytes, ...]] | None
+"""A small value: a pickle, or a pickle with its buffers. An error is packed in bytes. An actor has None."""
+ERROR_STATUS = 3
+"""The `status` of an object whose payload is an error."""
+
+
+def check_error(error: bytes | None) -> None:
+    """Refuse a message with an error that another process could not unpack."""
+    if error is not None and not is_packed_error(error):
+        raise ValueError("Expected the bytes of a packed exception - at `error`")
+
+
+class Location(NamedTuple):
+    """The place of a value in the object store, in bytes."""
+
+    segment: Count
+    offset: Count
+    size: Count
+
+
+class Position(NamedTuple):
+    """Where the task `number` stood when its time or its worker ended: see `TaskTimeoutError`."""
+
+    number: Count
+    timeout: float
+    element: Count | None
+    frames: list[Frame]
+
+
+class JobTime(NamedTuple):
+    """The time limit of a node's Slurm job, in seconds. The clocks of machines differ, so all times are relative."""
+
+    limit_s: float
+    age_s: float  # since the start of the node
+    left_s: float
+
+
+class Environment(TypedDict):
+    """What the workers of a job get from its driver: see `node.environments`.
+
+    env: the environment variables that travel to other machines.
+    view: the `file_system_view` of the driver.
+    variables_file: a file on the driver's machine with all its variables.
+    is_elsewhere: a node sets it if it has another view.
+    """
+
+    env: dict[str, str]
+    cwd: str
+    sys_path: list[str]
+    runtime_env: PreparedEnv | None
+    warnings: list[Filter] | None
+    view: NotRequired[str]
+    variables_file: NotRequired[str]
+    is_elsewhere: NotRequired[bool]
+
+
+class JobOptions(TypedDict, total=False):
+    """See `scheduler.events.JobAdded`."""
+
+    weight: Amount
+    priority: Int
+    min_cpus: Amount
+    max_cpus: Amount
+
+
+class JobSpec(TypedDict, total=False):
+    """A driver. Without `prestart=False`, workers start at once. `gateway` is true for clients of the gRPC service."""
+
+    environment: Environment
+    variables: dict[str, str]  # all variables of the driver; its node does not pass them on
+    pid: Count
+    name: Text
+    namespace: Text | None
+    options: JobOptions
+    prestart: bool
+    gateway: bool
+
+
+class SessionInfo(TypedDict):
+    """The facts about its node and its job that a new client receives. Only workers get the last four."""
+
+    node: str
+    folder: str
+    store_bytes: int
+    job: JobNumber
+    namespace: str
+    driver: ClientNumber
+    on_gateway: NotRequired[bool]
+    runtime_env: NotRequired[PreparedEnv | None]
+    env_key: NotRequired[bytes]
+    gpus: NotRequired[list[int | str]]
+    is_elsewhere: NotRequired[bool]
+
+
+class Changes(NamedTuple):
+    """How the surroundings of a call differ from the surroundings in which the workers of its job start."""
+
+    folder: str = ""
+    """The new working directory, or "" if it has not changed."""
+    old_folder: str = ""
+    """The directory that it replaces. Workers on another machine may have neither of them."""
+    imports_from_folder: bool = False
+    """Whether `import` searches the new working directory, as it does in a notebook."""
+    variables: Sequence[tuple[str, str | None]] = ()
+    """The names and the new values. A deleted variable has None."""
+    settings: str = ""
+    """The settings of libraries: see `integrations.settings.call_settings`."""
+
+
+class InGroup(NamedTuple):
+    """The placement group of a task or an actor."""
+
+    id: Id
+    captures_children: bool
+
+
+class PlacingSpec(TypedDict, total=False):
+    """Where and how urgently tasks or an actor run: see `scheduler.events.ClassAdded`. Defaults are left out."""
+
+    constraint: ConstraintSpec
+    group: InGroup
+    priority: Annotated[int, Meta(ge=-MOST_URGENT, le=MOST_URGENT)]
+    preemptible: bool
+    retriable: bool
+
+
+class ClassSpec(PlacingSpec):
+    """A scheduling class. `function` is a hash of the code, and `env_key` is a hash of the runtime environment."""
+
+    name: Text
+    resources: Amounts
+    env_key: bytes
+    runtime_env: NotRequired[PreparedEnv | None]
+    import_key: NotRequired[bytes]  # see `client.imports.import_key`
+    function: NotRequired[bytes]
+    limit: NotRequired[int | None]  # the option `max_concurrency` of a function
+    recipes: NotRequired[list[bytes]]  # the labels of `worker.loaded_values` in its snapshot
+
+
+class MethodSpec(TypedDict):
+    """See `client.actor_target.Method`. A dict is faster to pickle, and handles are often arguments."""
+
+    num_returns: int | str
+    retries: int | None
+    group: str
+    retry_exceptions: bool | str
+    least: int | float
+    most: int | float
+    parameters: dict[str, int] | None
+    optional: tuple[str, ...]
+    ahead: int
+    timeout: float | None
+
+
+class HandleSpec(TypedDict):
+    """What a handle knows about its actor. `limits` has the threads of each concurrency group."""
+
+    name: str
+    methods: dict[str, MethodSpec]
+    retries: int
+    concurrent: bool
+    out_of_order: bool
+    limits: dict[str, int]
+    max_pending: int
+
+
+class ActorSpec(ClassSpec):
+    """An actor. For the scheduler, it is a class with one lease.
+
+    registered: the name for `get_actor`, or "".
+    groups: the number of threads of each concurrency group.
+    arguments: the packed arguments of the constructor. They are missing while one of them is not ready.
+    incarnation: the number of earlier starts. The head adds it.
+    """
+
+    registered: Text
+    namespace: Text
+    detached: bool
+    get_if_exists: bool
+    max_restarts: Int
+    concurrency: Count
+    groups: dict[str, Count]
+    asynchronous: bool
+    surroundings: Changes
+    code: bytes
+    handle: HandleSpec
+    arguments: NotRequired[bytes]
+    incarnation: NotRequired[Count]
+    project: NotRequired[bytes | None]  # as in `RunTasks`
+
+
+class GroupSpec(TypedDict):
+    """A placement group: see `head.records.GroupRecord`."""
+
+    bundles: list[Amounts]
+    selectors: list[dict[Text, Text]]
+    strategy: Literal["PACK", "SPREAD", "STRICT_PACK", "STRICT_SPREAD"]
+    name: Text
+    namespace: Text
+    detached: bool
+    actor: bytes
+
+
+class NodeSpec(TypedDict):
+    """A node. `number` is 0 before it has joined. An embedded node has a `socket`, and no address.
+
+    `is_forwarded`: another process listens at the address, and forwards the connections to the node.
+    """
+
+    name: Text
+    number: NodeNumber
+    resources: Amounts
+    labels: dict[Text, Text]
+    address: Text
+    hostname: Text
+    pid: Count
+    gateway: bool
+    is_forwarded: NotRequired[bool]
+    view: NotRequired[str]  # this key and the next one are described at `queries.Machine`
+    versions: NotRequired[dict[str, str]]
+    socket: NotRequired[str]

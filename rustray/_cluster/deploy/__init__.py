@@ -1,0 +1,1 @@
+"""Starts, finds and stops clusters, and starts nodes on other machines."""

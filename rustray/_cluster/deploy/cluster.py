@@ -1,0 +1,444 @@
+"""`Cluster`, a named cluster: its health, size and logs. Also starts and stops the processes of a cluster."""
+
+from __future__ import annotations
+
+import os
+import signal
+import threading
+import time
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+
+from rustray._base.errors import ClusterStartError, OptionError, RustRayError
+from rustray._base.text import counted, launch_lines, short_duration
+from rustray._base.text.table import html_table
+from rustray._base.wire.messages.queries import ListLaunches
+from rustray._cluster.deploy import processes, registry
+from rustray._cluster.deploy.connection import Contact, reach
+from rustray._cluster.deploy.processes import HeadSettings, NodeSettings, StartedProcess
+from rustray._cluster.deploy.registry import LABEL, Process
+from rustray._runtime.api.status import ClusterStatus, query_status
+
+LAUNCHES_TIMEOUT_S = 2.0
+
+
+class Cluster:
+    """A named cluster on this machine: see `rustray.clusters`. `start`, `find` and `list` return it.
+
+    `name` is its name, and `started` is its start in seconds since the epoch.
+    """
+
+    def __init__(self, name: str, group: Sequence[Process]) -> None:
+        self.name = name
+        self.started = group[0].started
+        self._group = group
+
+    def _members(self) -> Sequence[Process]:
+        """Return the cluster's processes on this machine, including killed ones. After a stop, return the last list."""
+        group = registry.clusters().get(self.name)
+        # A newer cluster can have the same name, but not the same token.
+        if group is not None and group[0].token == self._group[0].token:
+            self._group = group
+        return self._group
+
+    @property
+    def address(self) -> str:
+        """The addresses of the heads as "host:port,...". For the cluster of a notebook, this is its session folder.
+
+        For a cluster on a server that a program of this machine uses, this is its address "ssh://...".
+        """
+        first = self._members()[0]
+        return first.ssh or ",".join(first.heads) or first.folder
+
+    @property
+    def token_file(self) -> str:
+        """The path of the token that nodes on other machines need; "" if they cannot join."""
+        return registry.token_file(self._members())
+
+    @property
+    def processes(self) -> tuple[Process, ...]:
+        """The running processes in the order of their start."""
+        return tuple(process for process in self._members() if process.is_running)
+
+    @property
+    def heads(self) -> int:
+        """The number of running heads; 0 for the cluster of a notebook, which is a single process."""
+        return _count_heads(self.processes)
+
+    @property
+    def nodes(self) -> int:
+        """The number of running nodes on this machine."""
+        running = self.processes
+        return len(running) - _count_heads(running)
+
+    @property
+    def state(self) -> str:
+        """ "starting", "running", "stopped", or "broken": without a node or without a majority of its heads."""
+        return self._health()[0]
+
+    @property
+    def remark(self) -> str:
+        """What is missing, for example "1 of 3 heads is down"; "" if the cluster is healthy."""
+        return self._health()[1]
+
+    @property
+    def busy(self) -> bool:
+        """Whether a program is starting, scaling or stopping the cluster."""
+        return registry.is_changing(self.name)
+
+    def _health(self) -> tuple[str, str]:
+        return health(self._members())
+
+    def contact(self) -> Contact:
+        return reach(self.name)
+
+    def status(self) -> ClusterStatus:
+        """Return the nodes, resources and tasks. Raises ClusterStartError or SessionError."""
+        with self.contact() as contact:
+            return query_status(contact.query)
+
+    def logs(self, process: str | None = None, lines: int = 200) -> str:
+        """Return the last lines of each log of the cluster, or of one process, given by its name or pid."""
+        return "\n".join(read_logs(lambda: self.log_files(process), lines))
+
+    def log_files(self, process: str | None = None) -> dict[str, str]:
+        """Return the paths and headings of all logs, or of one process. Raises OptionError if it does not exist."""
+        group = self._members()
+        chosen = [one for one in group if process in (None, one.name, str(one.pid))]
+        if process is not None and not chosen:
+            names = ", ".join(one.name for one in group)
+            raise OptionError(
+                f"The cluster {self.name!r} has no process {process!r}. Its processes: {names}."
+            )
+        return {
+            path: f"==> {one.name}, process {one.pid}: {path} <=="
+            for one in chosen
+            for path in registry.log_files(one.folder, one.role)
+        }
+
+    @property
+    def launches(self) -> Sequence[str]:
+        """A line for each reason why nodes on other machines have not started yet, with the ids of these nodes."""
+        from rustray._cluster.deploy import launcher_process
+
+        group = self._members()
+        # The sidebar lists all clusters every few seconds. So ask only if it is cheap and can have a result.
+        has_launcher = group[0].ssh or launcher_process.is_in_use(self.name, group)
+        if has_launcher and self.nodes and not group[0].waits:
+            with suppress(RustRayError), self.contact() as contact:
+                return launch_lines(contact.query_within(LAUNCHES_TIMEOUT_S, ListLaunches()))
+        return []
+
+    def scale(
+        self,
+        nodes: int,
+        force: bool = False,
+        *,
+        on: str = "",
+        max_nodes: int | None = None,
+        arguments: Sequence[str] = (),
+    ) -> Cluster:
+        """Change the number of nodes on this machine, or of the nodes that a launcher starts on other machines.
+
+        Parameters
+        ----------
+        nodes: the number of nodes. With `max_nodes`, this is the minimum.
+        force: allow 0 nodes on this machine.
+        on: where the nodes run: "slurm", "ssh:HOST,HOST", or a section of `launchers.toml`. The default
+            is this machine.
+        max_nodes: more nodes are started while tasks wait, up to this number. Idle nodes are released after 5 minutes.
+        arguments: options of sbatch or ssh, for example ["--partition=gpu"].
+
+        On this machine, new nodes have the same settings as the first ones. The newest nodes are removed first. They
+        have up to a minute to finish their tasks. 0 nodes need `force`, because programs on this machine lose their
+        connection, and the cluster loses its objects.
+
+        Nodes on other machines start later: `launches` and `rustray status` show why they are still waiting.
+
+        Raises OptionError if the number of nodes is not allowed, and ClusterStartError if the cluster has stopped or a
+        node did not start.
+        """
+        check_counts(nodes=nodes)
+        if on:
+            return self._launch(nodes, nodes if max_nodes is None else max_nodes, on, arguments)
+        if max_nodes is not None or arguments:
+            raise OptionError("max_nodes= and arguments= need a launcher. Give on=, for example on='slurm'.")
+        if nodes == 0 and not force and self.heads and self.nodes:
+            raise OptionError(
+                f"Without a node on this machine, the cluster {self.name!r} would lose its objects and actors, and "
+                f"your programs here would lose their connection. To stop it: 'rustray stop {self.name}'. To remove "
+                "the last node anyway: 'rustray scale 0 --force' or scale(0, force=True)."
+            )
+        with registry.changing(self.name):
+            if not self.processes:
+                raise ClusterStartError(f"The cluster {self.name!r} is no longer running.")
+            self._check_heads()
+            running = [
+                process
+                for process in self.processes
+                if process.role == "node" and LABEL not in process.labels
+            ]
+            if nodes > len(running):
+                add_nodes(self._group, nodes - len(running))
+            processes.end_processes(running[nodes:], signal.SIGUSR1, DRAIN_TIMEOUT_S)
+            registry.remove_killed(self._members(), "node")  # killed nodes no longer count as missing
+        return self
+
+    def _check_heads(self) -> None:
+        if not self.heads:
+            raise OptionError(
+                f"The cluster {self.name!r} belongs to a notebook or program, so it cannot have more nodes. Start "
+                "a named cluster: 'rustray start --head' or rustray.clusters.start()."
+            )
+
+    def _launch(self, minimum: int, maximum: int, on: str, arguments: Sequence[str]) -> Cluster:
+        from rustray._cluster.deploy import launcher_process
+
+        check_counts(nodes=maximum)
+        if minimum > maximum:
+            raise OptionError(f"The minimum of {minimum} nodes is above the maximum of {maximum}.")
+        self._check_heads()
+        launcher_process.scale(self.name, self._members(), on, minimum, maximum, arguments)
+        return self
+
+    def script(self, on: str, arguments: Sequence[str] = ()) -> str:
+        """Return the job script that `scale` would use with these arguments."""
+        from rustray._cluster.deploy import launcher_process
+
+        self._check_heads()
+        return launcher_process.create(self.name, self._members(), on, arguments).script()
+
+    def stop(self, drain: bool = False) -> Sequence[Process]:
+        """Stop the nodes, then the heads. Does nothing if the cluster has stopped already.
+
+        With `drain`, the nodes have up to a minute to finish their running tasks. Return the processes that did not
+        stop in time and were killed.
+        """
+        with registry.changing(self.name):
+            if (first := self._group[0]).ssh:
+                from rustray._cluster.deploy.ssh.login import stop_clusters
+
+                stop_clusters(first.ssh, first.ssh_cluster)
+            return end_in_order(self.processes, drain)
+
+    def row(self) -> dict[str, object]:
+        """Return the cluster's current state as plain values, without the token."""
+        names = ("name", "state", "remark", "address", "started", "heads", "nodes")
+        fields = ("pid", "role", "name", "folder")
+        processes = [{field: getattr(one, field) for field in fields} for one in self.processes]
+        return {**{name: getattr(self, name) for name in names}, "processes": processes}
+
+    def details(self) -> list[tuple[str, str]]:
+        """Return the cluster's current state as (name, text) pairs to show."""
+        state, remark = self._health()
+        has_heads = self._group[0].role != "embedded"
+        return [
+            ("state", f"{state}: {remark}" if remark else state),
+            ("heads", str(self.heads) if has_heads and not self._group[0].ssh else ""),
+            ("nodes", "" if self._group[0].ssh else str(self.nodes)),
+            ("address", self.address if has_heads else "notebook"),
+            ("uptime", short_duration(time.time() - self.started)),
+        ]
+
+    def __repr__(self) -> str:
+        details = ", ".join(f"{name} {value}" for name, value in self.details() if value)
+        return f"<Cluster {self.name}: {details}>"
+
+    def _repr_html_(self) -> str:
+        return Clusters([self])._repr_html_()
+
+
+class Clusters(list[Cluster]):
+    """A list of clusters, which a notebook shows as a table."""
+
+    def _repr_html_(self) -> str:
+        if not self:
+            return "<em>No cluster is running.</em>"
+        rows = [dict([("name", cluster.name), *cluster.details()]) for cluster in self]
+        return html_table(rows[0], (row.values() for row in rows))
+
+
+def health(group: Collection[Process]) -> tuple[str, str]:
+    """Return the state of a cluster, and a remark about missing processes. The remark is "" if none is missing.
+
+    The processes of `group` are on this machine. Heads on other machines are assumed to run.
+    """
+    running = [process for process in group if process.is_running]
+    if not running:
+        return "stopped", ""
+    if registry.is_starting(running):
+        return "starting", ""
+    if running[0].ssh:
+        return "running", running[0].waits
+    heads = max(_count_heads(group), max(len(process.heads) for process in group))
+    heads_down = _count_heads(group) - _count_heads(running)
+    nodes = len(group) - _count_heads(group)
+    nodes_down = nodes - (len(running) - _count_heads(running))
+    remarks = []
+    for down, count, word in ((heads_down, heads, "head"), (nodes_down, nodes, "node")):
+        if down and count > 1:
+            remarks.append(f"{down} of {count} {word}s {'is' if down == 1 else 'are'} down")
+        elif down:
+            remarks.append(f"its {word} is down")
+    if not nodes:
+        remarks.append("no nodes on this machine")
+    has_majority = 2 * (heads - heads_down) > heads or not heads
+    return "running" if has_majority and nodes_down < nodes else "broken", ", ".join(remarks)
+
+
+def _count_heads(processes: Collection[Process]) -> int:
+    return sum(process.role == "head" for process in processes)
+
+
+FOLLOW_S = 0.3
+MAX_BYTES = 8 << 20  # maximum number of bytes that are read from the end of a log
+
+
+def read_logs(
+    logs: Callable[[], Mapping[str, str]], count: int, is_running: Callable[[], bool] = lambda: False
+) -> Iterator[str]:
+    """Yield the last `count` lines of all logs with headings. While `is_running` returns True, also yield new lines.
+
+    `logs` returns the path and the heading of each log. It is called repeatedly, because new nodes have new logs.
+    """
+    positions: dict[str, int] = {}
+    shown = ""
+    is_first = True
+    while True:
+        is_last = not is_running()
+        for path, heading in logs().items():
+            lines, positions[path] = _read_lines(path, positions.get(path, 0), is_last)
+            if is_first:
+                lines = lines[max(0, len(lines) - count) :]
+            if lines and path != shown:
+                yield f"\n{heading}" if shown else heading
+                shown = path
+            yield from lines
+        if is_last:
+            return
+        is_first = False
+        time.sleep(FOLLOW_S)
+
+
+def _read_lines(path: str, position: int, is_last: bool) -> tuple[list[str], int]:
+    """Return the lines after a position, and the position of their end.
+
+    An incomplete last line is only returned if `is_last`.
+    """
+    try:
+        with open(path, "rb") as file:
+            size = file.seek(0, os.SEEK_END)
+            if size < position:
+                position = 0  # the process has begun a new file
+            start = file.seek(max(position, size - MAX_BYTES))
+            data = file.read(size - start)
+    except FileNotFoundError:
+        return [], position
+    if not is_last:
+        data = data[: data.rfind(b"\n") + 1]
+    return data.decode(errors="replace").splitlines(), start + len(data)
+
+
+# -- start and stop ------------------------------------------------------------------------------------------
+
+MAX_NODES = 100  # The maximum on one machine. It protects against typing errors.
+STOP_TIMEOUT_S = 15.0
+DRAIN_TIMEOUT_S = 75.0  # longer than a node waits for its tasks, which is 60 s
+
+
+def node_settings(
+    num_cpus: float | None,
+    num_gpus: float | None,
+    resources: dict[str, float] | None,
+    object_store_memory: int | str | None,
+    labels: dict[str, str] | None,
+) -> registry.NodeTemplate:
+    """Return the settings of each node. Raises OptionError."""
+    return {
+        "resources": processes.count_resources(num_cpus, num_gpus, resources),
+        "object_store_memory": processes.checked_store_size(object_store_memory),
+        "labels": processes.checked_labels(labels),
+    }
+
+
+def check_counts(heads: int = 1, nodes: int = 1) -> None:
+    """Raise OptionError if these numbers are not allowed."""
+    if type(heads) is not int or heads not in (1, 3):
+        raise OptionError(f"heads={heads!r}: a cluster on one machine has 1 or 3 heads.")
+    if isinstance(nodes, bool) or not isinstance(nodes, int) or not 0 <= nodes <= MAX_NODES:
+        raise OptionError(f"nodes={nodes!r}: use a number from 0 to {MAX_NODES}.")
+
+
+def start(
+    name: str, node: registry.NodeTemplate, heads: int, nodes: int, head: HeadSettings | None = None
+) -> None:
+    """Start a named cluster. If a process fails, the others are stopped. `rustray.clusters.start` lists the errors."""
+    check_counts(heads, nodes)
+    registry.check_name(name)
+    with registry.changing(name), _undone_on_failure() as started:
+        head = replace(head or HeadSettings(), storage="state", cluster=name, node=node)
+        # Several heads need to know all addresses before they start. A single head takes any free port.
+        settings = processes.new_heads([head.host] * heads, head) if heads > 1 else [head]
+        with registry.naming():
+            registry.choose_name(name)
+            processes.start_all(settings, started)
+        processes.start_all(_new_nodes(started[0].registered(), nodes), started)
+
+
+def add_nodes(group: Sequence[Process], count: int) -> None:
+    """Add nodes to a cluster, all or none. The caller holds `registry.changing`."""
+    head = next(process for process in group if process.role == "head")
+    with _undone_on_failure() as started:
+        processes.start_all(_new_nodes(head, count), started)
+
+
+def _new_nodes(head: Process, count: int) -> list[NodeSettings]:
+    return [
+        NodeSettings(head.heads, head.token, tls_folder=head.tls_folder, **head.node) for _ in range(count)
+    ]
+
+
+@contextmanager
+def _undone_on_failure() -> Iterator[list[StartedProcess]]:
+    """Yield a list for processes that outlive this program. If the block fails, all of them are stopped."""
+    started: list[StartedProcess] = []
+    try:
+        yield started
+    except BaseException:
+        for process in reversed(started):
+            process.stop()
+        raise
+    for one in started:
+        if one.process.stdout is not None:
+            one.process.stdout.close()
+        # A thread waits for the end of the process, so that it does not become a zombie.
+        threading.Thread(target=one.process.wait, name="rustray-reaper", daemon=True).start()
+
+
+def end_in_order(group: Sequence[Process], drain: bool = False) -> list[Process]:
+    """Stop a cluster: first the nodes, so that they can notify the heads. Return the killed processes.
+
+    `drain`: the nodes first finish their running tasks.
+    """
+    heads = [process for process in group if process.role == "head"]
+    others = [process for process in group if process.role != "head"]
+    killed = []
+    if drain:
+        killed += processes.end_processes(
+            [p for p in others if p.role == "node"], signal.SIGUSR1, DRAIN_TIMEOUT_S
+        )
+    for part in (others, heads):
+        killed += processes.end_processes(part, signal.SIGTERM, STOP_TIMEOUT_S)
+    registry.sweep()
+    return killed
+
+
+def stop_on_server(address: str) -> str:
+    """Stop all clusters that `init` has started at an address "ssh://...". Return a sentence for the user."""
+    from rustray._cluster.deploy.ssh.login import stop_clusters
+
+    count = stop_clusters(address)
+    if count:
+        return f"Stopped {counted(count, 'cluster')} at {address}."
+    return f"No cluster is running at {address}."

@@ -1,0 +1,76 @@
+"""`Contact`, a connection to a cluster for queries only."""
+
+from __future__ import annotations
+
+import os
+from contextlib import ExitStack
+from typing import TypeVar
+
+from rustray._base.wire.builds import VERSIONS
+from rustray._base.wire.messages.client_node import Hello
+from rustray._base.wire.messages.queries import Query
+from rustray._cluster.deploy import discovery, processes
+from rustray._runtime.client.node_backend import NodeBackend
+from rustray._runtime.client.session import Session
+
+T = TypeVar("T")
+CONNECT_TIMEOUT_S = 10.0
+
+
+def reach(address: str) -> Contact:
+    """Connect to the cluster at an address. `discovery.find_node` describes the forms of addresses.
+
+    Raises ClusterStartError if there is no such cluster, and SessionError if it does not answer.
+    """
+    path = discovery.find_node(address)
+    if path is not None:
+        return Contact(path)
+    gateway = discovery.start_gateway(address)
+    return Contact(gateway.socket, gateway)
+
+
+class Contact:
+    """A connection that only sends queries. Several threads can use it. It is also a context manager.
+
+    `path` is the socket of the node that answers, and `folder` is the node's session folder. `gateway` is a node that
+    was started only for this contact. `close` stops it. Raises ClusterStartError or SessionError if the node has
+    stopped or does not answer.
+    """
+
+    def __init__(self, path: str, gateway: processes.StartedProcess | None = None) -> None:
+        self.folder = os.path.dirname(path)
+        with ExitStack() as stack:
+            if gateway is not None:
+                stack.callback(gateway.stop)
+            self._session = Session(
+                NodeBackend(discovery.connect_to_node(path), Hello(VERSIONS, "asker", {"pid": os.getpid()}))
+            )
+            stack.callback(self._session.close)
+            self._session.start(CONNECT_TIMEOUT_S)
+            self._opened = stack.pop_all()
+
+    @property
+    def alive(self) -> bool:
+        """Whether the connection is still open."""
+        return self._session.ended is None
+
+    def query(self, query: Query[T]) -> T:
+        """Send a query to the node or the head.
+
+        Raises SessionError if the cluster has stopped or no head answers in
+        time.
+        """
+        return self._session.requests.query(query)
+
+    def query_within(self, timeout: float, query: Query[T]) -> T:
+        """Do the same as `query`, but raise SessionError after `timeout` seconds."""
+        return self._session.requests.query_within(timeout, query)
+
+    def close(self) -> None:
+        self._opened.close()
+
+    def __enter__(self) -> Contact:
+        return self
+
+    def __exit__(self, *_exc: object) -> None:
+        self.close()

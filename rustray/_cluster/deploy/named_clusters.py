@@ -1,0 +1,69 @@
+"""The functions of `rustray.clusters`."""
+
+from __future__ import annotations
+
+import builtins
+
+from rustray._cluster.deploy import cluster, registry
+from rustray._cluster.deploy.cluster import Cluster, Clusters
+from rustray._cluster.deploy.connection import Contact
+
+
+def start(
+    name: str = "default",
+    *,
+    num_cpus: float | None = None,
+    num_gpus: float | None = None,
+    resources: dict[str, float] | None = None,
+    object_store_memory: int | str | None = None,
+    labels: dict[str, str] | None = None,
+    heads: int = 1,
+    nodes: int = 1,
+) -> Cluster:
+    """Start a cluster on this machine. It runs until it is stopped, and only this machine can connect.
+
+    Parameters
+    ----------
+    name: lower-case letters, digits, "-" and "_".
+    num_cpus, num_gpus: resources of each node; all CPUs and GPUs of the machine if not given.
+    resources: custom resources of each node.
+    object_store_memory: shared memory of each node, in bytes or as "2GB"; by default 30 % of the machine's memory.
+    labels: labels of each node for label selectors, for example {"zone": "a"}.
+    heads: 1 or 3. A cluster with 3 heads survives the loss of one head.
+    nodes: the number of nodes, 0 or more.
+
+    Raises OptionError if an argument is not valid, and ClusterStartError if a cluster with this name is running or a
+    process did not start. After an error, none of the new processes keeps running.
+    """
+    node = cluster.node_settings(num_cpus, num_gpus, resources, object_store_memory, labels)
+    cluster.start(name, node, heads, nodes)
+    return find(name)
+
+
+def list() -> builtins.list[Cluster]:
+    """Return your named clusters on this machine, the newest last. This includes clusters that are still starting."""
+    registry.sweep()
+    return Clusters(
+        Cluster(name, group) for name, group in registry.clusters().items() if registry.is_name(name)
+    )
+
+
+def find(name: str | None = None) -> Cluster:
+    """Return the cluster with this name. Without a name, return the cluster in RUSTRAY_ADDRESS, or the newest.
+
+    Raises ClusterStartError if there is no such cluster, and OptionError if the name is not valid.
+    """
+    title = registry.default_cluster() if name is None else registry.check_name(name)
+    group = registry.clusters().get(title)
+    if group is None or not registry.is_name(title):
+        raise registry.no_cluster(name)
+    return Cluster(title, group)
+
+
+def contact(name: str | None = None) -> Contact:
+    """Open a session that only sends queries. It is not a job, and the cluster does not count it as activity.
+
+    Without a name it connects to the same cluster as `find`. Raises ClusterStartError if there is no such cluster, and
+    SessionError if it does not answer.
+    """
+    return find(name).contact()

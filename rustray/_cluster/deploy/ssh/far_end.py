@@ -1,0 +1,158 @@
+"""The server's end of the link. It finds or starts the cluster, and then carries the connections of one gateway.
+
+The cluster always uses TLS, also on the loopback interface. While the laptop is away, nobody listens at the gateway's
+port. Another user of the server could take it, and without TLS the nodes would send that user the token.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import fcntl
+import json
+import os
+import signal
+import socket
+import sys
+from functools import partial
+
+from rustray._base.errors import ClusterStartError, RustRayError
+from rustray._base.text import short_duration
+from rustray._base.wire.messages.queries import SetIdleLimit
+from rustray._base.wire.security import CA_FILE, Security, join_address, split_address
+from rustray._cluster.deploy import cluster, launcher_process, named_clusters, processes, registry
+from rustray._cluster.deploy.launchers import LaunchTarget
+from rustray._cluster.deploy.registry import Process
+from rustray._cluster.deploy.ssh.bootstrap import ROOT, Message, send
+from rustray._cluster.deploy.ssh.multiplexer import BEAT_S, Connection, Multiplexer
+
+IDLE_S = 3600.0
+
+
+def main() -> None:
+    """`bootstrap` passes the request as an argument. It contains no secret."""
+    request = json.loads(sys.argv[1])
+    try:
+        head = find_again(request) if request["action"] == "rejoin" else find_or_start(request)
+        if head is None:
+            return send(error="the cluster has stopped.", stopped=True)
+        asyncio.run(serve(head, request))
+    except (RustRayError, OSError) as error:
+        send(error=str(error))
+
+
+def _running_head(name: str) -> Process | None:
+    group = registry.clusters().get(name, ())
+    return next((process for process in group if process.role == "head" and process.is_running), None)
+
+
+def find_again(request: Message) -> Process | None:
+    if request["hostname"] != socket.gethostname():  # one name can stand for several login nodes
+        raise ClusterStartError(
+            f"ssh has reached {socket.gethostname()}, but the cluster is on {request['hostname']}"
+        )
+    head = _running_head(request["cluster"])
+    return head if head is not None and head.folder == request["folder"] else None
+
+
+def find_or_start(request: Message) -> Process:
+    name = request["cluster"]
+    on = request["on"]
+    address = request["address"]
+    num_cpus = 0 if on and request["num_cpus"] is None else request["num_cpus"]  # a login node runs no tasks
+    with registry.locked(
+        f"start-{name}", registry.CHANGE_TIMEOUT_S, "Another program is starting the cluster"
+    ):
+        head = _running_head(name) or _start(name, on, num_cpus, request["idle_s"])
+        is_local = split_address(head.address)[0] == "127.0.0.1"
+        # All programs share the jobs of the cluster, so they cannot have different options for them.
+        present = launcher_process.options(name, [head])
+        wanted = launcher_process.options_text(on, request["max"], request["arguments"])
+        has_other_jobs = on and (is_local or present not in ([], [wanted]))
+        if has_other_jobs or num_cpus not in (None, head.node["resources"]["CPU"]):
+            raise ClusterStartError(
+                f"the cluster is running with other options{''.join(f': {text}' for text in present)}. Give the same "
+                f"options, or none. To change them, stop it first: %rustray stop {address}"
+            )
+        if on:
+            named_clusters.find(name).scale(
+                0, on=on, max_nodes=request["max"], arguments=request["arguments"]
+            )
+    if request["idle_s"] is not None:
+        with named_clusters.contact(name) as contact:
+            contact.query(SetIdleLimit(request["idle_s"]))
+    if any(other != name and other.startswith(name.rpartition("-")[0]) for other in registry.clusters()):
+        send(
+            note="a cluster with another build of RustRay is still running. Only that build can attach its cells. It "
+            f"stops when it is idle. To stop all your clusters there: %rustray stop {address}"
+        )
+    return head
+
+
+def _start(name: str, on: str, num_cpus: int | None, idle_s: float | None) -> Process:
+    cluster.end_in_order(registry.clusters().get(name, ()))  # the nodes of a head that was killed
+    tls = os.path.join(ROOT, name, "tls")
+    if not os.path.exists(os.path.join(tls, CA_FILE)):
+        from rustray._cluster.deploy import certificates
+
+        certificates.make(tls, ())
+    node = cluster.node_settings(num_cpus, 0 if on else None, None, None, None)
+    host = LaunchTarget.read(on).own_host() if on else "127.0.0.1"
+    cluster.start(name, node, 1, 1, processes.HeadSettings(host, tls_folder=tls, idle_s=IDLE_S))
+    if idle_s is None:
+        send(
+            note=f"started a cluster. It stops {short_duration(IDLE_S)} after its last use; --idle changes this."
+        )
+    return registry.clusters()[name][0]
+
+
+async def serve(head: Process, request: Message) -> None:
+    """Listen for the gateway, and carry its connections until the link ends or the head stops."""
+    host = split_address(head.address)[0]
+    port = request.get("listen") or processes.free_ports(1)[0]
+    _replace_earlier(os.path.join(head.folder, f"link-{request['gateway']}"))
+    multiplexer = Multiplexer(
+        await _standard_streams(), lambda to: asyncio.open_connection(*split_address(to)), 2
+    )
+    server = await asyncio.start_server(partial(multiplexer.carry, ""), host, port)
+    security = Security.load(head.token, head.tls_folder)
+    access = {
+        "heads": head.heads,
+        "token": head.token,
+        "tls": [(pem or b"").decode() for pem in (security.ca, security.cert, security.key)],
+        "address": join_address(host, port),
+        "rejoin": {"hostname": socket.gethostname(), "folder": head.folder, "listen": port},
+    }
+    send(result=access)
+    running = asyncio.create_task(multiplexer.run())
+    while head.is_running and not running.done():
+        await asyncio.wait([running], timeout=BEAT_S)
+    server.close()
+
+
+async def _standard_streams() -> Connection:
+    loop = asyncio.get_running_loop()
+    reader = asyncio.StreamReader()
+    await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), open(os.dup(0), "rb"))
+    output = open(os.dup(1), "wb")
+    transport, protocol = await loop.connect_write_pipe(lambda: asyncio.StreamReaderProtocol(reader), output)
+    return reader, asyncio.StreamWriter(transport, protocol, None, loop)
+
+
+def _replace_earlier(path: str) -> None:
+    """End the previous far end of this gateway. After a change of address, sshd keeps it, and it still has the port.
+
+    Each far end locks the file and writes its pid into it. So the pid in a locked file is still valid.
+    """
+    lock = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        with contextlib.suppress(ProcessLookupError, ValueError):  # it has just ended, or just started
+            os.kill(int(os.pread(lock, 20, 0)), signal.SIGKILL)
+        fcntl.flock(lock, fcntl.LOCK_EX)
+    os.pwrite(lock, b"%20d" % os.getpid(), 0)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,229 @@
+"""Runs ssh, and talks with `bootstrap` on the server. Only the system's ssh knows the user's keys and jump hosts."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import dataclasses
+import io
+import json
+import os
+import re
+import shlex
+import socket
+import subprocess
+import tempfile
+import zipfile
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Literal
+
+from rustray._base.errors import AuthenticationError, ClusterStartError, RustRayError, VersionMismatchError
+from rustray._base.wire import builds
+from rustray._cluster.deploy import processes
+from rustray._cluster.deploy.ssh import bootstrap, packages
+from rustray._cluster.deploy.ssh.bootstrap import Message
+from rustray._cluster.deploy.ssh.target import SshTarget
+
+ANSWER_S = 60.0
+"""Seconds within which the server's Python must start. An installation has no limit."""
+SSH_OPTIONS = (
+    "BatchMode=yes",  # nobody can type a password for a gateway
+    "ConnectTimeout=15",
+    "ServerAliveInterval=5",
+    "RemoteCommand=none",
+    # The user's configuration may give the server access to this machine. RustRay needs none.
+    "ClearAllForwardings=yes",
+    "ForwardAgent=no",
+    "ForwardX11=no",
+)
+_SOURCE = Path(bootstrap.__file__).read_bytes()
+
+
+class ClusterStoppedError(ClusterStartError):
+    """The cluster that a gateway wants to join again is no longer running."""
+
+
+def ssh_command(target: SshTarget, *options: str) -> list[str]:
+    port = ["-p", target.port] if target.port else []
+    return [
+        "ssh",
+        "-T",
+        *(f"-o{option}" for option in SSH_OPTIONS),
+        *port,
+        *options,
+        "--",
+        target.destination,
+    ]
+
+
+def remote_command(target: SshTarget) -> str:
+    """Return a command that means the same in sh, csh and fish: one line, without "!" and backslashes."""
+    code = f"import sys; sys.path[:] = filter(None, sys.path); exec(sys.stdin.buffer.read({len(_SOURCE)}))"
+    python = re.sub(r"^~/", "./", target.python) or "python3"  # the command runs in the home folder
+    return shlex.join(["exec", python, "-c", code])
+
+
+class Login:
+    """One run of ssh. `socket` is its standard input and output. Raises ClusterStartError if ssh is missing."""
+
+    def __init__(self, target: SshTarget) -> None:
+        self._target = target
+        self._errors = tempfile.TemporaryFile()  # not a pipe, which a ControlMaster would keep open
+        self.socket, theirs = socket.socketpair()
+        command = [*ssh_command(target), remote_command(target)]
+        try:
+            # Its own session keeps Ctrl-C and the terminal away from ssh.
+            self._process = subprocess.Popen(
+                command,
+                stdin=theirs.fileno(),
+                stdout=theirs.fileno(),
+                stderr=self._errors,
+                start_new_session=True,
+            )
+        except OSError as error:
+            raise ClusterStartError(
+                f"Cannot run ssh: {error.strerror}. Install the client of OpenSSH."
+            ) from None
+        finally:
+            theirs.close()
+
+    def ask(
+        self,
+        action: Literal["connect", "rejoin", "install", "stop", "clean"],
+        installed: Mapping[str, str] = {},
+        report: Callable[[str], None] = lambda _note: None,
+        **details: object,
+    ) -> Message:
+        """Send a request, and return its result. `installed` are this program's packages. `report` shows progress.
+
+        Raises AuthenticationError if the user must log in, and ClusterStartError for other problems.
+        """
+        target = self._target
+        request = dataclasses.asdict(target) | {
+            "action": action,
+            "cluster": target.cluster,
+            "environment": target.environment,
+            "version": builds.PYTHON,
+            "stamp": packages.stamp(installed),
+            "dependencies": [re.split("[<>=]", text)[0] for text in packages.REQUIREMENTS],
+        }
+        self.socket.settimeout(ANSWER_S)
+        # Without a buffer, because the frames of the link follow the result.
+        with contextlib.suppress(OSError), self.socket.makefile("rb", buffering=0) as lines:
+            self.socket.sendall(_SOURCE + json.dumps(request | details).encode() + b"\n")
+            for line in lines:
+                if not line.startswith(bootstrap.MARK.encode()):
+                    continue
+                message: Message = json.loads(line[len(bootstrap.MARK) :])
+                self.socket.settimeout(ANSWER_S if action == "rejoin" else None)
+                if "note" in message:
+                    report(f"{target.destination}: {message['note']}")
+                elif "needs" in message:
+                    self.socket.sendall(json.dumps(self._supply(message, installed)).encode() + b"\n")
+                elif "error" in message:
+                    kind = ClusterStoppedError if message.get("stopped") else ClusterStartError
+                    raise kind(f"{target.destination}: {message['error']}")
+                elif "result" in message:
+                    return dict(message["result"])
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            self._process.wait(2.0)
+        self._errors.seek(0)
+        raise failure(target, self._process.returncode, self._errors.read().decode(errors="replace"))
+
+    def _supply(self, message: Message, installed: Mapping[str, str]) -> Message:
+        answer: Message = {"files": _own_files() if message["needs"]["files"] else ""}
+        if self._target.python:
+            answer["plan"] = packages.plan_for_existing(message["markers"], message["versions"])
+        elif message["needs"]["packages"]:
+            answer["plan"] = packages.plan(installed, message["markers"])
+        return answer
+
+    def close(self) -> None:
+        """End ssh. This also ends an `ask` in another thread."""
+        with contextlib.suppress(OSError):
+            self.socket.shutdown(socket.SHUT_RDWR)
+        self._process.terminate()
+        self._process.wait()
+        self.socket.close()
+        self._errors.close()
+
+
+def failure(target: SshTarget, status: int | None, output: str) -> RustRayError:
+    """Return the error for an ssh that has ended without a result. Its `status` is None if it still runs."""
+    lines = output.strip().splitlines() or ["no output"]
+    login = target.login_command
+    if status == 255 and "Host key verification failed" in output:
+        return AuthenticationError(
+            f"ssh does not know the key of {target.destination}, or the key has changed. Run '{login}' in a terminal, "
+            "and check the key."
+        )
+    if status == 255 and re.search("Permission denied|Too many authentication failures", output):
+        return AuthenticationError(
+            f"A login to {target.destination} is needed: {lines[-1]} RustRay cannot ask for a password or a second "
+            "factor. Load your key with ssh-add. Or add 'ControlMaster auto', 'ControlPath ~/.ssh/%C' and "
+            f"'ControlPersist 12h' to ~/.ssh/config, and run '{login}' in a terminal."
+        )
+    if status == 255:
+        return ClusterStartError(f"'{login}' failed: {lines[-1]}")
+    if status is None:
+        return ClusterStartError(
+            f"{target.destination} did not answer. Check that '{login} true' ends by itself."
+        )
+    return ClusterStartError(
+        f"{target.python or 'python3'} did not run on {target.destination}, or it failed. Check it with '{login}', or "
+        "give another Python: --python PATH. The output:\n" + "\n".join(lines[-15:])
+    )
+
+
+def _own_files() -> str:
+    """Return RustRay's files as a zip archive in base64."""
+    if changed := builds.changed_files("program"):
+        raise VersionMismatchError(changed)
+    content = io.BytesIO()
+    with zipfile.ZipFile(content, "w", zipfile.ZIP_DEFLATED) as archive:
+        for path in Path(builds.FOLDER).rglob("[a-z_]*.py"):
+            archive.writestr(os.path.join("rustray", path.relative_to(builds.FOLDER)), path.read_bytes())
+    return base64.b64encode(content.getvalue()).decode()
+
+
+def stop_clusters(address: str, cluster: str = "ssh-*") -> int:
+    """Stop one cluster that `init` has started on a server, or all of them. Return how many were running."""
+    with contextlib.closing(Login(SshTarget.parse(address))) as login:
+        return int(login.ask("stop", cluster=cluster)["stopped"])
+
+
+def clean_server(address: str) -> str:
+    """Remove what `init` has installed on a server. Return a text for the user. Raises as `Login.ask` does."""
+    with contextlib.closing(Login(SshTarget.parse(address))) as login:
+        result = login.ask("clean")
+    lines = [f"Removed {path}" for path in result["removed"]] or [f"Nothing is installed at {address}."]
+    if result["data"]:
+        lines.append(f"Results, stored values and copies of projects stay in {result['data']}")
+    return "\n".join(lines)
+
+
+class SshCluster:
+    """A driver's use of the cluster at an address "ssh://...". Raises OptionError if the address is not valid."""
+
+    def __init__(self, address: str) -> None:
+        self._address = address
+        self.target = SshTarget.parse(address)
+        self._packages = {} if self.target.python else packages.installed()
+        self._updates = 0
+
+    def start_gateway(self) -> processes.StartedProcess:
+        """Prepare the server, show the progress, and start the gateway. Raises as `Login.ask` does."""
+        settings = processes.SshSettings((), "", {}, gateway=True, ssh=self._address, packages=self._packages)
+        settings.cluster = self.target.local_name
+        settings.ssh_cluster = self.target.cluster
+        return processes.start(settings)
+
+    def update_packages(self) -> int:
+        """Install on the server what was installed here since the last call. Return the number of updates so far."""
+        if not (installed := packages.installed()).items() <= self._packages.items():
+            with contextlib.closing(Login(self.target)) as login:
+                login.ask("install", installed, processes.show_progress)
+            self._packages = installed
+            self._updates += 1
+        return self._updates

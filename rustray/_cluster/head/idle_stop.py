@@ -1,0 +1,43 @@
+"""Decides when a cluster with the option `idle` stops. It stops only if nothing would be lost."""
+
+from __future__ import annotations
+
+from rustray._base.model.ids import is_internal_name
+from rustray._base.text import counted
+from rustray._base.wire.messages.queries import IdleState, SetIdleLimit
+from rustray._cluster.head import records
+from rustray._cluster.head.commits import Part, Responder, Shared
+
+
+class IdleStop(Part):
+    """Measures how long nothing has needed the cluster. With a `limit_s` of 0, the cluster never stops by itself."""
+
+    def __init__(self, shared: Shared, limit_s: float) -> None:
+        super().__init__(shared)
+        self._limit_s = limit_s
+        self._since = self._now()
+        self.is_due = False
+
+    def _users(self) -> list[str]:
+        """Describe what needs the cluster. A cell server ends when its results are delivered or on disk."""
+        state = self._state
+        actors = [one.name for one in state.actors.values() if one.detached and one.state != records.DEAD]
+        servers = sum(map(is_internal_name, actors))
+        counts = {"program": sum(job.end is None for job in state.jobs.values())}
+        counts["detached actor"] = len(actors) - servers
+        users = [counted(count, what) for what, count in counts.items() if count]
+        users += ["cells that run or are not saved"] * bool(servers and not counts["program"])
+        return users + ["named values that are not durable"] * state.versions.has_values
+
+    def tick(self, now: float) -> None:
+        if self._limit_s and self._users():
+            self._since = now
+        self.is_due |= 0 < self._limit_s < now - self._since
+
+    def on_limit(self, query: SetIdleLimit, answer: Responder) -> None:
+        self._limit_s = query.limit_s
+        self._since = self._now()
+        answer(None)
+
+    def state(self) -> IdleState:
+        return IdleState(self._limit_s, max(0.0, self._since + self._limit_s - self._now()), self._users())

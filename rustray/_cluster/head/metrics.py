@@ -1,0 +1,268 @@
+"""The metrics of the nodes and of the whole cluster, their queries, and their copies on the other heads.
+
+`docs/metrics.md` has all names and units. Nothing here is written to the log, and all memory is bounded.
+"""
+
+from __future__ import annotations
+
+import itertools
+from array import array
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple, cast
+
+from rustray._base.metrics.functions import Functions, PackedMetrics
+from rustray._base.metrics.task_events import Event, RunningTask, TaskEvents
+from rustray._base.model.rows import ClusterSample, GpuRow, NodeSample
+from rustray._base.wire.codec import decoder_of, encode
+from rustray._base.wire.messages import Message
+from rustray._base.wire.messages.node_head import LinkUsage, TaskReport, UsageSample
+from rustray._cluster.head.commits import Part, Shared
+from rustray._cluster.scheduler.status import LeaseTotals
+
+_OF_MACHINES = (
+    "cpus",
+    "memory",
+    "memory_total",
+    "disk_read_per_s",
+    "disk_write_per_s",
+    "net_in_per_s",
+    "net_out_per_s",
+)
+"""All nodes on one machine measure the same values."""
+_OF_DRIVERS = ("tasks_per_s", "failed_per_s")
+"""Measured by the owners of tasks, which may be on a gateway."""
+_OF_NODES = (
+    *_OF_DRIVERS,
+    "workers",
+    "busy",
+    "store",
+    "store_capacity",
+    "spilled",
+    "spilled_per_s",
+    "restored_per_s",
+)
+NODE_COLUMNS = ("time", "cpu", "machine_cpu", *_OF_MACHINES, *_OF_NODES, "suspended", "objects")
+
+SchedulerValues = Callable[[], LeaseTotals]
+"""Returns the scheduler's part of a sample of the cluster (`SchedulerStatus.totals`)."""
+
+MAX_SAMPLES = 600
+"""Number of stored samples: five minutes with two samples per second."""
+
+
+class StoredSample(NamedTuple):
+    """`values` has the NODE_COLUMNS. An array needs a fifth of the memory of a dict."""
+
+    values: array[float]
+    gpus: list[GpuRow]
+
+    def row(self) -> NodeSample:
+        return cast(NodeSample, dict(zip(NODE_COLUMNS, self.values, strict=True), gpus=self.gpus))
+
+
+class LatestSample(NamedTuple):
+    """The latest `StoredSample` of a node, for the other heads."""
+
+    node: str
+    values: list[float]
+    gpus: list[GpuRow]
+
+
+class Samples:
+    """The samples of the last minutes, for the whole cluster and for each node (`node.monitor`).
+
+    With each sample of the first node, the latest samples of all nodes are combined into a sample of the cluster. The
+    values of a machine count once if several nodes run on it. Gateways have no resources, so only the tasks of their
+    drivers count.
+    """
+
+    def __init__(self) -> None:
+        self._cluster: deque[ClusterSample] = deque(maxlen=MAX_SAMPLES)
+        self._latest: dict[str, UsageSample] = {}
+        self._gateways: dict[str, UsageSample] = {}
+        self._nodes: dict[str, deque[StoredSample]] = {}
+
+    def become_leader(self) -> None:
+        """This head becomes the leader. No node has sent it a sample yet."""
+        self._latest.clear()
+        self._gateways.clear()
+
+    def add(self, node: str, sample: UsageSample, scheduler: SchedulerValues, gateway: bool = False) -> None:
+        """Add a sample of a node or gateway."""
+        values = sample.values
+        if gateway:
+            self._gateways[node] = sample
+        else:
+            self._latest[node] = sample
+            # The rates of a node count the tasks that ran there. The cluster's rates count the tasks of all drivers.
+            values = values | {"tasks_per_s": values["ran_per_s"], "failed_per_s": values["ran_failed_per_s"]}
+            stored = StoredSample(array("d", [values[name] for name in NODE_COLUMNS]), sample.gpus)
+            self._nodes.setdefault(node, deque(maxlen=MAX_SAMPLES)).append(stored)
+        if node == next(iter(self._latest or self._gateways)):
+            self._cluster.append(self._cluster_sample(values["time"], scheduler()))
+
+    def _cluster_sample(self, time: float, leases: LeaseTotals) -> ClusterSample:
+        nodes = sorted(self._latest.values(), key=lambda node: node.values["time"])
+        machines = {node.machine: node.values for node in nodes}.values()
+        total = {name: sum(node.values[name] for node in nodes) for name in _OF_NODES}
+        total |= {name: sum(machine[name] for machine in machines) for name in _OF_MACHINES}
+        for name in _OF_DRIVERS:
+            total[name] += sum(gateway.values[name] for gateway in self._gateways.values())
+        total["time"] = time
+        cpus = max(1, total["cpus"])
+        total["cpu"] = min(100.0, sum(node.values["cpu"] * node.values["cpus"] for node in nodes) / cpus)
+        total["machine_cpu"] = sum(machine["machine_cpu"] * machine["cpus"] for machine in machines) / cpus
+        total["busy"] = max(0, total["busy"] - leases["idle"])
+        sample = {**total, **leases}
+        del sample["idle"]
+        return cast(ClusterSample, sample)
+
+    def forget(self, node: str) -> None:
+        self._latest.pop(node, None)
+        self._gateways.pop(node, None)
+        self._nodes.pop(node, None)
+
+    def since(self, time: float) -> list[ClusterSample]:
+        """Return the samples of the cluster that are newer than `time`, oldest first."""
+        newer = itertools.takewhile(lambda sample: sample["time"] > time, reversed(self._cluster))
+        return list(newer)[::-1]
+
+    def of_nodes(self, time: float) -> dict[str, list[NodeSample]]:
+        """Return the samples of each node that are newer than `time`, by its name."""
+        answer = {}
+        for node, samples in self._nodes.items():
+            rows = (sample.row() for sample in reversed(samples))
+            answer[node] = list(itertools.takewhile(lambda row: row["time"] > time, rows))[::-1]
+        return answer
+
+    def changes(self, since: float) -> tuple[list[ClusterSample], list[LatestSample]]:
+        """Return the samples of the cluster after `since`, and the latest sample of up to NODES_SENT nodes."""
+        latest = ((name, *samples[-1]) for name, samples in self._nodes.items())
+        nodes = [
+            LatestSample(name, values.tolist(), gpus)
+            for name, values, gpus in itertools.islice(latest, NODES_SENT)
+        ]
+        return self.since(since), nodes
+
+    def apply(self, cluster: Sequence[ClusterSample], nodes: Iterable[LatestSample]) -> None:
+        while cluster and self._cluster and self._cluster[-1]["time"] >= cluster[0]["time"]:
+            self._cluster.pop()
+        self._cluster.extend(cluster)
+        previous, self._nodes = self._nodes, {}
+        for name, values, gpus in nodes:
+            samples = self._nodes[name] = previous.get(name) or deque(maxlen=MAX_SAMPLES)
+            if not samples or samples[-1].values[0] != values[0]:  # the times
+                samples.append(StoredSample(array("d", values), gpus))
+
+
+class NodeMetrics(Part):
+    """Receives the metrics of the nodes.
+
+    `history`: the metrics so far. This head continues them.
+
+    Attributes
+    ----------
+    network: by node, its connections.
+    running: by node, its long-running tasks.
+    head_rtt: by node, the round-trip time in seconds between the head and the node.
+    """
+
+    def __init__(self, shared: Shared, history: History, epoch: int) -> None:
+        super().__init__(shared)
+        history.become_leader(epoch)
+        self.samples = history.samples
+        self.functions = history.functions
+        self.events = history.events
+        self._received: dict[str, float] = {}
+        """When the latest sample of each node was received, by the clock of this machine."""
+        self.running: dict[str, list[RunningTask]] = {}
+        self.network: dict[str, list[LinkUsage]] = {}
+        self.head_rtt: dict[str, float] = {}
+
+    def on_sample(self, message: UsageSample, node: str) -> None:
+        gateway = self._nodes.is_gateway(node)
+        self._received[node] = self._wall()
+        self.samples.add(node, message, lambda: self._status.totals(self._away_gateways()), gateway=gateway)
+        self.network[node] = message.links
+
+    def silence(self, node: str) -> float:
+        """Return the seconds since the latest sample of the node, or 0 before the first one."""
+        now = self._wall()
+        return now - self._received.get(node, now)
+
+    def on_task_report(self, report: TaskReport, node: str) -> None:
+        now = self._wall()
+        self.functions.ran(report.ran, now)
+        self.functions.owned(node, report.owned, now)
+        self.events.add((event._replace(node=node) for event in report.ended), report.skipped)
+        self.running[node] = [task._replace(node=node) for task in report.running]
+
+    def forget(self, node: str) -> None:
+        self.samples.forget(node)
+        self.functions.forget(node)
+        for table in (self.running, self.network, self.head_rtt, self._received):
+            table.pop(node, None)
+
+
+SEND_EVERY_S = 1.0
+ALL_SAMPLES_EVERY = 30
+"""Every 30th message contains all samples of the cluster and all functions, for heads that have just started."""
+NODES_SENT = 200
+"""Maximum number of nodes whose samples the other heads receive."""
+MAX_MESSAGE_BYTES = 768 << 10
+"""Maximum size of a message to the other heads. Larger messages are not sent."""
+EPOCH_SHIFT = 32
+"""The numbers of events start at epoch << 32. So `TaskEvents` recognizes the cursors of earlier leaders."""
+
+
+class HistoryChanges(Message):
+    """From the leader to the other heads: new metrics."""
+
+    epoch: int
+    cluster: list[ClusterSample]
+    nodes: list[LatestSample]
+    functions: dict[str, PackedMetrics]
+    events: list[Event]
+
+
+class History:
+    """The metrics that every head has, so that the plots and counters continue when another head becomes the leader.
+
+    The leader sends the changes to the other heads once a second. A failed leader loses the latest changes.
+    """
+
+    def __init__(self) -> None:
+        self.samples = Samples()
+        self.functions = Functions()
+        self.events = TaskEvents()
+        self._epoch = 0
+        self._sent_until = 0.0
+        self._messages = 0
+
+    def become_leader(self, epoch: int) -> None:
+        """This head becomes the leader."""
+        self._epoch = epoch
+        self.samples.become_leader()
+        self.functions.become_leader()
+        self.events.become_leader(epoch << EPOCH_SHIFT)
+
+    def changes(self) -> bytes:
+        """Return the changes since the previous call, or b"" if they are too large to send to the other heads."""
+        everything = self._messages % ALL_SAMPLES_EVERY == 0
+        cluster, nodes = self.samples.changes(0.0 if everything else self._sent_until)
+        self._messages += 1
+        if cluster:
+            self._sent_until = cluster[-1]["time"]
+        functions = self.functions.changes(everything)
+        packed = encode([HistoryChanges(self._epoch, cluster, nodes, functions, self.events.changes())])
+        return packed if len(packed) <= MAX_MESSAGE_BYTES else b""
+
+    def apply(self, packed: bytes) -> None:
+        """Apply the `changes` of the leader. Messages of earlier leaders are ignored."""
+        (changes,) = decoder_of(HistoryChanges).decode(packed)
+        if isinstance(changes, HistoryChanges) and changes.epoch >= self._epoch:
+            self._epoch = changes.epoch
+            self.samples.apply(changes.cluster, changes.nodes)
+            self.functions.apply(changes.functions)
+            self.events.add(changes.events)

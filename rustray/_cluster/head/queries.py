@@ -1,0 +1,546 @@
+"""Answers the queries from clients: from the state of the head, from the log, or by asking nodes and other clients."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Sequence
+from dataclasses import asdict, dataclass, field
+from typing import cast
+
+from msgspec.structs import astuple
+
+from rustray._base.errors import ActorNotFoundError, OptionError, SessionError
+from rustray._base.metrics.errors import ErrorLog
+from rustray._base.metrics.task_events import OK, Event, EventPage, TaskEvents
+from rustray._base.model import ids
+from rustray._base.model.descriptions import DemandFacts, Description
+from rustray._base.model.ids import ClientNumber, is_internal_name
+from rustray._base.model.rows import (
+    ActorRow,
+    GoneNodeRow,
+    HeadRow,
+    JobRow,
+    LinkRow,
+    NodeRow,
+    ProfileRow,
+    StoreRow,
+    TaskCountRow,
+    WorkerLoad,
+)
+from rustray._base.wire.codec import from_plain
+from rustray._base.wire.messages import Dispatcher, queries
+from rustray._base.wire.messages.client_node import Ask, DescribeTask, TaskDescribed
+from rustray._base.wire.messages.node_head import Gather, Gathered, GatherLoads, LoadsGathered
+from rustray._cluster.head import commands, records
+from rustray._cluster.head.actor_starts import HEAD_CLIENT
+from rustray._cluster.head.actors import ActorRegistry
+from rustray._cluster.head.commits import ConnectedNode, Log, Part, Responder, Shared, refusal
+from rustray._cluster.head.jobs import FunctionEstimates, TaskClasses
+from rustray._cluster.head.launches import Launches
+from rustray._cluster.head.metrics import NodeMetrics
+from rustray._cluster.head.records import Result
+from rustray._cluster.scheduler.records import visible
+from rustray._cluster.scheduler.status import NodeUse
+
+EMBEDDED_HEAD = "head"
+"""The name of an embedded head in the answer to `ListLinks`. It has no address."""
+_KV_COMMANDS: dict[type, Callable[..., commands.Command]] = {
+    queries.KvPut: commands.kv_put,
+    queries.KvGet: commands.kv_get,
+    queries.KvDelete: commands.kv_delete,
+    queries.KvExists: commands.kv_exists,
+    queries.KvKeys: commands.kv_keys,
+}
+"""Each command has the fields of its query."""
+
+
+class Queries(Part):
+    """Answers the queries of clients. Other parts of the head add their own queries to `handlers`."""
+
+    def __init__(
+        self,
+        shared: Shared,
+        log: Log,
+        classes: TaskClasses,
+        actors: ActorRegistry,
+        metrics: NodeMetrics,
+        run_times: FunctionEstimates,
+    ) -> None:
+        super().__init__(shared)
+        self._log = log
+        self._classes = classes
+        self._actors = actors
+        self._metrics = metrics
+        self.handlers = Dispatcher[[Responder]]()
+        on = self.handlers.on
+        status = self._status
+        for kind in _KV_COMMANDS:
+            on(kind, self._on_kv)
+        on(
+            queries.GetResources,
+            lambda _, answer: answer(
+                queries.ClusterResources(status.total(), status.available(self._away_gateways()))
+            ),
+        )
+        on(queries.ListMachines, lambda query, answer: answer(self.machines(set(query.known))))
+        on(queries.ListNodes, lambda query, answer: answer(self.nodes(query.gateways)))
+        on(queries.ListGoneNodes, lambda _, answer: answer(self.gone_nodes()))
+        on(queries.ListHeads, lambda _, answer: answer(self.heads()))
+        on(queries.ListLinks, lambda _, answer: answer(self.network()))
+        on(queries.ListActors, lambda _, answer: answer(self.actors()))
+        on(queries.FindActor, lambda query, answer: answer(self.actor_named(query.name, query.namespace)))
+        on(queries.ListActorNames, lambda query, answer: answer(self.actor_names(query.namespace)))
+        on(queries.ListJobs, lambda _, answer: answer(self.jobs()))
+        on(queries.ListCodeNames, lambda _, answer: answer(self.names()))
+        on(queries.ListEstimates, lambda _, answer: answer(run_times.functions()))
+        on(queries.ExpectedRunTimes, lambda query, answer: answer(run_times.expected(query.classes)))
+        on(queries.ListWaiting, lambda _, answer: answer(status.waiting()))
+        on(queries.ListLevels, lambda _, answer: answer(status.queues()))
+        on(queries.CountTasks, lambda _, answer: answer(self.tasks()))
+        on(queries.ClusterSamples, lambda query, answer: answer(metrics.samples.since(query.since)))
+        on(queries.NodeSamples, lambda query, answer: answer(metrics.samples.of_nodes(query.since)))
+        on(
+            queries.ListFunctionMetrics,
+            lambda query, answer: answer(metrics.functions.rows(query.histograms)),
+        )
+        on(queries.ListTaskEvents, lambda query, answer: answer(self.task_events(query.cursor)))
+
+    def on_ask(self, ask: Ask, _node: str) -> None:
+        self.handlers(ask.query, Responder(self._nodes, ask.client, ask.request))
+
+    def _on_kv(self, query: queries.KvQuery[object], answer: Responder) -> None:
+        """Answer with the only value of the command's result. Reads use the log too, so they see all earlier writes."""
+
+        def done(result: Result) -> None:
+            if "error" in result:
+                answer.fail(refusal("The key-value operation failed", result))
+            else:
+                answer(*result.values())
+
+        command = _KV_COMMANDS[type(query)](*astuple(query))
+        self._commits.submit(command, done, retry_on=())
+
+    # -- nodes, jobs and actors ------------------------------------------------------------------------
+
+    def nodes(self, gateways: bool = False) -> list[NodeRow]:
+        """Return a row for each node, including nodes that have not joined a new leader yet.
+
+        `gateways`: include gateways. They have no resources, and end with their drivers.
+        """
+        joined = self._status.nodes(self._away_gateways())
+        rows = []
+        for node in self._state.nodes.values():
+            info = self._nodes.info.get(node.name)
+            if node.removed is None and (gateways or not node.is_gateway):
+                usage = joined.get(node.name) or NodeUse(
+                    total=visible(node.total), available={}, leases=0, draining=False
+                )
+                row: NodeRow = {
+                    "name": node.name,
+                    "hostname": info["hostname"] if info else "",
+                    "alive": True,
+                    "address": info["address"] if info else node.address,
+                    "number": node.number,
+                    "resources": usage["total"],
+                    "available": usage["available"],
+                    "leases": usage["leases"],
+                    "draining": usage["draining"],
+                    "labels": dict(node.labels),
+                    "silent_s": self._metrics.silence(node.name),
+                }
+                if node.is_gateway:
+                    row["gateway"] = True
+                    row["away"] = node.name in self._nodes.away
+                rows.append(cast(NodeRow, {**(info or {}), **row}))
+                # The versions are long, and only for `machines`.
+                cast("dict[str, object]", rows[-1]).pop("versions", None)
+        return rows
+
+    def machines(self, known: set[int]) -> list[queries.Machine]:
+        return [
+            queries.Machine(number, info["hostname"], info["gateway"], info["view"], info["versions"])
+            for number, link in self._nodes.by_number.items()
+            if number not in known and "view" in (info := link.info)
+        ]
+
+    def gone_nodes(self) -> list[GoneNodeRow]:
+        """Return a row for each node that was removed recently, except gateways, in the order of removal.
+
+        "removed" is in seconds since the epoch.
+        """
+        removed = [node for node in self._state.nodes.values() if node.removed is not None and node.total]
+        return [
+            {
+                "name": node.name,
+                "number": node.number,
+                "alive": False,
+                "address": node.address,
+                "hostname": info["hostname"] if (info := self._nodes.info.get(node.name)) else "",
+                "labels": dict(node.labels),
+                "removed": node.removed or 0.0,
+                "cause": node.cause,
+            }
+            for node in sorted(removed, key=lambda node: node.removed or 0.0)
+        ]
+
+    def actors(self) -> list[ActorRow]:
+        """Return a row for each actor, including actors that died recently."""
+        rows = [asdict(actor) | {"id": actor.id.hex()} for actor in self._state.actors.values()]
+        return from_plain(rows, list[ActorRow])
+
+    def jobs(self) -> list[JobRow]:
+        """Return a row for each job. The driver's environment is left out, because it may contain secrets."""
+        return from_plain([asdict(job) for job in self._state.jobs.values()], list[JobRow])
+
+    def names(self) -> list[str]:
+        """Return the names of the functions and actor classes of active jobs."""
+        specs = (each.spec for each in self._classes.values())
+        return sorted({spec["name"] for spec in (*specs, *self._actors.specs.values())})
+
+    def actor_named(self, name: str, namespace: str) -> queries.FoundActor:
+        record = self._state.actor_named(namespace, name)
+        if record is None:
+            names = sorted(
+                other
+                for space, other in self._state.names
+                if space == namespace and not is_internal_name(other)
+            )
+            existing = ", ".join(map(repr, names[:10])) or "none"
+            raise ActorNotFoundError(
+                f"Namespace {namespace!r} has no actor named {name!r}. Named actors there: {existing}. To find an "
+                "actor in another namespace, give its namespace."
+            )
+        return queries.FoundActor(record.id, self._actors.specs[record.id]["handle"])
+
+    def actor_names(self, namespace: str | None) -> list[queries.ActorName]:
+        return [
+            queries.ActorName(space, name) for space, name in self._state.names if namespace in (None, space)
+        ]
+
+    # -- metrics ---------------------------------------------------------------------------------------
+
+    def task_events(self, cursor: int) -> EventPage:
+        running = [task for tasks in self._metrics.running.values() for task in tasks]
+        return {**self._metrics.events.since(cursor), "running": running}
+
+    def tasks(self) -> list[TaskCountRow]:
+        names = {node.number: node.name for node in self._state.nodes.values()}
+        return self._metrics.functions.tasks(names)
+
+    def heads(self) -> list[HeadRow]:
+        return [{**row, "epoch": self._state.epoch} for row in self._log.heads()]
+
+    def network(self) -> list[LinkRow]:
+        head = self._state.leader or EMBEDDED_HEAD
+        names = {node.number: node.name for node in self._state.nodes.values()}
+        rows: list[tuple[str, str, float, float | None]]
+        rows = [(head, node, rtt, None) for node, rtt in self._metrics.head_rtt.items()]
+        rows += [
+            (node, names.get(other, str(other)), rtt, sent)
+            for node, links in self._metrics.network.items()
+            for other, rtt, sent in links
+        ]
+        rows += [
+            (head, row["address"], row["rtt_s"], None)
+            for row in self._log.heads()
+            if row["rtt_s"] is not None
+        ]
+        gateways = {name for name, info in self._nodes.info.items() if info.get("gateway")}
+        return [
+            {"from": start, "to": end, "rtt_s": rtt, "bytes_per_s": sent}
+            for start, end, rtt, sent in rows
+            if gateways.isdisjoint((start, end))
+        ]
+
+
+NODES_ANSWER_S = 15.0
+"""Seconds to wait for the objects of all nodes. Within this time, a hung node is removed from the cluster."""
+QUICK_ANSWER_S = 1.0
+"""The same for a query that may leave nodes out."""
+OWNER_ANSWERS_S = 2.0
+HOLDERS_SHOWN = 5
+
+
+@dataclass(slots=True)
+class _Explaining:
+    """A query that waits for the owner of a task."""
+
+    answer: Responder
+    deadline: float
+    task: str
+
+
+@dataclass(slots=True)
+class _Gathering:
+    """A query that waits for nodes. `missing` has the link on which each node was asked, or None."""
+
+    answer: Responder
+    deadline: float
+    request: Gather | GatherLoads
+    is_complete: bool
+    missing: dict[str, ConnectedNode | None]
+    rows: list[StoreRow | WorkerLoad] = field(default_factory=list)
+
+
+class RemoteQueries(Part):
+    """Answers queries with the help of other processes: nodes list their objects, and owners describe their tasks.
+
+    The head adds details of the class or actor to the description of a waiting task. If a client has only the id of the
+    task, the head asks the owner, whose number is part of the id.
+    """
+
+    def __init__(
+        self,
+        shared: Shared,
+        classes: TaskClasses,
+        actors: ActorRegistry,
+        run_times: FunctionEstimates,
+        events: TaskEvents,
+        launches: Launches,
+    ) -> None:
+        super().__init__(shared)
+        self._events = events
+        self._launches = launches
+        self._errors = ErrorLog()
+        self._profile: ProfileRow | None = None
+        self._classes = classes
+        self._actors = actors
+        self._run_times = run_times
+        self._explaining: dict[int, _Explaining] = {}
+        self._gathering: dict[int, _Gathering] = {}
+        self._tokens = itertools.count(1)
+
+    def add_queries(self, handlers: Dispatcher[[Responder]]) -> None:
+        handlers.on(
+            queries.ListObjects,
+            lambda query, answer: self._begin(
+                Gather(next(self._tokens), query.largest), query.complete, answer
+            ),
+        )
+        handlers.on(
+            queries.ListWorkerLoads,
+            lambda _, answer: self._begin(GatherLoads(next(self._tokens)), False, answer),
+        )
+        handlers.on(queries.ReportErrors, lambda query, _: self._errors.add(query.groups, self._now()))
+        handlers.on(queries.ReportProfile, lambda query, _: setattr(self, "_profile", query.profile))
+        handlers.on(queries.LastProfile, lambda _, answer: answer(self._profile))
+        handlers.on(queries.ListErrors, lambda _, answer: answer(self._errors.groups(self._now())))
+        handlers.on(
+            queries.CompleteDescription, lambda query, answer: answer(self.complete(query.description))
+        )
+        handlers.on(
+            queries.ExplainClass, lambda query, answer: answer(self._of_lease(query.key, query.client))
+        )
+        handlers.on(queries.ExplainTask, self._explain_task)
+
+    def tick(self, now: float) -> None:
+        """Answer the queries whose nodes or owner did not respond in time."""
+        for token in list(self._gathering):
+            self._gather(token)
+        for token in [token for token, pending in self._explaining.items() if now >= pending.deadline]:
+            text = f"did not answer within {OWNER_ANSWERS_S:g} s. It has ended, is stopped, or never existed"
+            self._fail(self._explaining.pop(token), text)
+
+    # -- objects and workers ---------------------------------------------------------------------------
+
+    def _begin(self, request: Gather | GatherLoads, is_complete: bool, answer: Responder) -> None:
+        deadline = self._now() + (NODES_ANSWER_S if is_complete else QUICK_ANSWER_S)
+        self._gathering[request.token] = _Gathering(
+            answer, deadline, request, is_complete, dict.fromkeys(self._state.nodes)
+        )
+        self._wake_at(deadline)
+        self._gather(request.token)
+
+    def _gather(self, token: int) -> None:
+        """Ask the nodes that have joined since the last call. Answer if no node is missing, or if the time is over."""
+        pending = self._gathering[token]
+        for name, asked in list(pending.missing.items()):
+            record = self._state.nodes.get(name)
+            link = self._nodes.by_name.get(name)
+            if record is None or record.removed is not None or record.is_gateway:
+                pending.missing.pop(name, None)
+            elif link is not None and link is not asked:
+                pending.missing[name] = link
+                link.send(pending.request)  # an embedded node answers within this call
+        if pending.missing and self._now() < pending.deadline or self._gathering.pop(token, None) is None:
+            return
+        if pending.missing and pending.is_complete:
+            pending.answer.fail(
+                SessionError(
+                    f"Cannot list the objects: {', '.join(pending.missing)} did not answer within "
+                    f"{NODES_ANSWER_S:g} s. Check the nodes with `rustray status`, and try again."
+                )
+            )
+        else:
+            pending.answer(sorted(pending.rows, key=lambda row: row["node"]))
+
+    def on_gathered(self, message: Gathered, node: str) -> None:
+        names = self._state.versions.names_of_objects()
+        for one in message.row["objects"]:
+            one["name"] = names.get(bytes.fromhex(one["id"]), "")
+        self._add_rows(message.token, node, [message.row])
+
+    def on_loads(self, message: LoadsGathered, node: str) -> None:
+        for row in message.rows:
+            if (actor := self._state.actors.get(bytes.fromhex(row["actor"]))) is not None:
+                row["function"] = actor.class_name
+        self._add_rows(message.token, node, message.rows)
+
+    def _add_rows(self, token: int, node: str, rows: Sequence[StoreRow | WorkerLoad]) -> None:
+        pending = self._gathering.get(token)
+        if pending is None or pending.missing.pop(node, None) is None:
+            return  # too late
+        for row in rows:
+            row["node"] = node
+        pending.rows += rows
+        if not pending.missing:
+            self._gather(token)
+
+    # -- waiting tasks ---------------------------------------------------------------------------------
+
+    def _explain_task(self, query: queries.ExplainTask, answer: Responder) -> None:
+        name = query.id
+        try:
+            oid = bytes.fromhex(name)
+        except ValueError:
+            oid = b""
+        if len(oid) == ids.OBJECT_ID_BYTES - 2:
+            oid += bytes(2)
+        if len(oid) != ids.OBJECT_ID_BYTES:
+            raise OptionError(
+                f"{name!r} is not a valid id. A task id (ref.task_id()) has {2 * ids.OBJECT_ID_BYTES - 4} hexadecimal "
+                f"digits, and an object id (ref.hex()) has {2 * ids.OBJECT_ID_BYTES}."
+            )
+        if oid in self._state.actors:
+            answer(self.complete({"task": "", "state": "actor", "actor": oid}))
+            return
+        if (failure := self._errors.examples.get(ids.task_of(oid).hex())) is not None:
+            answer(self.complete(failure))
+            return
+        owner = ids.owner_of(oid)
+        token = next(self._tokens)
+        deadline = self._now() + OWNER_ANSWERS_S
+        self._explaining[token] = _Explaining(answer, deadline, name)
+        self._wake_at(deadline)
+        self._nodes.to_node_of(owner, DescribeTask(owner, token, ids.number_of(oid)))
+
+    def on_described(self, message: TaskDescribed, _node: str) -> None:
+        pending = self._explaining.pop(message.token, None)
+        description = message.description
+        if pending is None:
+            return  # too late
+        if description is not None:
+            pending.answer(self.complete(description))
+        elif (event := self._events.find(pending.task)) is not None:
+            pending.answer(self.complete({"task": event.task, "state": "ended"}))
+        else:
+            self._fail(pending, "has ended, and so have its tasks")
+
+    def _fail(self, pending: _Explaining, text: str) -> None:
+        error = SessionError(f"Cannot explain {pending.task}: the process that submitted it {text}.")
+        pending.answer.fail(error)
+
+    # -- details from the head -------------------------------------------------------------------------
+
+    def complete(self, description: Description) -> Description:
+        """Add details from the head to a description."""
+        details = description.copy()
+        if "actor" in details:
+            details |= self._of_actor(details["actor"])
+        elif "class" in details:
+            spec = self._classes.spec_of(details["class"])
+            estimate = self._run_times.estimate(spec)
+            if spec is not None:
+                details["resources"] = dict(spec["resources"])
+            if estimate is not None:
+                details["estimate"] = {"run_s": estimate.run_s, "memory": estimate.memory}
+            if details["state"] in ("queued", "waiting for a lease"):
+                details["lease"] = self._of_lease(details["class"], details["client"])
+                if not details["leases"]:
+                    details |= self._of_delay(details["class"])
+            if (start := _start_s(details)) is not None:
+                details["predicted_start"] = start
+        if details["state"] in ("done", "failed", "cancelled", "ended") and (
+            event := self._events.find(details.get("task", ""))
+        ):
+            details = _of_event(event) | details
+            if details["state"] == "ended" and event.outcome == OK:
+                details["state"] = "done"
+        if "worker" in details:
+            number = ids.node_of(details["worker"])
+            link = self._nodes.by_number.get(number)
+            details |= {"node": f"number {number}"} if link is None else _of_node(link)
+            if link is not None and link.delayed and not details["pid"]:
+                details["delayed"] = link.delayed
+                details.pop("predicted_start", None)
+        return details
+
+    def _of_actor(self, actor: bytes) -> Description:
+        record = self._state.actors.get(actor)
+        if record is None:
+            return {"actor_state": "unknown"}
+        details: Description = {
+            "actor_state": record.state,
+            "actor_name": record.class_name if not record.name else f"{record.class_name} {record.name!r}",
+            "restarts": record.restarts,
+            "cause": record.cause,
+            "complete": record.complete,
+        }
+        if record.worker:
+            details["actor_worker"] = record.worker
+        spec = self._actors.specs.get(actor)
+        if spec is not None:
+            details["resources"] = dict(spec["resources"])
+        if record.state in (records.PENDING, records.RESTARTING) and record.complete:
+            details["lease"] = self._of_lease(actor, HEAD_CLIENT)
+            details |= self._of_delay(actor)
+        return details
+
+    def _of_delay(self, key: bytes) -> Description:
+        """Return the node that has a lease for this class or actor, but cannot start a worker for it now."""
+        for name in self._status.nodes_of(key):
+            link = self._nodes.by_name.get(name)
+            if link is not None and link.delayed:
+                return {**_of_node(link), "delayed": link.delayed}
+        return {}
+
+    def _of_lease(self, key: bytes, client: ClientNumber) -> DemandFacts:
+        lease = self._status.explain(key, client)
+        if lease.get("missing"):
+            lease["holders"] = self._status.holders(key, lease["missing"])[:HOLDERS_SHOWN]
+        if launches := self._launches.current():
+            lease["launches"] = launches
+        return lease
+
+
+def _of_event(event: Event) -> Description:
+    return {
+        "function": event.function,
+        "input": event.input,
+        "took_s": event.seconds,
+        "node": event.node,
+        "pid": event.pid,
+    }
+
+
+def _of_node(link: ConnectedNode) -> Description:
+    return {"node": link.name, "hostname": link.info.get("hostname", "")}
+
+
+def _start_s(details: Description) -> float | None:
+    """Estimate the seconds until a task starts. The tasks that are ahead of it run first."""
+    run_s: float | None = details.get("estimate", {}).get("run_s")
+    if run_s is not None:
+        run_s = max(run_s, details.get("ran_s", 0.0))  # the running tasks take longer than usual
+    if details["state"] == "sent":
+        return None if run_s is None else details["behind"] * run_s
+    if details["state"] not in ("queued", "waiting for a lease"):
+        return None
+    before: int = details["position"] - 1
+    if details["leases"]:
+        # On average, the running tasks are half finished.
+        return None if run_s is None else (before + 0.5) * run_s / details["leases"]
+    slot: float | None = details["lease"].get("predicted_start")
+    if slot is None or before and run_s is None:
+        return None
+    return slot + before * (run_s or 0.0)

@@ -1,0 +1,184 @@
+"""The records of the replicated state: jobs, nodes, actors and placement groups.
+
+Times are in seconds since the epoch. Amounts of resources are in units (`model.resources`).
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TypedDict, Unpack
+
+from rustray._base.model.ids import NO_CLIENT, ClientNumber, JobNumber, NodeNumber
+from rustray._base.wire.messages.specs import JobOptions
+
+# States of actors
+PENDING = "PENDING"
+ALIVE = "ALIVE"
+RESTARTING = "RESTARTING"
+DEAD = "DEAD"
+
+TRANSITIONS: dict[str, frozenset[str]] = {
+    PENDING: frozenset((ALIVE, RESTARTING, DEAD)),
+    ALIVE: frozenset((RESTARTING, DEAD)),
+    # A new process may fail before the actor is alive again.
+    RESTARTING: frozenset((ALIVE, RESTARTING, DEAD)),
+    DEAD: frozenset(),
+}
+
+# States of placement groups. PENDING is the first one.
+CREATED = "CREATED"  # all bundles have a node
+RESCHEDULING = "RESCHEDULING"  # some bundles have lost their node
+REMOVED = "REMOVED"
+
+
+@dataclass(slots=True)
+class JobRecord:
+    """A driver and everything that it started.
+
+    Attributes
+    ----------
+    client: the client number of the driver.
+    driver_info: the environment of the driver that workers need, packed. Empty when the job is over.
+    detached: number of detached actors that are not dead. They keep an ended job active.
+    end: None while the driver runs.
+    """
+
+    id: JobNumber
+    client: ClientNumber
+    name: str
+    namespace: str
+    options: JobOptions
+    driver_info: bytes
+    start: float
+    detached: int = 0
+    end: float | None = None
+    cause: str = ""
+
+
+@dataclass(slots=True)
+class NodeRecord:
+    """A node of the cluster.
+
+    Attributes
+    ----------
+    number: never used again for another node.
+    removed: None while the node belongs to the cluster.
+    """
+
+    name: str
+    number: NodeNumber
+    address: str
+    total: dict[str, int]
+    labels: dict[str, str]
+    removed: float | None = None
+    cause: str = ""
+
+    @property
+    def is_gateway(self) -> bool:
+        return not self.total
+
+
+@dataclass(slots=True)
+class ActorRecord:
+    """An actor.
+
+    Attributes
+    ----------
+    spec: the packed specification of the actor. Empty when the actor is dead.
+    complete: whether the constructor's arguments are known. They are in `spec`, or in `arguments` if they came later.
+    incarnation: increases with each restart.
+    node, worker, pid: the process of an ALIVE actor. Otherwise "", 0 and 0.
+    """
+
+    id: bytes
+    job: JobNumber
+    name: str
+    namespace: str
+    class_name: str
+    detached: bool
+    max_restarts: int
+    spec: bytes
+    complete: bool
+    created: float
+    arguments: bytes = b""
+    restarts: int = 0
+    state: str = PENDING
+    incarnation: int = 0
+    node: str = ""
+    worker: ClientNumber = NO_CLIENT
+    pid: int = 0
+    cause: str = ""
+
+
+@dataclass(slots=True)
+class GroupRecord:
+    """Bundles of resources that are reserved together.
+
+    Attributes
+    ----------
+    actor: the actor that created the group, or b"" if the driver or a task did. The group ends with its creator, unless
+        it is `detached`.
+    selectors: the label selector of each bundle.
+    nodes: the node of each bundle, or "" if the bundle has none.
+    cause: why the group was removed or is rescheduled.
+    """
+
+    id: bytes
+    job: JobNumber
+    actor: bytes
+    name: str
+    namespace: str
+    strategy: str
+    bundles: list[dict[str, int]]
+    selectors: list[dict[str, str]]
+    detached: bool
+    nodes: list[str]
+    state: str = PENDING
+    cause: str = ""
+
+
+class Result(TypedDict, total=False):
+    """The result of a command. Its docstring names the fields that it has."""
+
+    # A refused command
+    error: str
+    message: str
+    actor: bytes  # the actor or the group that has the name already
+    group: bytes
+    name: str  # the named value that has a conflict
+    version: int
+    # Any command
+    groups_removed: list[bytes]
+    released: list[tuple[bytes, list[NodeNumber]]]
+    # Leaders, nodes and jobs
+    epoch: int
+    number: NodeNumber
+    restarting: list[bytes]
+    dead: list[bytes]
+    rescheduling: list[bytes]
+    job: JobNumber
+    namespace: str
+    killed: list[bytes]
+    # Actors and placement groups
+    state: str
+    incarnation: int
+    removed: bool
+    # Keys and values
+    added: bool
+    deleted: bool
+    value: bytes | None
+    exists: bool
+    keys: list[bytes]
+    # Named values
+    commit: int
+    versions: dict[str, int]
+    ticket: int
+    snapshot: int
+
+
+class CommandRefused(Exception):
+    """The command cannot be applied. `ClusterState.apply` returns `result`."""
+
+    def __init__(self, code: str, text: str, **details: Unpack[Result]) -> None:
+        self.result: Result = {"error": code, "message": text}
+        self.result.update(details)

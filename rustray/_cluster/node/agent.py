@@ -1,0 +1,463 @@
+"""The node agent manages one machine: its workers and object store, and the messages from clients, other nodes and the
+head.
+
+It creates the parts of a node, and tables that show which part handles which message. No part depends on the agent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import time
+from collections import deque
+from collections.abc import Callable
+
+from rustray._base.errors import RustRayError
+from rustray._base.errors.error_packing import unpack_error
+from rustray._base.model.ids import ClientNumber, NodeNumber, node_of, owner_of
+from rustray._base.system.limits import can_open_files
+from rustray._base.wire.boundary import ErrorBoundary
+from rustray._base.wire.messages import Dispatcher, FieldError, Message, client_node, node_head, node_node
+from rustray._base.wire.messages.directions import NodeToHead
+from rustray._cluster.node.actors import HostedActors
+from rustray._cluster.node.client_messages import ClientMessages, HeadOutage, NodeQueries
+from rustray._cluster.node.clients import Client, Clients, WorkerProcess
+from rustray._cluster.node.durable_values import DurableValues
+from rustray._cluster.node.inspection import Inspector
+from rustray._cluster.node.jobs import NodeJobs, NodeTaskClasses
+from rustray._cluster.node.leases import GpuSlots, RemoteLeases, WorkerLeases
+from rustray._cluster.node.memory import MemoryGuard
+from rustray._cluster.node.metrics import MetricsCollector
+from rustray._cluster.node.named_objects import NamedObjects
+from rustray._cluster.node.neighbours import Neighbours
+from rustray._cluster.node.object_store import StoreService, default_spill_folder
+from rustray._cluster.node.relays import Relays
+from rustray._cluster.node.spawner import Spawner
+from rustray._cluster.node.time_limits import TimeLimits
+from rustray._cluster.node.worker_pool import WorkerLogs, WorkerPool
+
+log = logging.getLogger(__name__)
+
+CONNECT_S = 2.0
+"""Seconds between two requests for missing connections to actors."""
+PING_S = 1.0
+"""Seconds between two measurements of the round trips to other nodes."""
+OPENS_FILES = (node_head.Grant, node_head.StartActor, node_head.ConnectCaller)
+"""Messages from the head that make the node open sockets and pages."""
+TOO_MANY_FILES = "Too many open files (the node has reached its limit, see ulimit -n)"
+MAX_PRESTART = 8
+"""Maximum number of workers that start with a new job, before its first task."""
+
+
+class NodeAgent:
+    """One node of the cluster.
+
+    Parameters
+    ----------
+    resources: such as {"CPU": 2.0}.
+    folder: session folder.
+    object_store_memory: bytes. None: the default for this machine.
+    neighbours: sends messages to other nodes.
+    head: sends a message to the head. In an embedded server this is a function call, otherwise a `HeadLink`.
+    on_driver_gone: called when a driver has disconnected.
+    spill_folder: for objects that do not fit into memory; "" for the default folder.
+    """
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        name: str,
+        resources: dict[str, float],
+        folder: str,
+        spawner: Spawner,
+        object_store_memory: int | None,
+        neighbours: Neighbours,
+        head: Callable[[NodeToHead], None],
+        on_driver_gone: Callable[[], None] = lambda: None,
+        spill_folder: str = "",
+    ) -> None:
+        self.neighbours = neighbours
+        self.head = head
+        self._on_driver_gone = on_driver_gone
+        self._loop = loop
+        self._next_connect = self._next_ping = 0.0
+        self._waiting: deque[Message] = deque()
+        """Messages from the head that wait until this process may open more files."""
+        self._boundary = ErrorBoundary("node", log)
+        cpus = int(resources.get("CPU", 0))
+        gpus = int(resources.get("GPU", 0))
+
+        clients = self.clients = Clients(neighbours)
+        store = self.store = StoreService(
+            loop,
+            object_store_memory,
+            spill_folder or default_spill_folder(folder),
+            clients.send,
+            neighbours,
+            lambda client, oid: self.named_objects.locate(client, oid),
+        )
+        store.ledger.describe_clients(clients.describe)
+        self.named_objects = NamedObjects(loop, clients, store, not resources, neighbours, head)
+        self.durable = DurableValues(loop, store, self.named_objects, not resources, head)
+        self.outage = HeadOutage(loop, clients)
+        messages = self.messages = ClientMessages(
+            loop, name, folder, not resources, clients, store, self.outage, head
+        )
+        logs = WorkerLogs(os.path.join(folder, "logs"))
+        pool = self.pool = WorkerPool(spawner, clients, messages.add_worker, logs, keep=max(2, cpus))
+        self.time_limits = TimeLimits(clients, pool)
+        self.task_metrics = MetricsCollector(pool)
+        classes = self.classes = NodeTaskClasses(clients, head)
+        self.inspector = Inspector(clients, pool, self.task_metrics, neighbours, classes.name_of)
+        self.queries = NodeQueries(
+            clients, pool, store, self.named_objects, self.durable.refresh, head, self.inspector.on_inspect
+        )
+
+        prestart = min(cpus, MAX_PRESTART)
+        jobs = self.jobs = NodeJobs(clients, classes, pool, prestart, messages.welcome, head)
+        self.remote_leases = RemoteLeases(clients, neighbours)
+        relays = self.relays = Relays(loop, neighbours, self.remote_leases.deliver, clients.receive_all)
+        self.leases = WorkerLeases(
+            clients, classes, jobs, pool, relays, GpuSlots(gpus), head, store.ledger.has_declared
+        )
+        self.memory = MemoryGuard(
+            loop, clients, classes, pool, self.leases, lambda: store.ledger.stats()["used"], head
+        )
+        self.actors = HostedActors(clients, jobs, self.leases, pool, store, head)
+
+        refusals = Dispatcher[[ClientNumber, RustRayError]]()
+        refusals.on(
+            client_node.AddClass,
+            lambda message, client, error: classes.refuse(client, message.key, str(error)),
+        )
+        refusals.on(client_node.CreateActor, self.actors.refuse_create)
+        refusals.on(client_node.Ask, self.queries.refuse)
+        messages.serve(self._client_handlers(spawner), refusals, self.on_client_closed)
+        self.head_handlers = self._head_handlers()
+        self._add_node_handlers()
+        neighbours.serve(self._on_node_down)
+
+    # -- which part handles which message --------------------------------------------------------------
+
+    def _client_handlers(self, spawner: Spawner) -> Dispatcher[[ClientNumber]]:
+        handlers = Dispatcher[[ClientNumber]]()
+        on = handlers.on
+        send = self.clients.send
+        pool = self.pool
+        self.store.serve(handlers)
+        on(client_node.Hello, _refuse_hello)
+        on(client_node.Ask, self.queries.on_ask)
+        on(client_node.AskDriver, self.queries.on_ask_driver)
+        on(client_node.DriverAnswer, lambda message, _client: send(message.client, message.answer))
+        on(client_node.AddClass, self.classes.on_class)
+        on(client_node.ClassesUnused, self.classes.on_unused)
+        on(client_node.ProgramImports, self.jobs.report_imports)
+        on(client_node.NeedLeases, self.classes.on_demand)
+        on(client_node.ReturnLease, self._on_return)
+        on(client_node.SlotLent, self.leases.on_slot_lent)
+        on(client_node.LeaseIdle, self.leases.on_idle)
+        on(client_node.KillWorker, self._on_kill)
+        on(client_node.WithdrawTasks, self._on_withdraw)
+        on(client_node.CancelObject, lambda message, _client: send(owner_of(message.object), message))
+        on(client_node.WorkerStarted, lambda _message, client: spawner.on_started(client))
+        on(client_node.Inspectable, self.inspector.on_inspectable)
+        on(client_node.Stacks, self.inspector.on_stacks)
+        on(client_node.SetupFailed, lambda message, client: pool.on_setup_failed(client, message.reason))
+        on(client_node.SocketLost, lambda _message, client: pool.on_socket_lost(client))
+        on(client_node.Resting, pool.on_resting)
+        on(client_node.ValuesLoaded, pool.on_values_loaded)
+        on(client_node.WorkerSpent, lambda _message, client: self.leases.on_spent(client))
+        on(client_node.StillBusy, lambda _message, client: pool.on_still_busy(client))
+        on(client_node.Terminating, lambda _message, client: pool.on_terminating(client))
+        on(client_node.TaskCounts, self.task_metrics.on_task_counts)
+        on(client_node.TasksRan, self.task_metrics.on_tasks_ran)
+        on(client_node.TasksOwned, self.task_metrics.on_tasks_owned)
+        on(client_node.TaskDescribed, self._to_head)
+        on(client_node.MeasuredRunTimes, self._to_head)
+        on(client_node.CreateActor, self.actors.on_create)
+        on(client_node.ConnectActor, self.actors.on_connect)
+        on(client_node.ActorArguments, self._to_head)
+        on(client_node.ActorLog, lambda message, _client: send(message.owner, message))
+        on(client_node.KillActor, self._to_head)
+        on(client_node.ActorUnreferenced, self._to_head)
+        on(client_node.ActorConstructed, self.actors.on_constructed)
+        on(client_node.ActorFailed, self.actors.on_failed)
+        on(client_node.ActorEnded, self.actors.on_ended)
+        on(client_node.ActorUnstarted, self.actors.on_unstarted)
+        on(client_node.KeepReplicas, self.named_objects.on_replicate)
+        return handlers
+
+    def _to_head(self, message: NodeToHead, _client: ClientNumber) -> None:
+        self.head(message)
+
+    def _head_handlers(self) -> Dispatcher[[]]:
+        handlers = Dispatcher[[]]()
+        on = handlers.on
+        classes = self.classes
+        leases = self.leases
+        on(node_head.ToClient, self.clients.on_to_client)
+        on(node_head.NodeUp, self.on_node_up)
+        on(node_head.NodeDown, lambda message: self.neighbours.remove(message.number))
+        on(node_head.JobStarted, self.jobs.on_started)
+        on(node_head.JobRefused, self._on_job_refused)
+        on(node_head.JobInfo, self.jobs.on_job)
+        on(node_head.EndJob, lambda message: self.jobs.on_ended(message.job))
+        on(client_node.ProgramImports, self.jobs.on_imports)
+        on(client_node.AddClass, classes.add)
+        on(
+            node_head.ClassRefused,
+            lambda message: classes.refuse(message.client, message.key, message.reason),
+        )
+        on(client_node.ClassesUnused, classes.on_unused_everywhere)
+        on(node_head.Grant, leases.on_grant)
+        on(client_node.Revoke, self._on_revoke)
+        on(node_head.Suspend, lambda message: leases.on_suspend(message.lease))
+        on(node_head.Resume, lambda message: leases.on_resume(message.lease))
+        on(node_head.Evict, lambda message: leases.on_evict(message.lease))
+        on(node_head.StartActor, self.actors.on_start)
+        on(node_head.StopActor, self.actors.on_stop)
+        on(node_head.ConnectCaller, self.actors.on_connect_caller)
+        on(node_head.ForgetActor, lambda message: self.actors.on_over(message.actor))
+        on(node_head.Unkeep, self.named_objects.on_unkeep)
+        on(node_head.CopyObject, self.named_objects.on_copy)
+        on(node_head.Located, self.named_objects.on_located)
+        on(node_head.DurableWrite, self.durable.on_write)
+        on(node_head.DurableLoad, self.durable.on_load)
+        on(client_node.DescribeTask, self.queries.on_describe_task)
+        on(node_head.Gather, self.queries.on_gather)
+        on(
+            node_head.GatherLoads,
+            lambda ask: self.head(node_head.LoadsGathered(ask.token, self.inspector.loads())),
+        )
+        return handlers
+
+    def _add_node_handlers(self) -> None:
+        on = self.neighbours.handlers.on
+        on(node_head.ToClient, lambda message, _node: self.clients.on_to_client(message))
+        on(client_node.ReturnLease, self._on_remote_client)
+        on(node_head.ClientGone, self._on_remote_client)
+        on(client_node.KillWorker, self._on_remote_client)
+        on(client_node.WithdrawTasks, self._on_remote_client)
+        on(node_node.Inspect, lambda message, _node: self.inspector.on_inspect(message))
+        on(node_node.StoreMessages, self.store.on_store_messages)
+        on(node_node.AskNeeded, self.named_objects.on_ask_needed)
+        on(node_node.Needed, self.named_objects.on_needed)
+
+    def _on_remote_client(
+        self,
+        message: client_node.ReturnLease
+        | node_head.ClientGone
+        | client_node.KillWorker
+        | client_node.WithdrawTasks,
+        node: NodeNumber,
+    ) -> None:
+        client = message.client
+        if node_of(client) != node:
+            log.warning(
+                "ignored a message from node %d about client %x, which belongs to another node", node, client
+            )
+        elif isinstance(message, client_node.ReturnLease):
+            self.leases.on_return(client, message.lease)
+        elif isinstance(message, client_node.KillWorker):
+            self.pool.on_kill(client, message.worker, message.reason)
+        elif isinstance(message, client_node.WithdrawTasks):
+            self.leases.on_withdraw(client, message.lease)
+        else:
+            self.leases.on_remote_client_gone(client)
+
+    # -- messages from the head ------------------------------------------------------------------------
+
+    def from_head(self, message: Message) -> None:
+        """Handle a message from the head. A failure does not affect later messages."""
+        if isinstance(message, OPENS_FILES) and (self._waiting or not can_open_files()):
+            if not self._waiting:
+                self.on_delayed(TOO_MANY_FILES)
+            self._waiting.append(message)
+            return
+        self._handle_from_head(message)
+
+    def _handle_from_head(self, message: Message) -> None:
+        try:
+            self.head_handlers(message)
+        except Exception as error:
+            refusal = self._boundary.refuse("the head", message, error)
+            if isinstance(message, node_head.Grant):
+                self.leases.refuse_grant(message, str(refusal))
+
+    def _on_job_refused(self, message: node_head.JobRefused) -> None:
+        client = self.clients.connected.get(message.client)
+        if client is not None:
+            self.messages.disconnect(client, unpack_error(message.error))
+
+    # -- leases and workers of this node or of another node --------------------------------------------
+
+    def _on_revoke(self, message: client_node.Revoke) -> None:
+        if message.lease not in self.leases.here:
+            self.remote_leases.on_revoke(message.lease)
+        self.clients.send(message.client, message)
+
+    def _on_return(self, message: client_node.ReturnLease, client: ClientNumber) -> None:
+        if message.lease in self.leases.here:
+            self.leases.on_return(client, message.lease)
+        else:
+            self.remote_leases.on_return(client, message.lease)
+
+    def _on_kill(self, message: client_node.KillWorker, client: ClientNumber) -> None:
+        if self.clients.is_ours(message.worker):
+            self.pool.on_kill(client, message.worker, message.reason)
+        else:
+            self.neighbours.send(
+                node_of(message.worker), client_node.KillWorker(message.worker, message.reason, client)
+            )
+
+    def _on_withdraw(self, message: client_node.WithdrawTasks, client: ClientNumber) -> None:
+        if self.clients.is_ours(message.worker):
+            self.leases.on_withdraw(client, message.lease)
+        else:
+            self.neighbours.send(
+                node_of(message.worker), client_node.WithdrawTasks(message.lease, message.worker, client)
+            )
+
+    def on_node_up(self, message: node_head.NodeUp) -> None:
+        self.remote_leases.on_node_up(message.number, message.name)
+        self.neighbours.add(message.number, message.address, message.gateway, message.away)
+
+    def _on_node_down(self, node: NodeNumber) -> None:
+        self.leases.on_node_down(node)
+        self.relays.on_node_down(node)
+        self.remote_leases.on_node_down(node)
+        self.named_objects.on_node_down(node)
+        self.store.on_node_down(node)
+        self.durable.refresh()  # the head may not know yet that this node has the same store
+
+    # -- clients that disconnect and workers that end --------------------------------------------------
+
+    def on_client_closed(self, client: Client) -> None:
+        if client.worker is not None:
+            # The zygote will report the end of the process. A worker without a connection is useless, so it is killed.
+            if not self.pool.is_exiting(client.client):
+                self.pool.end(client.worker)
+            return
+        self._forget(client)
+        if client.job:
+            self.jobs.on_driver_gone(client.job)
+        self._on_driver_gone()
+
+    def on_worker_exited(self, number: ClientNumber, exit_code: int) -> None:
+        worker = self.pool.on_exited(number)
+        if worker is None:
+            return
+        self.memory.on_exited(worker, exit_code)
+        kind, text = worker.exit_reason(exit_code)
+        crashed = worker.termination is None and exit_code != 0
+        self.pool.logs.on_exited(worker.log, worker.setting.job, crashed)
+        client = self.clients.connected.get(number)
+        if client is not None and client.peer is not None:
+            client.peer.receive_all()  # messages that the worker sent before its end
+            client.peer.close()
+        if worker.actor is not None:
+            # Report the exit first. When the lease ends, the head grants the actor a new one.
+            self.actors.on_exited(worker, kind, text)
+        self._end_leases(worker, kind, text)
+        self.task_metrics.on_exited(number, kind, time.time())
+        if client is not None:
+            self._forget(client)
+        self.jobs.forget_if_over(worker.setting.job)
+
+    def _end_leases(self, worker: WorkerProcess, kind: str, text: str) -> None:
+        for lease, client in list(worker.leases.items()):
+            if lease in self.leases.here:
+                relay = worker.relays.get(lease)
+                answers = self.leases.pages[lease].progress()[1] if lease in self.leases.pages else []
+                self.leases.close(lease)
+                message = client_node.LeaseLost(lease, kind, text, worker.position, answers)
+                if relay is not None:
+                    self.relays.end(relay, message)
+                elif client:
+                    self.clients.send(client, message)
+        for relay in worker.relays.values():
+            self.relays.end(relay, None)
+
+    def _forget(self, client: Client) -> None:
+        self.clients.connected.pop(client.client, None)
+        self.head(node_head.ClientGone(client.client))
+        self.classes.on_client_gone(client.client)
+        self.remote_leases.on_client_gone(client)
+        self.leases.on_client_gone(client.leases)
+        self.store.disconnect(client.client)
+        self.named_objects.on_client_gone(client.client)
+        self.task_metrics.forget(client.client)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether one call of `tick` a second is enough."""
+        return not (self.leases.here or self._waiting or self.relays.is_active)
+
+    def tick(self) -> None:
+        """Do the periodic work. Called ten times a second, or once a second while the node is idle."""
+        while self._waiting and can_open_files():
+            self._handle_from_head(self._waiting.popleft())
+            if not self._waiting:
+                self.on_delayed("")
+        self.pool.tick(time.monotonic())
+        self.time_limits.tick()
+        self.relays.tick()
+        self.neighbours.tick()
+        self.pool.logs.limit([worker.log for worker in self.pool.workers.values() if not worker.is_resting])
+        now = self._loop.time()
+        if now >= self._next_connect and not self.outage.lasts:  # otherwise the requests would pile up
+            self._next_connect = now + CONNECT_S
+            self.actors.request_again()
+        if now >= self._next_ping:
+            self._next_ping = now + PING_S
+            self.neighbours.ping()
+            self.leases.end_of_absent(self.neighbours.away)
+            if unreachable := self.neighbours.unreachable():
+                self.head(node_head.Unreachable(unreachable))
+
+    def on_delayed(self, reason: str) -> None:
+        """Workers cannot start because of `reason`. An empty reason means that they can start again."""
+        self.head(node_head.WorkersDelayed(reason))
+        if reason:
+            self.pool.make_room()
+
+    def report(self) -> node_head.NodeReport:
+        """Return the state of this node, for a new head or after a lost connection."""
+        self._waiting.clear()  # the report does not contain these leases, so the head grants new ones
+        clients = self.clients.connected.values()
+        return node_head.NodeReport(
+            jobs=tuple(self.jobs.by_number),
+            clients=tuple(self.clients.connected),
+            classes=self.classes.report({lease.key for lease in self.leases.here.values()}),
+            demands=tuple(
+                client_node.NeedLeases(key, count, None, client.client)
+                for client in clients
+                for key, count in client.demands.items()
+            ),
+            leases=tuple(
+                node_head.HeldLease(lease, key, client, worker.blocked, worker.suspended)
+                for lease, (worker, client, key) in self.leases.here.items()
+            ),
+            actors=tuple(
+                node_head.ActorProcess(actor, worker.client, worker.incarnation)
+                for actor, worker in self.actors.hosted.items()
+                if worker.termination is None
+            ),
+        )
+
+    def close(self) -> None:
+        for worker in list(self.pool.workers.values()):
+            self.pool.kill(worker, "node", "was stopped because its node is shutting down")
+        for client in list(self.clients.connected.values()):
+            if client.peer is not None:
+                client.peer.close()
+        self.pool.warm.end_all()
+        self.memory.close()
+        self.relays.close()
+        self.durable.close()
+        self.store.close()
+
+
+def _refuse_hello(_message: client_node.Hello, _client: ClientNumber) -> None:
+    raise FieldError("only the first message may be 'hello'")

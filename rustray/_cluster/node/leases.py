@@ -1,0 +1,431 @@
+"""The leases of this node's workers, and the leases that this node's clients have on other nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import os
+import socket
+import time
+from collections import Counter
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from rustray._base.model.ids import NO_NODE, ClientNumber, JobNumber, LeaseNumber, NodeNumber, node_of
+from rustray._base.system import batch_jobs
+from rustray._base.system.processes import has_file_lock
+from rustray._base.wire.messages import client_node, node_head
+from rustray._base.wire.messages.directions import NodeToClient, NodeToHead
+from rustray._base.wire.messages.specs import ClassSpec, JobTime
+from rustray._base.wire.page import LeasePage, new_page
+from rustray._cluster.node.clients import Client, Clients, Setting, WorkerProcess
+from rustray._cluster.node.jobs import NodeJobs, NodeTaskClasses
+from rustray._cluster.node.neighbours import Neighbours
+from rustray._cluster.node.relays import Relays
+from rustray._cluster.node.warm_workers import suits
+from rustray._cluster.node.worker_pool import WorkerPool
+
+log = logging.getLogger(__name__)
+
+OWNER_ENDED = "was stopped because the owner of its task has ended"
+LOCK_S = 5.0
+"""Seconds for which a worker with a locked file is not suspended. Most programs wait about this long for a lock."""
+RETRY_S = 0.01
+
+
+class WorkerLease(NamedTuple):
+    """A client may run tasks of the class `key` on a worker. An actor's own lease has client 0 and the actor as key."""
+
+    worker: WorkerProcess
+    client: ClientNumber
+    key: bytes
+
+
+@dataclass(eq=False)
+class WorkerLeases:
+    """The leases of this node's workers.
+
+    `has_declared` returns whether a client has promised values that it has not published yet.
+    """
+
+    _clients: Clients
+    _classes: NodeTaskClasses
+    _jobs: NodeJobs
+    _pool: WorkerPool
+    _relays: Relays
+    _gpus: GpuSlots
+    _head: Callable[[NodeToHead], None]
+    _has_declared: Callable[[ClientNumber], bool]
+    here: dict[LeaseNumber, WorkerLease] = field(default_factory=dict)
+    pages: dict[LeaseNumber, LeasePage] = field(default_factory=dict)
+    of_remote_clients: dict[ClientNumber, set[LeaseNumber]] = field(default_factory=dict)
+    """The leases of each client of another node."""
+    _retries: dict[int, asyncio.TimerHandle] = field(default_factory=dict)
+    """Leases whose workers are to be suspended when they have unlocked their files."""
+    _job_times: tuple[int, int] | None = field(default_factory=batch_jobs.times)
+    _started: float = field(default_factory=time.monotonic)
+
+    @property
+    def are_active(self) -> bool:
+        return not all(lease.worker.is_resting for lease in self.here.values())
+
+    def on_grant(self, grant: node_head.Grant) -> None:
+        number = grant.lease
+        key = grant.key
+        client = grant.client
+        cls = self._classes.by_key.get(key)
+        if self._clients.is_gone(client) or cls is None or cls.job not in self._jobs.by_number:
+            self._head(node_head.LeaseReturned(number))
+            return
+        worker = self.open(number, client, key, cls.job, cls.spec)
+        if self._clients.is_ours(client):
+            self._clients.connected[client].leases.add(number)
+        else:
+            self.of_remote_clients.setdefault(client, set()).add(number)
+        serve = client_node.Serve(number, client, cls.spec["resources"], cls.spec.get("group"))
+        self.open_lease_channel(
+            worker, serve, client_node.NewLease(key, number, worker.client, self._job_time())
+        )
+
+    def _job_time(self) -> JobTime | None:
+        if self._job_times is None:
+            return None
+        start, end = self._job_times
+        return JobTime(end - start, time.monotonic() - self._started, end - time.time())
+
+    def refuse_grant(self, grant: node_head.Grant, text: str) -> None:
+        """A grant failed, and the next grant would fail too. Return the lease and notify the client."""
+        number = grant.lease
+        key = grant.key
+        client = grant.client
+        local = self._clients.connected.get(client)
+        if local is not None:
+            local.demands.pop(key, None)
+        self._head(client_node.NeedLeases(key, 0, None, client))
+        self._clients.send(client, client_node.ClassInfeasible(key, text))
+        if number in self.here:
+            self.close(number)
+        else:
+            self._head(node_head.LeaseReturned(number))
+
+    def open(
+        self, number: LeaseNumber, client: ClientNumber, key: bytes, job: JobNumber, spec: ClassSpec
+    ) -> WorkerProcess:
+        share = spec["resources"].get("GPU", 0.0)
+        recipes = spec.get("recipes", ())
+        gpus = self._gpus.take(number, share, self._pool.appeal_of_gpus(recipes) if share else Counter())
+        setting = Setting(job, spec["env_key"], max(1, int(spec["resources"].get("CPU", 1))), gpus, share)
+        zygote = self._pool.warm.find(setting, spec)
+
+        def is_usable(worker: WorkerProcess) -> bool:
+            if not worker.labels:
+                return (bool(client) or self._may_host(worker)) and suits(worker, spec, zygote)
+            # An actor or an interrupt would end the worker, and other work needs the memory of a GPU. But if the last
+            # class has got its recipe in another way, such as an argument, this class may do so too.
+            may_use_values = recipes or worker.key == key or not (gpus or worker.had_recipes)
+            return bool(client and may_use_values) and suits(worker, spec, None)
+
+        worker = self._pool.take_idle(setting, recipes, is_usable)
+        if worker is None:
+            info = self._jobs.by_number[job]
+            if spec.get("runtime_env") is not None:
+                info = replace(info, environment={**info.environment, "runtime_env": spec["runtime_env"]})
+            worker = self._pool.start(setting, info, zygote)
+        worker.leases[number] = client
+        worker.had_recipes = bool(recipes)
+        self._pool.assign(worker, key)
+        self.here[number] = WorkerLease(worker, client, key)
+        return worker
+
+    def _may_host(self, worker: WorkerProcess) -> bool:
+        """Return whether a worker may host an actor.
+
+        The worker exits when the actor ends, so it must not own unfinished tasks whose refs it has returned.
+        """
+        # The lease may have been returned before the worker's own messages arrived.
+        self._clients.receive_all(worker.client)
+        return not self._has_declared(worker.client)
+
+    def open_lease_channel(
+        self, worker: WorkerProcess, serve: client_node.Serve, message: NodeToClient
+    ) -> None:
+        """Connect a worker and a client. A relay connects them if the client belongs to another node.
+
+        The worker receives `serve` with its end of the connection, and the client receives `message` with the other.
+        """
+        client = serve.client
+        if not self._clients.is_ours(client):
+            relay, sock, page = self._relays.lend(node_of(client), client, message, worker.client)
+            # An actor's caller disconnects without a message. Only the end of its relay shows this.
+            worker.relays = {n: other for n, other in worker.relays.items() if self._relays.is_open(other)}
+            worker.relays[serve.lease] = relay
+            self._keep_page(LeaseNumber(serve.lease), page)
+            self._clients.send(worker.client, serve, fds=[sock, page])
+            os.close(sock)
+            os.close(page)
+            return
+        ours, theirs = socket.socketpair()
+        page = new_page()
+        self._keep_page(LeaseNumber(serve.lease), page)
+        self._clients.send(worker.client, serve, fds=[theirs.fileno(), page])
+        self._clients.send(client, message, fds=[ours.fileno(), page])
+        os.close(page)
+        ours.close()
+        theirs.close()
+
+    def _keep_page(self, number: LeaseNumber, fd: int) -> None:
+        if number in self.here:  # otherwise the channel belongs to the caller of an actor
+            self.pages[number] = LeasePage(fd, writable=True)
+
+    def started_tasks(self) -> dict[ClientNumber, tuple[str, ClientNumber, int]]:
+        """Return the function, the owner and the number of the task that each worker with a lease started last."""
+        return {
+            lease.worker.client: (self._classes.name_of(lease.key), lease.client, number)
+            for key, page in self.pages.items()
+            if (number := page.started) and (lease := self.here[key]).client
+        }
+
+    def on_withdraw(self, client: ClientNumber, number: LeaseNumber) -> None:
+        def report() -> None:
+            if number in self.pages:
+                self._clients.send(client, client_node.TasksWithdrawn(number, *self.pages[number].progress()))
+
+        if number in self.pages and self.here[number].client == client:
+            self.pages[number].withdraw()
+            asyncio.get_running_loop().call_later(RETRY_S, report)
+
+    def on_spent(self, client: ClientNumber) -> None:
+        """Take back the leases of a worker that runs no further task. It stays idle until it ends or is retired."""
+        if (worker := self._clients.connected[client].worker) is not None:
+            worker.is_spent = True
+            for number, holder in worker.leases.items():
+                self._clients.send(holder, client_node.Revoke(number, holder))
+
+    def on_return(self, client: ClientNumber, number: LeaseNumber) -> None:
+        lease = self.here.get(number)
+        if lease is None:
+            return  # the worker has ended
+        if lease.client != client:
+            log.warning(
+                "client %x returned lease %x, which belongs to client %x", client, number, lease.client
+            )
+            return
+        self.close(number)
+
+    def close(self, number: LeaseNumber) -> None:
+        worker, client, _key = self.here.pop(number)
+        worker.leases.pop(number, None)
+        worker.relays.pop(number, None)
+        if number in self.pages:
+            self.pages.pop(number).close()
+        if worker.suspended:
+            self._pool.resume(worker)
+        local = self._clients.connected.get(client)
+        if local is not None:
+            local.leases.discard(number)
+        elif client in self.of_remote_clients:
+            self.of_remote_clients[client].discard(number)
+            if not self.of_remote_clients[client]:
+                del self.of_remote_clients[client]
+        self._gpus.give_back(number)
+        if not worker.leases and not worker.exited and worker.termination is None:
+            self._jobs.reuse(worker)  # first, because the head may grant another lease at once
+        self._head(node_head.LeaseReturned(number))
+
+    def on_client_gone(self, numbers: set[LeaseNumber]) -> None:
+        """The client of these leases has disconnected. Its workers may still run tasks whose results are not needed."""
+        for number in list(numbers):
+            self._pool.terminate(self.here[number].worker, "owner", OWNER_ENDED)
+
+    def on_remote_client_gone(self, client: ClientNumber) -> None:
+        self.on_client_gone(self.of_remote_clients.get(client, set()))
+
+    def on_node_down(self, node: NodeNumber) -> None:
+        for client in [client for client in self.of_remote_clients if node_of(client) == node]:
+            self.on_remote_client_gone(client)
+
+    def end_of_absent(self, gateways: Collection[NodeNumber]) -> None:
+        """End the leases of clients that are away, each after its tasks. Call it again until they have ended."""
+        for client, numbers in self.of_remote_clients.items():
+            for number in numbers if node_of(client) in gateways else ():
+                if not (worker := self.here[number].worker).is_ending_lease:
+                    worker.is_ending_lease = True
+                    self._clients.send(worker.client, client_node.EndLease(number))
+
+    def on_idle(self, message: client_node.LeaseIdle, client: ClientNumber) -> None:
+        if (worker := self._clients.connected[client].worker) is not None:
+            # Not now, because the relay may be handling this message between reading data and sending it.
+            asyncio.get_running_loop().call_soon(self._end_idle, worker, message)
+
+    def _end_idle(self, worker: WorkerProcess, message: client_node.LeaseIdle) -> None:
+        """The results wait in the messages to the client's node. The client sends its other tasks again."""
+        number = message.lease
+        relay = worker.relays.get(number)
+        worker.is_ending_lease = message.has_backlog and relay is not None
+        if relay is None:
+            return  # the client is back, and has returned the lease
+        if message.has_backlog:
+            self._relays.read_all(relay)
+            self._clients.send(worker.client, client_node.EndLease(number))
+        else:
+            self._relays.end(
+                relay, client_node.LeaseLost(number, "requeue", "was idle while its client was away")
+            )
+            self.close(number)
+
+    # -- blocked and suspended workers -----------------------------------------------------------------
+
+    def on_slot_lent(self, message: client_node.SlotLent, client: ClientNumber) -> None:
+        worker = self._clients.connected[client].worker
+        if worker is not None:
+            worker.blocked = message.lent
+            for number in worker.leases:
+                self._head(
+                    node_head.LeaseBlocked(number) if message.lent else node_head.LeaseUnblocked(number)
+                )
+
+    def on_suspend(self, number: LeaseNumber, until: float = math.inf) -> None:
+        """Suspend a worker. If it has locked a file, try again for `LOCK_S`, because other tasks may need the file."""
+        lease = self.here.get(number)
+        self._retries.pop(number, None)
+        if lease is not None and lease.worker.termination is None:
+            now = time.monotonic()
+            until = min(until, now + LOCK_S)
+            self._pool.suspend(lease.worker)
+            if now < until and has_file_lock(lease.worker.pid):
+                self._pool.resume(lease.worker)
+                retry = asyncio.get_running_loop().call_later(RETRY_S, self.on_suspend, number, until)
+                self._retries[number] = retry
+                return
+            self._head(node_head.LeaseSuspended(number))
+            self._clients.send(lease.client, client_node.LeasePaused(number, True))
+
+    def on_resume(self, number: LeaseNumber) -> None:
+        lease = self.here.get(number)
+        if number in self._retries:
+            self._retries.pop(number).cancel()
+        if lease is not None:
+            self._pool.resume(lease.worker)
+            self._head(node_head.LeaseResumed(number))
+            self._clients.send(lease.client, client_node.LeasePaused(number, False))
+
+    def on_evict(self, number: LeaseNumber) -> None:
+        lease = self.here.get(number)
+        if lease is not None:
+            self._pool.kill(lease.worker, "evicted", "was stopped because its placement group was removed")
+
+
+_WHOLE = 1.0 - 1e-9
+
+
+class GpuSlots:
+    """Assigns GPUs to leases. Leases of less than one GPU share a device."""
+
+    def __init__(self, count: int) -> None:
+        self._free = [1.0] * count
+        self._taken: dict[int, list[tuple[int, float]]] = {}
+
+    def take(self, lease: LeaseNumber, amount: float, appeal: Counter[int]) -> tuple[int, ...]:
+        """Return the device numbers for a lease. The scheduler has checked that enough GPUs are free.
+
+        Among the devices with room, those with the highest `appeal` are used.
+        """
+        if amount <= 0:
+            return ()
+        if amount < _WHOLE:
+            # Of the devices with enough room, use the fullest one, so that other devices stay whole.
+            fitting = [i for i, free in enumerate(self._free) if free + 1e-9 >= amount]
+            chosen = [min(fitting or range(len(self._free)), key=lambda i: (-appeal[i], self._free[i]))]
+            share = amount
+        else:
+            order = sorted(
+                range(len(self._free)), key=lambda i: (self._free[i] < _WHOLE, -appeal[i], -self._free[i])
+            )
+            chosen = sorted(order[: round(amount)])
+            share = 1.0
+        for index in chosen:
+            self._free[index] -= share
+        self._taken[lease] = [(index, share) for index in chosen]
+        return tuple(chosen)
+
+    def give_back(self, lease: LeaseNumber) -> None:
+        for index, share in self._taken.pop(lease, ()):
+            self._free[index] = min(1.0, self._free[index] + share)
+
+
+EARLY_REVOKES = 1_000
+"""Maximum number of revocations that are kept for unknown leases. Only a few of these leases will still arrive."""
+
+
+@dataclass(eq=False)
+class RemoteLeases:
+    _clients: Clients
+    _neighbours: Neighbours
+    leases: dict[LeaseNumber, tuple[NodeNumber, ClientNumber]] = field(default_factory=dict)
+    """(node, client) of each lease."""
+    _names: dict[int, str] = field(default_factory=dict)
+    _revoked_early: dict[int, None] = field(default_factory=dict)
+    """Unknown leases that the head has revoked. They have not arrived yet, or were already returned."""
+
+    def deliver(
+        self, node: NodeNumber, client: ClientNumber, message: NodeToClient, fds: Sequence[int]
+    ) -> bool:
+        """Pass a message about a worker of `node` to a client. Return False if the client has disconnected."""
+        local = self._clients.connected.get(client)
+        if local is None:
+            if isinstance(message, client_node.NewLease):
+                # The client disconnected before `node` was in its `nodes`, so `node` was not notified.
+                self._neighbours.send(node, node_head.ClientGone(client))
+            return False
+        local.nodes.add(node)
+        match message:
+            case client_node.NewLease():
+                self.leases[message.lease] = node, client
+            case client_node.LeaseLost():
+                self.leases.pop(message.lease, None)
+            case client_node.ActorConnected():
+                local.awaited.pop(message.actor, None)
+        self._clients.send(client, message, fds=fds)
+        if isinstance(message, client_node.NewLease) and message.lease in self._revoked_early:
+            del self._revoked_early[message.lease]
+            self._clients.send(client, client_node.Revoke(message.lease, client))
+        return True
+
+    def on_revoke(self, lease: LeaseNumber) -> None:
+        """The head revokes a lease of another node's worker. This message may arrive before the lease itself."""
+        if lease not in self.leases:
+            self._revoked_early[lease] = None
+            while len(self._revoked_early) > EARLY_REVOKES:
+                del self._revoked_early[next(iter(self._revoked_early))]
+
+    def on_return(self, client: ClientNumber, lease: LeaseNumber) -> None:
+        node, owner = self.leases.get(lease, (NO_NODE, client))
+        if owner != client:
+            log.warning("client %x returned lease %x, which belongs to client %x", client, lease, owner)
+        elif node:
+            del self.leases[lease]
+            self._neighbours.send(node, client_node.ReturnLease(lease, client))
+
+    def on_client_gone(self, client: Client) -> None:
+        self.leases = {
+            lease: (node, owner) for lease, (node, owner) in self.leases.items() if owner != client.client
+        }
+        for node in client.nodes:
+            self._neighbours.send(node, node_head.ClientGone(client.client))
+
+    def on_node_up(self, node: NodeNumber, name: str) -> None:
+        self._names[node] = name
+
+    def on_node_down(self, node: NodeNumber) -> None:
+        name = self._names.pop(node, "")
+        text = f"was lost with its node{f' {name}' if name else ''}"
+        for lease, (other, client) in list(self.leases.items()):
+            if other == node:
+                del self.leases[lease]
+                self._clients.send(client, client_node.LeaseLost(lease, "node", text))
+        for local in self._clients.connected.values():
+            local.nodes.discard(node)

@@ -1,0 +1,281 @@
+"""Measures the memory of the workers for the scheduler (`scheduler.memory`), and frees memory when it runs out.
+
+Idle workers and warm zygotes end first, then the youngest task that can run again, then other tasks, and actors last.
+Otherwise the system would choose a process, perhaps the notebook. The system may still be faster: such a kill counts
+like our own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import signal
+import threading
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from math import inf
+from typing import NamedTuple
+
+from rustray._base.model.ids import ClientNumber, LeaseNumber
+from rustray._base.system.limits import memory, oom_kills
+from rustray._base.system.processes import descendants, private_memory, proportional_memory
+from rustray._base.text import byte_size
+from rustray._base.wire.messages.node_head import WorkerMemory, WorkerSize
+from rustray._cluster.node.clients import Clients, WorkerProcess
+from rustray._cluster.node.jobs import NodeTaskClasses
+from rustray._cluster.node.leases import WorkerLeases
+from rustray._cluster.node.worker_pool import WorkerPool
+from rustray._cluster.scheduler.records import SMALL_BYTES
+
+log = logging.getLogger(__name__)
+
+DEFAULT_THRESHOLD = 0.95
+FASTEST_S = 0.02
+REPORT_S = 0.1
+STEADY_S = 0.5
+IDLE_S = 2.0
+"""Seconds between two measurements: if memory is almost full, while a task grows, while tasks run, and otherwise."""
+SCARCE = 0.9
+"""From this share of the allowed memory on, resting workers are measured too. One of their threads may be growing."""
+FILLS_PER_S = 2 << 30
+"""Bytes that one process can fill in a second."""
+GROWING_S = 0.3
+"""A worker is growing for this time after its lease has begun, or after it has grown by 2 %."""
+WORTH_KILLING = 256 << 20
+"""A worker is killed only if it uses at least this many bytes, or 2 % of the memory of a small machine."""
+FREED_S = 0.5
+"""The system may need this time to show that a worker's memory is free. Meanwhile, no task or actor is made to fail."""
+AGAIN_S = 60.0
+"""If a task that started within this time after a kill in its class is killed too, the class gets 1.5 times the room.
+So it finally runs alone, even if the real limit is lower than the limit that this process can see."""
+KERNEL_KILL_S = 3.0
+"""A worker that ends by SIGKILL within this time after the kernel has killed a process is that process."""
+
+
+class Candidate(NamedTuple):
+    """A worker with a task or an actor. `demand` is the class and the client of the task, and None for an actor."""
+
+    worker: ClientNumber
+    size: int
+    demand: tuple[bytes, ClientNumber] | None
+    started: float = 0.0
+    retriable: bool = False
+    blocked: bool = False
+
+
+def choose_victim(candidates: Sequence[Candidate], limit: int) -> Candidate | None:
+    """Return the worker to kill, or None if that would not help. Tasks that wait for other tasks are killed later."""
+
+    def rank(each: Candidate) -> tuple[bool, bool, bool, float]:
+        return (
+            each.demand is not None,
+            not each.blocked,
+            each.retriable,
+            each.started if each.retriable else each.size,
+        )
+
+    return max(
+        (each for each in candidates if each.size >= min(WORTH_KILLING, limit // 50)), key=rank, default=None
+    )
+
+
+def rivals_of(victim: Candidate, candidates: Sequence[Candidate]) -> list[Candidate]:
+    """Return the tasks that would leave the victim more room if they ended. They must not wait for the victim."""
+    return [
+        each
+        for each in candidates
+        if each.worker != victim.worker
+        and each.demand is not None
+        and each.size > min(SMALL_BYTES, victim.size // 4)
+        and (each.demand == victim.demand or not (each.blocked or victim.blocked))
+    ]
+
+
+@dataclass(eq=False)
+class MemoryGuard:
+    """Keeps the used memory below the fraction $RUSTRAY_MEMORY_THRESHOLD. `used` and `limit` are in bytes."""
+
+    _loop: asyncio.AbstractEventLoop
+    _clients: Clients
+    _classes: NodeTaskClasses
+    _pool: WorkerPool
+    _leases: WorkerLeases
+    _store_bytes: Callable[[], int]
+    _head: Callable[[WorkerMemory], None]
+
+    def __post_init__(self) -> None:
+        self.used = self.limit = 0
+        self._threshold = float(os.environ.get("RUSTRAY_MEMORY_THRESHOLD", DEFAULT_THRESHOLD))
+        self._measured_at = self._reported_at = self._kernel_killed_at = self._freed_at = -inf
+        self._pause = 0.0
+        # The time and the factor of each class's latest kill.
+        self._kills: dict[bytes, tuple[float, float]] = {}
+        self._kernel_kills: int | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._thread: threading.Thread | None = None
+
+    def tick(self) -> None:
+        """Measure if that is due. Called ten times a second, or once a second while the node is idle."""
+        now = time.monotonic()
+        if now < self._measured_at + 0.9 * (self._pause if self._leases.are_active else IDLE_S):
+            return
+        self._measure(now)
+        free = self._threshold * self.limit - self.used
+        tasks = [lease.worker for lease in self._leases.here.values() if lease.client]
+        growing = [worker for worker in tasks if now - worker.grew_at < GROWING_S]
+        if now >= self._reported_at + 0.9 * REPORT_S:
+            self._report(now)
+        spare = [worker for worker in self._pool.spare_workers(now) if worker.size > SMALL_BYTES]
+        if free <= 0 or any(worker.size > SMALL_BYTES for worker in growing):
+            while spare and sum(worker.size for worker in spare) > free:
+                self._pool.retire(spare.pop(0))
+        if free <= 0 and not self._pool.warm.end_all():
+            self._kill_one(now)
+        until_full = free / FILLS_PER_S / max(1, len(tasks))
+        pause = min(max(until_full, FASTEST_S), REPORT_S if growing or not tasks else STEADY_S)
+        self._measured_at = now
+        self._pause = max(pause, 10 * (time.monotonic() - now))
+        self.close()
+        if tasks and self._pause < REPORT_S:
+            self._timer = self._loop.call_later(self._pause, self.tick)
+
+    def close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _measure(self, now: float) -> None:
+        families = {}
+        is_scarce = self.used >= SCARCE * self._threshold * self.limit
+        for worker in self._pool.workers.values():
+            if worker.is_resting and not is_scarce:
+                continue
+            if children := descendants(worker.pid) if worker.pid and worker.used else []:
+                families[worker] = [worker.pid, *children]
+            else:
+                worker.family_size = 0
+            size = max(worker.measure(), worker.family_size) if worker.pid else 0
+            if not size and worker.pid:
+                continue  # the process is ending, and `on_exited` needs its last size
+            if not size or size > worker.grew_to * 1.02 + (1 << 20):
+                worker.grew_at = now
+                worker.grew_to = size
+            worker.size = size
+            worker.grew_to = min(size, worker.grew_to)
+            worker.baseline = min(size, worker.baseline)
+        if families and not (self._thread is not None and self._thread.is_alive()):
+            self._thread = threading.Thread(
+                target=_measure_families, args=(families,), name="rustray-memory", daemon=True
+            )
+            # If no thread can start now, the next measurement tries again.
+            with contextlib.suppress(RuntimeError):
+                self._thread.start()
+        self.used, self.limit = memory(own=self._own_bytes)
+        self._count_kernel_kills(now)
+
+    def _own_bytes(self) -> int:
+        pids = {os.getpid(), *(driver.spec.get("pid", 0) for driver in self._clients.drivers())}
+        workers = sum(worker.size for worker in self._pool.workers.values())
+        return workers + self._pool.warm.size + sum(map(private_memory, pids)) + self._store_bytes()
+
+    def _count_kernel_kills(self, now: float) -> None:
+        before, self._kernel_kills = self._kernel_kills, oom_kills()
+        if before not in (None, self._kernel_kills):
+            self._kernel_killed_at = now
+
+    def _report(self, now: float, killed: dict[LeaseNumber, WorkerSize] | None = None) -> None:
+        sizes = {
+            number: WorkerSize(key, worker.size - worker.baseline, now - worker.grew_at < GROWING_S)
+            for number, (worker, client, key) in self._leases.here.items()
+            if client
+        }
+        spare = sum(worker.size for worker in self._pool.spare_workers(now) if worker.size > SMALL_BYTES)
+        others = self.used - spare - sum(size.size for size in sizes.values())
+        self._reported_at = now
+        self._head(WorkerMemory(int(self._threshold * self.limit) - max(0, others), sizes | (killed or {})))
+
+    # -- when memory is full -----------------------------------------------------------------------------
+
+    def _candidates(self) -> list[Candidate]:
+        candidates = []
+        for worker, client, key in self._leases.here.values():
+            if worker.termination is None:
+                cls = self._classes.by_key.get(key)
+                retriable = cls is not None and cls.spec.get("retriable", False)
+                demand = (key, client) if client else None
+                candidates.append(
+                    Candidate(
+                        worker.client, worker.size, demand, worker.task_since, retriable, worker.blocked
+                    )
+                )
+        return candidates
+
+    def _kill_one(self, now: float) -> None:
+        leaving = sum(
+            worker.size for worker in self._pool.workers.values() if self._pool.is_leaving(worker, now)
+        )
+        if leaving > max(self.used - self._threshold * self.limit, self.limit // 100):
+            return  # enough memory will be free soon
+        candidates = self._candidates()
+        victim = choose_victim(candidates, self.limit)
+        if victim is not None and (
+            now - self._freed_at > FREED_S or (victim.retriable and rivals_of(victim, candidates))
+        ):
+            worker = self._pool.workers[victim.worker]
+            self._pool.kill(worker, *self._verdict(worker, victim, candidates))
+
+    def on_exited(self, worker: WorkerProcess, exit_code: int) -> None:
+        """If the kernel has killed the worker for its memory, set the reason of its termination."""
+        now = time.monotonic()
+        if worker.size > SMALL_BYTES:
+            self._freed_at = now
+        if exit_code != -signal.SIGKILL or worker.termination is not None or self._kernel_kills is None:
+            return
+        self._measure(now)
+        candidates = self._candidates()
+        victim = next((each for each in candidates if each.worker == worker.client), None)
+        if victim is not None and now - self._kernel_killed_at < KERNEL_KILL_S:
+            worker.termination = self._verdict(worker, victim, candidates)
+
+    def _verdict(
+        self, worker: WorkerProcess, victim: Candidate, candidates: list[Candidate]
+    ) -> tuple[str, str]:
+        """Return the kind and the text of the termination. Also report that the task needs more room next time."""
+        rivals = rivals_of(victim, candidates)
+        text = (
+            f"was killed because the memory is full. It used at least {byte_size(worker.size)}, and the limit for all "
+            f"processes is {self._threshold:.0%} of {byte_size(self.limit)}. "
+        )
+        if victim.demand is None:
+            text += "No task used notable memory. Use less memory in actors, or a larger machine"
+        elif not rivals:
+            text += "No other task used notable memory. Use less memory, end actors, or use a larger machine"
+        else:
+            text += "It may fit alone: allow retries with max_retries=, or reserve its memory with memory="
+        log.warning("worker %s %s", worker.pid, text)
+        if victim.demand is not None:
+            # Other tasks of the same class will show how much it really needs.
+            if not rivals:
+                more = 1.5
+            elif any(each.demand == victim.demand for each in rivals):
+                more = 1.0
+            else:
+                more = 1.25
+            now = time.monotonic()
+            key = victim.demand[0]
+            killed_at, factor = self._kills.get(key, (-inf, 1.0))
+            if (since_kill := victim.started - killed_at) > 0:
+                factor = 1.5 * factor if since_kill < AGAIN_S else 1.0
+            self._kills = {each: kill for each, kill in self._kills.items() if each in self._classes.by_key}
+            self._kills[key] = now, factor
+            size = WorkerSize(key, int(factor * more * (worker.size - worker.baseline)), False)
+            self._report(now, dict.fromkeys(worker.leases, size))
+        return "requeue" if victim.retriable and rivals else "oom", text
+
+
+def _measure_families(families: dict[WorkerProcess, list[int]]) -> None:
+    """Measure workers with their children. This takes milliseconds for each GiB, so it runs in a thread."""
+    for worker, pids in families.items():
+        worker.family_size = sum(map(proportional_memory, pids))

@@ -1,0 +1,150 @@
+"""Collects the metrics of tasks from the clients of a node until the head receives them."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+
+from rustray._base.metrics.functions import Owned, Ran
+from rustray._base.metrics.task_events import BUDGET, CANCELLED, FAILED, Event, RunningTask, notable
+from rustray._base.model.ids import ClientNumber, is_internal_code, number_of, task_id
+from rustray._base.wire.messages.client_node import TaskCounts, TasksOwned, TasksRan
+from rustray._base.wire.messages.node_head import TaskReport
+from rustray._cluster.node.worker_pool import WorkerPool
+
+STOPPED = ("cancelled", "owner", "job", "requeue", "evicted")
+"""Kinds of worker terminations that are not failures."""
+HELD = 5_000
+"""Maximum number of rows that are kept while no head answers. The oldest rows are dropped first."""
+
+
+class MetricsCollector:
+    """The metrics since the last message to the head. Internal tasks of RustRay do not count."""
+
+    def __init__(self, pool: WorkerPool) -> None:
+        self._pool = pool
+        self.finished = self.failed = 0
+        self.ran = self.errors = 0
+        self._ran: list[Ran] = []
+        self._owned: list[Owned] = []
+        self._present: dict[int, list[Owned]] = {}  # the waiting and running tasks of each owner
+        self._running: dict[int, list[RunningTask]] = {}  # the long tasks that each worker runs now
+        self._started: dict[int, RunningTask] = {}  # see `note_started`
+        self._last_ended: dict[int, int] = {}
+        self._now = 0.0
+        self._changed = False
+        self._events: list[Event] = []
+        self._skipped = 0
+
+    def on_task_counts(self, message: TaskCounts, _client: ClientNumber) -> None:
+        self.finished += message.finished
+        self.failed += message.failed
+
+    def on_tasks_ran(self, message: TasksRan, client: ClientNumber) -> None:
+        worker = self._pool.workers.get(client)
+        pid = worker.pid if worker is not None else 0
+        self._last_ended[client] = message.last
+        if client in self._started and number_of(bytes.fromhex(self._started[client].task)) == message.last:
+            del self._started[client]
+            self._changed = True
+        for row in message.rows:
+            if not is_internal_code(row.name):
+                self.ran += sum(row.runs.values())
+                self.errors += row.errors
+            if row.runs and worker is not None:
+                worker.task_since = time.monotonic()
+        self._ran += message.rows
+        del self._ran[:-HELD]
+        self._events += [event._replace(pid=pid) for event in message.events]
+        dropped = max(0, len(self._events) - HELD)
+        del self._events[:dropped]
+        self._skipped += message.skipped + dropped
+        if message.running:
+            self._running[client] = [task._replace(pid=pid) for task in message.running]
+        elif self._running.pop(client, None) is not None:
+            self._changed = True
+
+    def note_started(self, started: Mapping[ClientNumber, tuple[str, ClientNumber, int]], now: float) -> None:
+        """Take the result of `WorkerLeases.started_tasks`. A worker in compiled code cannot report its task itself."""
+        before = self._started
+        self._started = {}
+        self._now = now
+        for client, (function, owner, number) in started.items():
+            if number != self._last_ended.get(client) and client in self._pool.workers:
+                task = RunningTask(now, "", self._pool.workers[client].pid, function, task_id(owner, number))
+                self._started[client] = (
+                    before[client] if client in before and before[client].task == task.task else task
+                )
+        self._changed |= self._started != before
+
+    def running_on(self, client: int) -> list[RunningTask]:
+        """Return the long tasks of a worker."""
+        reported = self._running.get(client, [])
+        task = self._started.get(client)
+        is_silent = (
+            task is not None and self._now > task.start and all(one.task != task.task for one in reported)
+        )
+        return [task] if task is not None and is_silent else reported
+
+    def on_tasks_owned(self, message: TasksOwned, client: ClientNumber) -> None:
+        present = []
+        for row in message.rows:
+            if row.waits or row.failed or row.cancelled or row.retried or row.map:
+                self._owned.append(row._replace(waiting=0, running={}, suspended={}))
+                del self._owned[:-HELD]
+            if row.has_tasks:
+                present.append(row.present())
+        self._changed = True
+        if present:
+            self._present[client] = present
+        else:
+            self._present.pop(client, None)
+
+    def on_exited(self, client: ClientNumber, kind: str, now: float) -> None:
+        """A worker has ended at the time `now`, in seconds since the Unix epoch.
+
+        Creates the events of its running tasks.
+        """
+        outcome = CANCELLED if kind in STOPPED else FAILED
+        for start, node, pid, function, task in self.running_on(client):
+            self._events.append(
+                Event(
+                    start,
+                    seconds=max(0.0, now - start),
+                    node=node,
+                    pid=pid,
+                    function=function,
+                    outcome=outcome,
+                    task=task,
+                )
+            )
+
+    def forget(self, client: ClientNumber) -> None:
+        self._last_ended.pop(client, None)
+        if (self._present.pop(client, None), self._running.pop(client, None)) != (None, None):
+            self._changed = True
+
+    @property
+    def has_news(self) -> bool:
+        return bool(self._ran or self._events or self._changed or self._skipped)
+
+    def take(self) -> TaskReport | None:
+        """Return the message for the head, or None if nothing has changed.
+
+        Each message contains all waiting and running tasks, because a new head may receive it.
+        """
+        running = sorted(
+            row for client in {*self._running, *self._started} for row in self.running_on(client)
+        )
+        if not (self.has_news or self._present or running):
+            return None
+        owned = self._owned + [row for rows in self._present.values() for row in rows]
+        events = notable(self._events)
+        skipped = self._skipped + len(self._events) - len(events)
+        message = TaskReport(self._ran, owned, events, skipped, running[:BUDGET])
+        self._ran = []
+        self._owned = []
+        self._events = []
+        self._skipped = 0
+        self._changed = False
+        return message

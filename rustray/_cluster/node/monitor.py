@@ -1,0 +1,241 @@
+"""Measures the usage of the machine, its GPUs and its workers."""
+
+from __future__ import annotations
+
+import logging
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING
+
+import psutil
+
+from rustray._base.model.rows import GpuRow
+from rustray._base.system.limits import usable_cpus
+from rustray._base.system.processes import cpu_use, this_machine
+from rustray._base.wire.messages.node_head import LinkUsage, UsageSample
+
+if TYPE_CHECKING:
+    from rustray._cluster.node.agent import NodeAgent
+
+log = logging.getLogger(__name__)
+
+SAMPLE_S = 0.5
+IDLE_SAMPLE_S = 4.0
+"""Seconds between two samples while all workers with a lease rest, and no report waits. A sample costs about 1 ms."""
+MACHINE_SAMPLES = 2
+"""Samples between two measurements of disks, networks and CPU limits, which take longer than the rest."""
+
+
+class Rates:
+    def __init__(self) -> None:
+        self._time: float | None = None
+        self._counters: dict[str, float] = {}
+        self.latest: dict[str, float] = {}  # the result of the last `take`
+
+    def take(self, now: float, counters: Mapping[str, float]) -> dict[str, float]:
+        """Return {"NAME_per_s": rate} since the last call. The rate is 0 for new counters and after a reset."""
+        passed = now - self._time if self._time is not None else 0.0
+        self.latest = {
+            f"{name}_per_s": max(0.0, count - self._counters.get(name, count)) / passed if passed > 0 else 0.0
+            for name, count in counters.items()
+        }
+        self._time = now
+        self._counters = dict(counters)
+        return self.latest
+
+
+class Monitor:
+    """Sends samples of one node to the head (see docs/metrics.md)."""
+
+    def __init__(self, node: NodeAgent) -> None:
+        self._node = node
+        self._next_sample = 0.0
+        self._samples = 0
+        self._cpus = 0.0
+        self._rates = Rates()
+        # Otherwise, the work before the first sample would be in no rate.
+        counters = "tasks", "failed", "ran", "ran_failed", "spilled", "restored"
+        self._rates.take(time.monotonic(), dict.fromkeys(counters, 0))
+        self._machine = Rates()
+        self._links = Rates()
+        self._processes = Rates()
+        self._id = this_machine().id
+        self._gpus = GpuUsage()
+        psutil.cpu_percent()  # the first call only starts the measurement
+        self._gpus.start()
+
+    def tick(self, now: float) -> None:
+        """Do the measurements that are due. Called ten times a second, or once a second while the node is idle."""
+        is_active = self._node.leases.are_active or self._node.task_metrics.has_news
+        self._node.memory.tick()
+        if now >= self._next_sample or (is_active and now >= self._next_sample - IDLE_SAMPLE_S + SAMPLE_S):
+            self._next_sample = now + IDLE_SAMPLE_S
+            self._sample()
+
+    def stop(self) -> None:
+        self._gpus.stop()
+
+    def _sample(self) -> None:
+        now = time.monotonic()
+        node = self._node
+        store = node.store.ledger.stats()
+        workers = node.pool.workers.values()
+        metrics = node.task_metrics
+        metrics.note_started(node.leases.started_tasks(), time.time())
+        counters = {
+            "tasks": metrics.finished,
+            "failed": metrics.failed,
+            "ran": metrics.ran,
+            "ran_failed": metrics.errors,
+            "spilled": node.store.ledger.bytes_to_disk,
+            "restored": node.store.restored,
+        }
+        if self._samples % MACHINE_SAMPLES == 0:
+            self._cpus = usable_cpus()
+            self._machine.take(now, machine_counters())
+        self._samples += 1
+        values = {
+            "time": time.time(),
+            "cpu": self._own_cpu(now),
+            "machine_cpu": psutil.cpu_percent(),
+            "cpus": self._cpus,
+            "memory": node.memory.used,
+            "memory_total": node.memory.limit,
+            **self._machine.latest,
+            **self._rates.take(now, counters),
+            "workers": len(workers),
+            "busy": sum(
+                bool(worker.leases) and not (worker.suspended or worker.is_internal) for worker in workers
+            ),
+            "suspended": sum(worker.suspended for worker in workers),
+            "store": store["used"],
+            "store_capacity": store["capacity"],
+            "spilled": store["spilled_bytes"],
+            "objects": store["objects"],
+        }
+        node.head(UsageSample(self._id, values, self._gpus.rows, self._link_rows(now)))
+        if not node.outage.lasts and (message := metrics.take()) is not None:
+            node.head(message)
+
+    def _own_cpu(self, now: float) -> float:
+        """Return the percent of the cores that this node, its workers and their child processes use."""
+        seconds = {"node": time.process_time()}
+        for worker in self._node.pool.workers.values():
+            if worker.pid and not worker.is_resting:
+                seconds[str(worker.pid)] = cpu_use(worker.pid).seconds
+        return min(100.0, 100 * sum(self._processes.take(now, seconds).values()) / self._cpus)
+
+    def _link_rows(self, now: float) -> list[LinkUsage]:
+        node = self._node
+        links = node.neighbours.links()
+        rates = self._links.take(
+            now, {str(number): sent + node.store.sent_to(number) for number, _rtt, sent in links}
+        )
+        return [LinkUsage(number, rtt, rates[f"{number}_per_s"]) for number, rtt, _sent in links]
+
+
+def machine_counters() -> dict[str, float]:
+    """Return the bytes that disks and networks have moved since the start of the machine. Unknown counters are 0."""
+    try:
+        disk = psutil.disk_io_counters()
+    except (OSError, RuntimeError):
+        disk = None  # a container may not see any disk
+    try:
+        interfaces = psutil.net_io_counters(pernic=True)
+    except OSError:
+        interfaces = {}
+    networks = [counters for name, counters in interfaces.items() if not name.startswith("lo")]
+    return {
+        "disk_read": disk.read_bytes if disk is not None else 0,
+        "disk_write": disk.write_bytes if disk is not None else 0,
+        "net_in": sum(counters.bytes_recv for counters in networks),
+        "net_out": sum(counters.bytes_sent for counters in networks),
+    }
+
+
+# -- GPUs --------------------------------------------------------------------------------------------------
+
+GPU_S = 2.0
+"""Seconds between two measurements."""
+COMMAND_S = 5.0
+"""Maximum duration of the command, which may have to start the GPU driver."""
+COMMAND = (
+    "nvidia-smi",
+    "--query-gpu=index,utilization.gpu,memory.used,memory.total",
+    "--format=csv,noheader,nounits",
+)
+
+Measure = Callable[[], list[GpuRow]]
+
+
+def by_library() -> Measure:
+    """Return a function that measures with `pynvml`. Raises an error if the library or the GPU driver is missing."""
+    import pynvml  # type: ignore[import-not-found,import-untyped,unused-ignore]
+
+    pynvml.nvmlInit()
+    handles = [pynvml.nvmlDeviceGetHandleByIndex(index) for index in range(pynvml.nvmlDeviceGetCount())]
+
+    def measure() -> list[GpuRow]:
+        rows = []
+        for index, handle in enumerate(handles):
+            memory = pynvml.nvmlDeviceGetMemoryInfo(handle)
+            utilisation = float(pynvml.nvmlDeviceGetUtilizationRates(handle).gpu)
+            rows.append(_row(index, utilisation, int(memory.used), int(memory.total)))
+        return rows
+
+    return measure
+
+
+def by_command() -> list[GpuRow]:
+    output = subprocess.run(COMMAND, capture_output=True, text=True, timeout=COMMAND_S, check=True).stdout
+    rows = []
+    for line in output.splitlines():
+        index, utilisation, used, total = (float(field) for field in line.split(","))
+        rows.append(_row(int(index), utilisation, int(used) << 20, int(total) << 20))
+    return rows
+
+
+def _row(index: int, utilisation: float, used: int, total: int) -> GpuRow:
+    return {"index": index, "utilisation": utilisation, "memory": used, "memory_total": total}
+
+
+class GpuUsage:
+    """Measures the GPUs in a thread, because a measurement may take long. Without a GPU the thread ends."""
+
+    def __init__(self, library: Callable[[], Measure] = by_library, command: Measure = by_command) -> None:
+        self.rows: list[GpuRow] = []
+        self._library = library
+        self._command = command
+        self._stopped = threading.Event()
+
+    def start(self) -> None:
+        try:
+            threading.Thread(target=self._run, name="rustray-gpus", daemon=True).start()
+        except RuntimeError as error:
+            log.warning("GPUs are not measured: %s", error)
+
+    def stop(self) -> None:
+        """End the thread after its current measurement."""
+        self._stopped.set()
+
+    def _run(self) -> None:
+        measure = self._first_measurement()
+        while measure is not None and self.rows and not self._stopped.wait(GPU_S):
+            try:
+                self.rows = measure()
+            except Exception:  # the library has its own types of errors
+                log.exception("the GPUs can no longer be measured")
+                self.rows = []
+
+    def _first_measurement(self) -> Measure | None:
+        for find in (self._library, lambda: self._command):
+            try:
+                measure = find()
+                self.rows = measure()
+            except Exception as error:  # the library has its own types of errors
+                log.debug("no GPUs found: %s", error)
+                continue
+            return measure
+        return None

@@ -1,0 +1,518 @@
+"""Starts, suspends and ends the workers of a node. Most workers end gracefully, so that they write their files and last
+metrics.
+
+- A worker that receives `Terminate` interrupts its task and reports `Terminating` when its exit begins. It is killed if
+  this report does not arrive within `INTERRUPT_S`. A long call into compiled code cannot be interrupted.
+- A worker that has reported its exit is killed after `EXIT_S`, even if it exits without a request.
+- A worker that has never had a task or an actor has nothing to write, so it is killed immediately.
+- Libraries keep the memory of a GPU until their process ends. So a new worker waits until the idle workers of its GPUs
+  have retired.
+- A worker with values of `rustray.per_worker` retires only if its GPU or its memory is needed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import shutil
+import signal
+import socket
+import time
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import NamedTuple
+
+from rustray._base.model.ids import ClientNumber, JobNumber
+from rustray._base.system.children import signal_group
+from rustray._base.system.files import write_private
+from rustray._base.wire.clock_file import add_suspension, clock_path, read_deadline
+from rustray._base.wire.messages.client_node import (
+    ProgramImports,
+    Resting,
+    RetireWorker,
+    Terminate,
+    ValuesLoaded,
+)
+from rustray._base.wire.messages.node_head import JobInfo
+from rustray._base.wire.messages.node_zygote import Fork
+from rustray._base.wire.messages.specs import Environment
+from rustray._cluster.node.clients import Clients, Setting, WorkerProcess
+from rustray._cluster.node.spawner import Spawner
+from rustray._cluster.node.warm_workers import JobZygote, WarmZygotes
+from rustray._cluster.node.zygote import JOB_VARIABLE
+
+log = logging.getLogger(__name__)
+
+INTERRUPT_S = 0.5
+EXIT_S = 5.0
+RETIRE_AFTER_S = 10.0
+"""Seconds without a task after which an idle worker retires."""
+CRASH_TEXT_BYTES = 4096
+"""Bytes of a worker's log that the node's log quotes if the worker was killed during its exit."""
+THREAD_VARIABLES = """OMP_NUM_THREADS OPENBLAS_NUM_THREADS MKL_NUM_THREADS NUMEXPR_NUM_THREADS BLIS_NUM_THREADS
+    NUMBA_NUM_THREADS POLARS_MAX_THREADS RAYON_NUM_THREADS OPENCV_FOR_THREADS_NUM
+    VECLIB_MAXIMUM_THREADS LOKY_MAX_CPU_COUNT""".split()
+"""Environment variables from which libraries read how many threads to start. PyTorch, Arrow and LightGBM use
+the first. joblib uses the last for `n_jobs=-1`."""
+
+
+VISIBLE_DEVICES = os.environ.get("CUDA_VISIBLE_DEVICES")
+"""The GPUs that the node itself may use. Workers without a GPU keep this value."""
+DEVICES = [name.strip() for name in (VISIBLE_DEVICES or "").split(",") if name.strip()]
+"""The names of the node's GPUs. A GPU without a name has a number."""
+
+OF_MACHINE = ("TMPDIR", "HOSTNAME", "XDG_RUNTIME_DIR")
+OF_JOB = ("SLURM", "SRUN_", "PBS_", "LSB_", "KUBERNETES_")
+"""Prefixes of the variables that batch systems and Kubernetes set for one machine."""
+NOT_INHERITED = ("PYTHON", "RUSTRAY_")
+"""Prefixes of the variables that workers get from their driver only."""
+
+
+def worker_variables(node: Mapping[str, str], driver: Mapping[str, str]) -> dict[str, str]:
+    """Return the environment variables of a worker: the variables of its node, and the variables of its driver.
+
+    If both have a variable, the driver's value is used. Variables of the machine and the batch job come from the node.
+    """
+    variables = {name: value for name, value in node.items() if not name.startswith(NOT_INHERITED)}
+    for name, value in driver.items():
+        if not name.startswith(OF_JOB) and not (name in OF_MACHINE and name in node):
+            variables[name] = value
+    return variables
+
+
+class WorkerPool:
+    """The workers of a node. Idle workers retire after a while, except the `keep` most recently used ones.
+
+    `connect` is called with (worker, socket, job, GPUs) before a worker starts. The worker has the other end of the
+    socket.
+    """
+
+    def __init__(
+        self,
+        spawner: Spawner,
+        clients: Clients,
+        connect: Callable[[WorkerProcess, socket.socket, JobInfo, list[int | str]], None],
+        logs: WorkerLogs,
+        keep: int,
+    ) -> None:
+        self._spawner = spawner
+        self._clients = clients
+        self._connect = connect
+        self.logs = logs
+        self.warm = WarmZygotes(spawner)
+        self._idle: dict[Setting, list[WorkerProcess]] = {}
+        self._keep = keep
+        self.workers: dict[ClientNumber, WorkerProcess] = {}
+        self._deadlines: dict[ClientNumber, float] = {}  # when each worker is killed, on the monotonic clock
+        self._exiting: set[int] = set()  # workers that have reported their exit
+        self._one_ended = asyncio.Event()
+        self._unforked: dict[WorkerProcess, tuple[Fork, socket.socket]] = {}
+
+    def start(self, setting: Setting, job: JobInfo, zygote: JobZygote | None = None) -> WorkerProcess:
+        """Start a worker. It can receive tasks immediately: its sockets keep them until the process reads them."""
+        client = self._clients.new_number()
+        clock = clock_path(os.path.dirname(self.logs.folder), client)
+        worker = WorkerProcess(client, setting, self.logs.path(client), clock)
+        ours, theirs = socket.socketpair()
+        self.workers[client] = worker
+        gpus = _gpu_names(setting)
+        self._connect(worker, ours, job, gpus)
+        fork = Fork(client, job.driver, self._environment(setting, job), worker.log)
+        if zygote is not None:
+            with theirs:
+                zygote.fork(worker, fork, theirs.fileno())
+            return worker
+        self._unforked[worker] = fork, theirs
+        for other in self._idle_workers() if gpus else ():
+            if _share_a_gpu(worker, other):
+                self.retire(other)
+        self._fork()
+        return worker
+
+    def _environment(self, setting: Setting, job: JobInfo) -> Environment:
+        env = worker_variables(os.environ, job.environment["env"])
+        threads = str(setting.threads)
+        for name in THREAD_VARIABLES:
+            env.setdefault(name, threads)
+        devices = ",".join(map(str, _gpu_names(setting))) or VISIBLE_DEVICES
+        if devices is None:
+            env.pop("CUDA_VISIBLE_DEVICES", None)
+        else:
+            env["CUDA_VISIBLE_DEVICES"] = devices
+        env[JOB_VARIABLE] = self._name_of(setting.job)
+        return {**job.environment, "env": env}
+
+    def preload(self, job: JobInfo, imports: ProgramImports) -> None:
+        """Import modules in advance for the workers of a job that have one thread and no GPU."""
+        self.warm.preload(imports, self._environment(Setting(job.number, b"", 1, ()), job))
+
+    def _fork(self) -> None:
+        """Start the processes whose GPUs are free."""
+        now = time.monotonic()
+        for worker in list(self._unforked):
+            others = self.workers.values() if worker.setting.gpus else ()
+            if not any(_share_a_gpu(worker, other) and self.is_leaving(other, now) for other in others):
+                fork, sock = self._unforked.pop(worker)
+                self._spawner.fork(fork, sock.fileno())
+                sock.close()
+
+    def assign(self, worker: WorkerProcess, key: bytes) -> None:
+        """The worker has a new lease of this class."""
+        worker.task_since = worker.grew_at = time.monotonic()
+        if worker.key != key and worker.used and worker.pid:
+            worker.size = worker.baseline = worker.measure()
+        worker.key = key
+        worker.used = True
+
+    # -- idle workers ----------------------------------------------------------------------------------
+
+    def take_idle(
+        self, setting: Setting, recipes: Sequence[bytes], suits: Callable[[WorkerProcess], bool]
+    ) -> WorkerProcess | None:
+        """Return an idle worker that has this setting and that `suits` accepts, or None.
+
+        Among those with the same `WorkerProcess.appeal`, it is the most recently used one.
+        """
+        idle = self._idle.get(setting, [])
+        idle[:] = [worker for worker in idle if not worker.exited and worker.termination is None]
+        for worker in sorted(idle, key=lambda worker: worker.appeal(recipes))[::-1]:
+            if suits(worker) and worker in idle:
+                idle.remove(worker)
+                return worker
+        return None
+
+    def appeal_of_gpus(self, recipes: Sequence[bytes]) -> Counter[int]:
+        """Return for each GPU the sum of `WorkerProcess.appeal` of its idle workers."""
+        appeal: Counter[int] = Counter()
+        for worker in self._idle_workers():
+            appeal.update(dict.fromkeys(worker.setting.gpus, worker.appeal(recipes)))
+        return appeal
+
+    def put_idle(self, worker: WorkerProcess) -> None:
+        worker.idle_since = time.monotonic()
+        self._idle.setdefault(worker.setting, []).append(worker)
+
+    def _idle_workers(self) -> list[WorkerProcess]:
+        """Return all idle workers. The worker that has been idle for longest comes first."""
+        return sorted((w for idle in self._idle.values() for w in idle), key=lambda w: w.idle_since)
+
+    def _retire_idle(self, now: float) -> None:
+        """Retire the workers that have been idle for a while. They were started for a burst or for blocked workers."""
+        idle = [worker for worker in self._idle_workers() if not worker.labels]
+        for worker in idle[: max(0, len(idle) - self._keep)]:
+            if now - worker.idle_since > RETIRE_AFTER_S:
+                self.retire(worker)
+
+    def make_room(self) -> None:
+        """Retire one worker, because the system allows no additional processes and another worker must start."""
+        self.warm.end_all()
+        idle = [worker for worker in self._idle_workers() if worker.pid]
+        if idle:
+            self.retire(idle[0])
+
+    def spare_workers(self, now: float) -> list[WorkerProcess]:
+        """Return the idle workers that have not just refused to retire."""
+        return [worker for worker in self._idle_workers() if now - worker.retired_at > EXIT_S]
+
+    def is_leaving(self, worker: WorkerProcess, now: float) -> bool:
+        """Return whether the process of the worker will probably end soon."""
+        return worker.termination is not None or (worker.is_retiring and now - worker.retired_at < EXIT_S)
+
+    def retire(self, worker: WorkerProcess) -> None:
+        """Ask an idle worker to end. It refuses if it owns objects or tasks."""
+        worker.retired_at = time.monotonic()
+        worker.is_retiring = True
+        self._idle[worker.setting].remove(worker)
+        self._clients.send(worker.client, RetireWorker())
+
+    def on_still_busy(self, client: ClientNumber) -> None:
+        worker = self._clients.connected[client].worker
+        if worker is not None and not worker.leases and worker.termination is None:
+            worker.is_retiring = False
+            self.put_idle(worker)
+
+    # -- signals ---------------------------------------------------------------------------------------
+
+    def suspend(self, worker: WorkerProcess) -> None:
+        if not worker.suspended:
+            worker.suspended = True
+            worker.suspended_at = time.monotonic()
+            worker.inspection = (
+                worker.inspection if worker.inspection and not worker.inspection.done() else None
+            )
+        if worker.pid and not worker.exited:
+            signal_group(worker.pid, signal.SIGSTOP)
+
+    def resume(self, worker: WorkerProcess) -> None:
+        if worker.suspended:
+            add_suspension(worker.clock, time.monotonic() - worker.suspended_at)
+        worker.suspended = False
+        if worker.pid and not worker.exited:
+            signal_group(worker.pid, signal.SIGCONT)
+
+    def continue_briefly(self, worker: WorkerProcess) -> None:
+        """Let the process run until the next `suspend`. It still counts as suspended, and its children do not run."""
+        add_suspension(worker.clock, time.monotonic() - worker.suspended_at)
+        worker.suspended_at = time.monotonic()
+        if not worker.exited:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(worker.pid, signal.SIGCONT)
+
+    def kill(self, worker: WorkerProcess, kind: str, text: str) -> None:
+        """Kill a worker and the processes that it has started. Its clients receive the reason as `kind` and `text`."""
+        if worker.termination is None:
+            worker.termination = (kind, text)
+        self.end(worker)
+
+    def end(self, worker: WorkerProcess) -> None:
+        """Kill a worker that has a termination reason already, or that has closed its connection."""
+        if worker.pid and not worker.exited:
+            signal_group(worker.pid)
+
+    def terminate(self, worker: WorkerProcess, kind: str, text: str) -> None:
+        """End a worker gracefully. Its clients receive the reason, as with `kill`."""
+        if worker.termination is None:
+            worker.termination = (kind, text)
+        if worker.client in self._deadlines:
+            return
+        if not worker.used or worker.client not in self._clients.connected:
+            self.end(worker)
+            return
+        if worker.suspended:
+            self.resume(worker)
+        self._deadlines[worker.client] = time.monotonic() + INTERRUPT_S
+        self._clients.send(worker.client, Terminate())
+
+    async def terminate_all(self, kind: str, text: str) -> None:
+        for worker in list(self.workers.values()):
+            self.terminate(worker, kind, text)
+        while self._deadlines:
+            self._one_ended.clear()
+            try:
+                async with asyncio.timeout(max(0.0, min(self._deadlines.values()) - time.monotonic())):
+                    await self._one_ended.wait()
+            except TimeoutError:
+                self.tick(time.monotonic())
+
+    def on_kill(self, client: ClientNumber, number: ClientNumber, reason: str) -> None:
+        """A client wants to kill a worker. The worker must serve this client or belong to its job."""
+        worker = self.workers.get(number)
+        if worker is None:
+            return
+        local = self._clients.connected.get(client)
+        if client in worker.leases.values() or (local is not None and worker.setting.job == local.job):
+            self.kill(worker, "cancelled", reason)
+
+    def on_setup_failed(self, client: ClientNumber, reason: str) -> None:
+        worker = self._clients.connected[client].worker
+        if worker is not None:
+            self.kill(worker, "setup", f"could not be set up: {reason}")
+
+    def on_socket_lost(self, client: ClientNumber) -> None:
+        if (worker := self.workers.get(client)) is not None:
+            self.kill(
+                worker,
+                "signal",
+                "was stopped because your code has closed its socket. Close only the file descriptors that you have "
+                "opened, and close each one only once.",
+            )
+
+    def on_resting(self, message: Resting, client: ClientNumber) -> None:
+        worker = self._clients.connected[client].worker
+        if worker is not None:
+            worker.is_resting = message.is_resting
+
+    def on_values_loaded(self, message: ValuesLoaded, client: ClientNumber) -> None:
+        worker = self._clients.connected[client].worker
+        if worker is not None:
+            worker.labels = frozenset(message.labels)
+
+    def on_terminating(self, client: ClientNumber) -> None:
+        self._deadlines[client] = time.monotonic() + EXIT_S
+        self._exiting.add(client)
+
+    def is_exiting(self, client: ClientNumber) -> bool:
+        """Return whether a worker has reported its exit. Its connection may close before its process ends."""
+        return client in self._exiting
+
+    def tick(self, now: float) -> None:
+        """Retire idle workers, and kill the workers that did not exit in time."""
+        self._retire_idle(now)
+        self._fork()
+        for client in [client for client, deadline in self._deadlines.items() if now >= deadline]:
+            self._clients.receive_all(client)  # this process may have been too busy to read `Terminating`
+            if self._deadlines.get(client, now) > now:
+                continue
+            self._deadlines.pop(client, None)
+            worker = self.workers.get(client)
+            if worker is None:
+                continue
+            if client in self._exiting:
+                log.warning(
+                    "worker %d was killed: its exit functions, destructors or threads took more than %g s. The end of "
+                    "its log:\n%s",
+                    worker.pid,
+                    EXIT_S,
+                    _end_of(worker.log),
+                )
+            self.end(worker)
+
+    def end_job(self, job: JobNumber) -> None:
+        """Kill the processes that tasks of a finished job have left behind, and remove its logs."""
+        self.logs.on_job_over(job)
+        self._spawner.end_job(self._name_of(job))
+
+    def _name_of(self, job: JobNumber) -> str:
+        """Return a name that is unique on this machine. Another cluster may use the same job numbers."""
+        return f"{self.logs.folder}:{job}"
+
+    def needs(self, client: ClientNumber) -> bool:
+        worker = self.workers.get(client)
+        return worker is not None and bool(worker.leases) and worker.termination is None
+
+    def on_forked(self, client: ClientNumber, pid: int) -> None:
+        worker = self.workers.get(client)
+        if worker is not None:
+            worker.pid = pid
+            if worker.termination is not None:
+                self.end(worker)
+            elif worker.suspended:
+                self.suspend(worker)
+
+    def on_exited(self, client: ClientNumber) -> WorkerProcess | None:
+        self._exiting.discard(client)
+        if self._deadlines.pop(client, None) is not None:
+            self._one_ended.set()
+        worker = self.workers.pop(client, None)
+        if worker is not None:
+            worker.exited = True
+            if worker.position is None and (reading := read_deadline(worker.clock)) is not None:
+                worker.position = reading[0].position([])
+            _remove(worker.clock)
+            idle = self._idle.get(worker.setting)
+            if idle and worker in idle:
+                idle.remove(worker)
+            if worker.pid:
+                signal_group(worker.pid)  # the processes that its tasks have started
+            self._fork()
+        return worker
+
+
+def _gpu_names(setting: Setting) -> list[int | str]:
+    return [DEVICES[gpu] if gpu < len(DEVICES) else gpu for gpu in setting.gpus]
+
+
+def _share_a_gpu(worker: WorkerProcess, other: WorkerProcess) -> bool:
+    return bool(other.pid) and not set(worker.setting.gpus).isdisjoint(other.setting.gpus)
+
+
+def _end_of(path: str) -> str:
+    """Return the last lines of a worker's log, which show where each thread was. The log is deleted with its job."""
+    try:
+        with open(path, "rb") as file:
+            file.seek(max(0, os.path.getsize(path) - CRASH_TEXT_BYTES))
+            return file.read().decode(errors="replace")
+    except OSError as error:
+        return f"(it cannot be read: {error})"
+
+
+# -- log files -----------------------------------------------------------------------------------------------
+# The log of a worker receives its standard output and standard error, so nothing is lost if the process crashes. The
+# text that Python prints in a task goes to the submitter instead, so most logs stay empty.
+#
+# - The log of a running worker is cut when it exceeds its limit. The end of the old text is kept in `NAME.1`.
+# - The log of a worker that exited normally is removed with its job. The log of a crashed worker is kept after its job,
+#   because error messages name it.
+# - All logs take far less than `TOTAL_BYTES` if the disk is almost full, because a head may write its journal there.
+
+ENDED = 10
+CRASHED = 20
+LOG_BYTES = 16 << 20
+"""Maximum size of the log of a running worker."""
+TOTAL_BYTES = 512 << 20
+"""Maximum size of all logs. Half of it is for the logs of workers that have ended."""
+SCARCE_BYTES = 256 << 20
+"""The disk counts as almost full if its free space is below this size."""
+SCARCE_LOG_BYTES = 256 << 10
+"""Maximum size of each log while the disk is almost full."""
+
+
+class _Ended(NamedTuple):
+    path: str
+    job: JobNumber
+    crashed: bool
+
+
+class WorkerLogs:
+    def __init__(self, folder: str) -> None:
+        self.folder = folder
+        self._ended: list[_Ended] = []  # the oldest comes first
+
+    def path(self, worker: ClientNumber) -> str:
+        return os.path.join(self.folder, f"worker-{worker}.log")
+
+    def on_exited(self, path: str, job: JobNumber, crashed: bool) -> None:
+        if not crashed and _size(path) == 0:
+            _remove(path)
+            return
+        if _size(path) > LOG_BYTES:
+            cut(path, LOG_BYTES // 4)
+        self._ended.append(_Ended(path, job, crashed))
+        for kind, most in ((False, ENDED), (True, CRASHED)):
+            for log in [log for log in self._ended if log.crashed == kind][:-most]:
+                self._forget(log)
+        while len(self._ended) > 1 and sum(_size(log.path) for log in self._ended) > TOTAL_BYTES // 2:
+            self._forget(self._ended[0])
+
+    def on_job_over(self, job: JobNumber) -> None:
+        """The job has ended, and it has no processes."""
+        for log in [log for log in self._ended if log.job == job and not log.crashed]:
+            self._forget(log)
+
+    def limit(self, running: Collection[str]) -> None:
+        """Cut the logs that are too long. `running` has the paths of the logs of running workers."""
+        sizes = {path: _size(path) for path in running}
+        if max(sizes.values(), default=0) <= SCARCE_LOG_BYTES:
+            return
+        limit = min(LOG_BYTES, TOTAL_BYTES // 2 // len(sizes))
+        if shutil.disk_usage(self.folder).free < SCARCE_BYTES:
+            limit = SCARCE_LOG_BYTES
+            for log in self._ended:
+                sizes[log.path] = _size(log.path)
+        for path, size in sizes.items():
+            if size > limit:
+                cut(path, limit // 4)
+
+    def _forget(self, log: _Ended) -> None:
+        self._ended.remove(log)
+        _remove(log.path)
+
+
+def cut(path: str, keep: int) -> None:
+    """Empty a log while a worker writes to it. Its last `keep` bytes replace the content of `PATH.1`."""
+    try:
+        with open(path, "r+b") as file:
+            end = file.seek(0, os.SEEK_END)
+            file.seek(max(0, end - keep))
+            kept = file.read(keep)
+            file.truncate(0)
+        write_private(f"{path}.1", kept)
+    except OSError:
+        pass  # the file was removed, or the disk is full
+
+
+def _size(path: str) -> int:
+    try:
+        return os.stat(path).st_size
+    except OSError:
+        return 0
+
+
+def _remove(path: str) -> None:
+    for name in (path, f"{path}.1"):
+        try:
+            os.unlink(name)
+        except OSError:
+            pass  # the file does not exist

@@ -1,0 +1,312 @@
+"""The events that the scheduler receives from the head, and the actions that it returns.
+
+Some of them are messages, which the head passes on between the scheduler and a node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from rustray._base.model.ids import ClientNumber, JobNumber, LeaseNumber
+from rustray._base.model.resources import Match, Resources
+from rustray._base.model.strategies import ConstraintSpec
+from rustray._base.model.structs import Struct
+from rustray._base.wire.codec import from_plain
+from rustray._base.wire.messages.client_node import MemoryLimited as MemoryLimited
+from rustray._base.wire.messages.client_node import Revoke as Revoke
+from rustray._base.wire.messages.node_head import ClientGone as ClientGone
+from rustray._base.wire.messages.node_head import Evict as Evict
+from rustray._base.wire.messages.node_head import Grant as Grant
+from rustray._base.wire.messages.node_head import LeaseBlocked as LeaseBlocked
+from rustray._base.wire.messages.node_head import LeaseResumed as LeaseResumed
+from rustray._base.wire.messages.node_head import LeaseReturned as LeaseReturned
+from rustray._base.wire.messages.node_head import LeaseSuspended as LeaseSuspended
+from rustray._base.wire.messages.node_head import LeaseUnblocked as LeaseUnblocked
+from rustray._base.wire.messages.node_head import Resume as Resume
+from rustray._base.wire.messages.node_head import Suspend as Suspend
+from rustray._base.wire.messages.node_head import WorkerSize as WorkerSize
+
+ANY_BUNDLE = -1
+
+
+class Constraint(Struct, frozen=True):
+    """Requirements on a node besides resources.
+
+    Parameters
+    ----------
+    spread: prefer nodes with few leases of the same shape.
+    node: name of the required node, or "" for any node.
+    soft: use other nodes if the required node has left or is too small. If it is only busy, the lease waits for it.
+    hard: required labels of the node.
+    fallbacks: other choices for `hard`. The first choice that a node could meet is used.
+    preferred: preferred labels of the node.
+    group: placement group in whose bundles the lease is placed, or b"".
+    bundle: index of the bundle, or ANY_BUNDLE.
+    """
+
+    spread: bool = False
+    node: str = ""
+    soft: bool = False
+    hard: tuple[Match, ...] = ()
+    preferred: tuple[Match, ...] = ()
+    group: bytes = b""
+    bundle: int = ANY_BUNDLE
+    fallbacks: tuple[tuple[Match, ...], ...] = ()
+
+    @property
+    def adapts(self) -> bool:
+        """Whether the allowed nodes depend on the other nodes of the cluster."""
+        return self.soft or bool(self.fallbacks)
+
+    @classmethod
+    def of(cls, spec: ConstraintSpec | None) -> Constraint:
+        return from_plain(spec, cls) if spec else ANYWHERE
+
+
+ANYWHERE = Constraint()
+
+
+class LeaseAdopted(Struct, frozen=True):
+    """A node still has a lease that an earlier leader granted.
+
+    The event is ignored if the class or the node is unknown, or if the lease is known already.
+
+    Attributes
+    ----------
+    blocked: whether the worker waits in `get`.
+    suspended: whether the worker is stopped.
+    """
+
+    lease: LeaseNumber
+    key: bytes
+    client: ClientNumber
+    node: str
+    blocked: bool = False
+    suspended: bool = False
+
+
+class NodeAdded(Struct, frozen=True):
+    """A node joined. If the name is known already, the node was restarted and its leases are lost.
+
+    Attributes
+    ----------
+    total: the resources of the node.
+    leases: leases that the node has already. They are counted before new leases are granted.
+    memory_room: see `NodeMemory`.
+    """
+
+    node: str
+    total: Resources
+    labels: Mapping[str, str] = {}
+    leases: tuple[LeaseAdopted, ...] = ()
+    memory_room: float = float("inf")
+
+
+class NodeDraining(Struct, frozen=True):
+    """A node will leave. It receives no new leases, and its leases are revoked. Actors stay until they are moved."""
+
+    node: str
+
+
+class NodeMemory(Struct, frozen=True):
+    """The bytes that all tasks of a node may use together, and their present sizes."""
+
+    node: str
+    room: int
+    sizes: Mapping[LeaseNumber, WorkerSize] = {}
+
+
+class JobAdded(Struct, frozen=True):
+    """A job started, or its options changed. Without this event, a job has the default options.
+
+    Attributes
+    ----------
+    weight: waiting jobs share the cluster in proportion to their weights.
+    min_cpus: guaranteed CPUs. The job receives them before all other jobs, and keeps them. If all guarantees together
+        exceed the cluster, they shrink in proportion.
+    max_cpus: limit for the CPUs that the job uses at once. A worker that continues after a wait can exceed it briefly.
+    priority: added to the priority of each class that is added later.
+    """
+
+    job: JobNumber
+    weight: float = 1.0
+    min_cpus: float = 0.0
+    max_cpus: float | None = None
+    priority: int = 0
+
+
+class NodeRemoved(Struct, frozen=True):
+    """A node left or died. Its leases are lost."""
+
+    node: str
+
+
+class FunctionLimit(NamedTuple):
+    """A job has at most `leases` leases for all classes with this limit. `function` is a hash of their code."""
+
+    function: bytes
+    leases: int
+
+
+class ClassAdded(Struct, frozen=True):
+    """A job has a new scheduling class. The event is ignored if the class is known already.
+
+    Attributes
+    ----------
+    request: resources of one lease.
+    pinned: each lease hosts an actor and is never revoked. The class ends with its last demand and lease.
+    predicted: expected run time of a task in seconds. A class without a prediction is treated as quick at first.
+    predicted_memory: expected memory of a worker in bytes, or 0.
+    priority: each step is worth one level. Priority 1 at level 1 is as urgent as priority 0 at level 0.
+    preemptible: whether workers can be suspended, or share their CPUs with an extra slot. Ignored for actors and GPUs.
+    retriable: whether tasks can run again if their node runs out of memory.
+    constraint: on which nodes leases can be placed.
+    limit: the option `max_concurrency`.
+    """
+
+    key: bytes
+    job: JobNumber
+    name: str
+    request: Resources
+    pinned: bool = False
+    predicted: float | None = None
+    predicted_memory: int = 0
+    priority: int = 0
+    preemptible: bool = True
+    retriable: bool = False
+    constraint: Constraint = ANYWHERE
+    limit: FunctionLimit | None = None
+
+
+class EstimateChanged(Struct, frozen=True):
+    """The expected run time (or None) and memory (or 0) of a class changed."""
+
+    key: bytes
+    run_s: float | None
+    memory: int = 0
+
+
+class ClassUnused(Struct, frozen=True):
+    """A job no longer uses a class. The event is ignored if the class still has a demand or a lease."""
+
+    key: bytes
+
+
+class DemandChanged(Struct, frozen=True):
+    """The number of leases of a class that a client could use now, including the leases that it has.
+
+    Leases above this number are idle. The client keeps them until another demand needs them.
+
+    `near`: bytes of the tasks' arguments on each node. If these nodes have room, they are used first.
+    """
+
+    key: bytes
+    client: ClientNumber
+    count: int
+    near: Mapping[str, int] | None = None
+
+
+class OrdersLost(Struct, frozen=True):
+    """The connection to the node or client of a lease was interrupted. Unanswered requests are sent again."""
+
+    lease: LeaseNumber
+
+
+class JobEnded(Struct, frozen=True):
+    """A job ended. Its classes, demands, leases and placement groups end too."""
+
+    job: JobNumber
+
+
+class PlacementGroupAdded(Struct, frozen=True):
+    """A job wants to reserve bundles of resources together. Classes whose constraint names the group run in them.
+
+    Attributes
+    ----------
+    strategy: "PACK", "SPREAD", "STRICT_PACK" or "STRICT_SPREAD".
+    selectors: required labels for the node of each bundle, or empty.
+    nodes: where an earlier leader placed the bundles, with "" for a bundle without a node. Send this event before the
+        `NodeAdded` of these nodes.
+    """
+
+    group: bytes
+    job: JobNumber
+    bundles: tuple[Resources, ...]
+    strategy: str = "PACK"
+    selectors: tuple[tuple[Match, ...], ...] = ()
+    nodes: tuple[str, ...] = ()
+
+
+class PlacementGroupRemoved(Struct, frozen=True):
+    """A placement group was removed. Its running tasks are killed, and its waiting tasks fail."""
+
+    group: bytes
+
+
+class Recovered(Struct, frozen=True):
+    """A new leader knows the leases of the nodes. A scheduler created with `recovering` starts to grant leases."""
+
+
+class Tick(Struct, frozen=True):
+    """Time passed. Send this every 50 to 100 ms, and at `Scheduler.next_wake` if that is sooner."""
+
+
+Event = (
+    NodeAdded
+    | NodeRemoved
+    | NodeDraining
+    | NodeMemory
+    | JobAdded
+    | ClassAdded
+    | ClassUnused
+    | EstimateChanged
+    | DemandChanged
+    | LeaseAdopted
+    | LeaseReturned
+    | LeaseBlocked
+    | LeaseUnblocked
+    | LeaseSuspended
+    | LeaseResumed
+    | OrdersLost
+    | ClientGone
+    | JobEnded
+    | PlacementGroupAdded
+    | PlacementGroupRemoved
+    | Recovered
+    | Tick
+)
+
+
+# -- actions -----------------------------------------------------------------------------------------------
+
+
+class Infeasible(Struct):
+    """Report that no node could ever run the class, even if the node were empty.
+
+    This is reported once for each class and client until the demand changes. The demand remains, and is served when a
+    suitable node joins.
+
+    Attributes
+    ----------
+    missing: what the closest node lacks, for example {"GPU": 1.0}.
+    have: the resources of the closest node.
+    reason: which nodes are allowed, for example "on node n1". If the constraint allows no node, `missing` is empty and
+        the reason explains this, for example "no node has label zone=a".
+    """
+
+    key: bytes
+    client: ClientNumber
+    missing: dict[str, float]
+    have: dict[str, float]
+    reason: str = ""
+
+
+class GroupPlaced(Struct):
+    """Report that all bundles of a placement group are reserved. `nodes` has the node of each bundle."""
+
+    group: bytes
+    nodes: list[str]
+
+
+Action = Grant | Revoke | Suspend | Resume | MemoryLimited | Infeasible | Evict | GroupPlaced

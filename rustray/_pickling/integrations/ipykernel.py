@@ -1,0 +1,51 @@
+"""ipykernel: finds the kernel of this process, and notices its end. This file does not import ipykernel."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from typing import TYPE_CHECKING
+
+from rustray._base.system.modules import imported
+
+if TYPE_CHECKING:
+    from ipykernel.zmqshell import ZMQInteractiveShell
+
+RESTART_S = 0.25
+"""How long after an interrupt the request for a restart can arrive, in seconds."""
+
+
+def kernel_shell() -> ZMQInteractiveShell | None:
+    """Return the shell of this process's Jupyter kernel, or None outside a notebook."""
+    ipykernel = imported("ipykernel.zmqshell")
+    if ipykernel is None:
+        return None
+    shell_class = ipykernel.ZMQInteractiveShell
+    return shell_class.instance() if shell_class.initialized() else None
+
+
+def is_ending() -> bool:
+    """Return whether this kernel has received a request to stop or restart. Works while a cell runs."""
+    return _shutdown_request() is not None
+
+
+def is_restarting() -> bool:
+    """Return whether this kernel is stopping for a restart, and not for a shutdown."""
+    return bool((_shutdown_request() or {}).get("restart"))
+
+
+def is_restart() -> bool:
+    """After an interrupt, return whether the kernel is about to restart. A second interrupt ends the wait for that.
+
+    Before a restart, the front end interrupts the kernel, exactly as the stop button does.
+    """
+    until = time.monotonic() + RESTART_S
+    with contextlib.suppress(KeyboardInterrupt):
+        while kernel_shell() is not None and not is_ending() and time.monotonic() < until:
+            time.sleep(0.01)
+    return is_restarting()
+
+
+def _shutdown_request() -> dict[str, object] | None:
+    message = getattr(getattr(kernel_shell(), "kernel", None), "_shutdown_message", None)
+    return None if message is None else message["content"]

@@ -1,0 +1,31 @@
+"""JAX: readers share the data of arrays."""
+
+from __future__ import annotations
+
+import jax
+import numpy as np
+
+from rustray._base.errors import DeserializationError
+from rustray._pickling.integrations import Reduced, Reducer, class_name
+
+
+def find_reducer(kind: type) -> Reducer | None:
+    return _reduce_jax if class_name(kind) == "jaxlib._jax.ArrayImpl" else None
+
+
+def _reduce_jax(array: jax.Array) -> Reduced:
+    if array.weak_type or not array.is_fully_addressable:
+        return array.__reduce_ex__(5)
+    return _jax, (np.asarray(array),)
+
+
+def _jax(array: np.ndarray) -> jax.Array:
+    restored = jax.device_put(array)
+    if restored.dtype != array.dtype:  # JAX's own pickle rounds the values without a warning
+        reason = f"JAX would convert an array of {array.dtype} to {restored.dtype}"
+        raise DeserializationError(
+            f"A value cannot be restored in this process: {reason}. Set the environment variable JAX_ENABLE_X64=1 for "
+            "all processes, for example with runtime_env={'env_vars': ...}.",
+            reason=reason,
+        )
+    return restored

@@ -1,0 +1,12 @@
+"""joblib: `parallel_config("rustray")` works in a task, although only the program has imported the backend."""
+
+from __future__ import annotations
+
+import sys
+
+from rustray._pickling.integrations import host
+
+
+def set_up_worker() -> None:
+    backends = getattr(sys.modules["joblib.parallel"], "EXTERNAL_BACKENDS", {})
+    backends["rustray"] = backends["ray"] = host.import_joblib_backend

@@ -1,0 +1,36 @@
+"""matplotlib: workers send their figures to the notebook, and maps and cells use the program's style."""
+
+from __future__ import annotations
+
+import os
+from typing import Any
+
+import matplotlib
+
+from rustray._pickling.integrations import Settings, SettingsAccess
+
+BACKEND = "module://rustray._pickling.integrations.matplotlib_backend"
+INLINE = "matplotlib_inline.backend_inline"
+
+_NOT_THE_LOOK = ("backend", "interactive", "savefig.directory", "tk.", "toolbar", "webagg.")
+"""Prefixes of parameters of matplotlib that do not change the look of figures."""
+
+_parameters: Any = matplotlib.rcParams
+
+
+def set_up_worker() -> None:
+    # Workers inherit the variable from the driver. Keep a backend that the user has chosen, but not the inline backend
+    # of the driver's kernel.
+    if os.environ.get("MPLBACKEND", "").removeprefix("module://") in ("", "inline", INLINE):
+        _parameters["backend"] = BACKEND
+
+
+def _look(parameters: Any) -> Settings:
+    # dict.items avoids the access to "backend", which would select a backend.
+    return {name: value for name, value in dict.items(parameters) if not name.startswith(_NOT_THE_LOOK)}
+
+
+# The defaults are those without a file `matplotlibrc`, because another machine may have another file.
+SETTINGS = SettingsAccess(
+    lambda: _look(_parameters), _parameters.update, _look(matplotlib.rcParamsDefault).copy
+)

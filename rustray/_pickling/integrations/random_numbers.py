@@ -1,0 +1,138 @@
+"""random, NumPy and PyTorch: gives each task, and each element of a map, its own stream from a generator.
+
+The program describes a generator by a `Seed`. A worker sets the state of its copy from this seed and an index. So the
+numbers do not depend on the worker. This file imports none of the libraries.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import importlib.util
+import pickle
+import random
+import sys
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any
+
+from rustray._base.system.modules import imported
+
+Seed = int | dict[str, Any]
+"""A number, or the state of a `SeedSequence` of NumPy."""
+
+_KINDS = {("random", "Random"), ("numpy", "RandomState"), ("numpy", "Generator"), ("torch", "Generator")}
+
+
+def _kind(generator: object) -> tuple[str, str]:
+    kind = type(generator)
+    return kind.__module__.partition(".")[0], kind.__name__
+
+
+def is_generator(value: object) -> bool:
+    return _kind(value) in _KINDS
+
+
+def _sequence(generator: Any) -> Any:
+    """Return the `SeedSequence` of a generator, or None. A generator with a seed in the old style has none."""
+    sequence = generator.bit_generator.seed_seq if _kind(generator) == ("numpy", "Generator") else None
+    return sequence if type(sequence).__name__ == "SeedSequence" else None
+
+
+def take_seed(generator: Any, count: int | None) -> Seed:
+    """Return the seed for `count` streams, and move the generator on. None means an unknown number of streams.
+
+    For NumPy, stream `i` is `generator.spawn(count)[i]`, or `generator.spawn(1)[0].spawn(...)[i]`.
+    """
+    if (sequence := _sequence(generator)) is not None:
+        if count is None:
+            return dict(sequence.spawn(1)[0].state)
+        state = dict(sequence.state)
+        sequence.__init__(**state | {"n_children_spawned": state["n_children_spawned"] + count})
+        return state
+    match _kind(generator)[0]:
+        case "random":
+            return int(generator.getrandbits(128))
+        case "numpy":
+            return int.from_bytes(generator.bytes(16))
+    return int(sys.modules["torch"].randint(2**62, (), generator=generator, device=generator.device))
+
+
+def restorer(generator: Any) -> Callable[[], None]:
+    """Return a function that undoes the next `take_seed`."""
+    if (sequence := _sequence(generator)) is not None:
+        return partial(sequence.__init__, **sequence.state)
+    match _kind(generator):
+        case "random", _:
+            return partial(generator.setstate, generator.getstate())
+        case "numpy", "Generator":
+            return partial(setattr, generator.bit_generator, "state", generator.bit_generator.state)
+        case "numpy", _:
+            return partial(generator.set_state, generator.get_state(legacy=False))
+    return partial(generator.set_state, generator.get_state())
+
+
+def start_stream(generator: Any, seed: Seed, index: int) -> None:
+    """Set the state of a worker's copy to the stream with this index."""
+    match _kind(generator):
+        case "random", _:
+            generator.seed(f"{seed} {index}")
+        case "torch", _:
+            generator.manual_seed(_number(seed, index))
+        case _, "RandomState":
+            generator.seed(_words(seed, index))
+        case _:
+            sequence = _sequence(generator) or sys.modules["numpy.random"].SeedSequence()
+            # The sequence changes too, because the task may call `spawn` itself.
+            if isinstance(seed, dict):
+                key = *seed["spawn_key"], seed["n_children_spawned"] + index
+                sequence.__init__(seed["entropy"], spawn_key=key, pool_size=seed["pool_size"])
+            else:
+                sequence.__init__(seed, spawn_key=(index,))
+            generator.bit_generator.state = type(generator.bit_generator)(sequence).state
+
+
+def state_of(generator: Any) -> object:
+    """Return a value that differs after the generator has given numbers or children."""
+    match _kind(generator):
+        case "random", _:
+            return generator.getstate()
+        case "torch", _:
+            return generator.get_state().tolist()
+        case _, "RandomState":
+            return pickle.dumps(generator.get_state(legacy=False))
+    return pickle.dumps(generator.bit_generator.state), getattr(_sequence(generator), "n_children_spawned", 0)
+
+
+def _number(seed: Seed, index: int) -> int:
+    return random.Random(f"torch {seed} {index}").getrandbits(63)
+
+
+def _words(seed: Seed, index: int) -> Any:
+    return sys.modules["numpy.random"].SeedSequence(seed, spawn_key=(index,)).generate_state(4)
+
+
+def global_seeder(seed: int, with_torch: bool) -> Callable[[int], object]:
+    """Return a function that seeds the global generators for an element. It imports the libraries first."""
+    numpy = importlib.util.find_spec("numpy") and importlib.import_module("numpy.random")
+    torch = with_torch and importlib.util.find_spec("torch") and importlib.import_module("torch")
+
+    def prepare(index: int) -> None:
+        random.seed(f"global {seed} {index}")
+        if numpy:
+            numpy.seed(_words(seed, index))
+        if torch:
+            torch.manual_seed(_number(seed, index))
+
+    return prepare
+
+
+@contextlib.contextmanager
+def keeping_global_numbers() -> Iterator[None]:
+    """After this block, the global generators continue as if it had not run."""
+    with contextlib.ExitStack() as stack:
+        stack.callback(random.setstate, random.getstate())
+        if numpy := imported("numpy.random"):
+            stack.callback(numpy.set_state, numpy.get_state(legacy=False))
+        if torch := imported("torch"):
+            stack.callback(torch.set_rng_state, torch.get_rng_state())
+        yield

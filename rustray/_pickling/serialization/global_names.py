@@ -1,0 +1,178 @@
+"""Finds the global variables that a function uses, and the variables that a text may name.
+
+Some libraries find variables of the caller by names in a text: `df.query("a > @limit")`, formulas of statsmodels, or
+SQL of DuckDB and Polars. The compiler does not see these names.
+
+Most texts in a function are labels and messages. So only explicit forms name a variable there. A cell is searched more
+widely, because it is sent only once.
+"""
+
+from __future__ import annotations
+
+import ast
+import contextlib
+import dis
+import functools
+import importlib.util
+import inspect
+import re
+import warnings
+from collections.abc import Iterator
+from types import CodeType, FunctionType
+from typing import NamedTuple
+from weakref import WeakKeyDictionary
+
+from rustray._pickling.integrations.cloudpickle import names_in_instructions
+
+MAX_TEXT = 10_000
+"""Texts with more characters are not searched for names."""
+_MARKED = re.compile(r"(?<![\w.])@(\w+)")
+"""A variable in a query of pandas. It does not match an e-mail address."""
+_CALL = re.compile(r"\b(\w+)\(")
+_QUERY = re.compile(r"\s*(select|from|with|summarize|describe|pivot|insert|create|copy)\b", re.IGNORECASE)
+_TABLES = re.compile(r"\b(?:from|join|summarize|describe|pivot)\s+([\w\s,]+)", re.IGNORECASE)
+_CODE = ast.Call, ast.Compare, ast.BoolOp, ast.Add, ast.Mult, ast.Pow, ast.BitAnd, ast.BitOr
+"""An expression without any of these is not searched for names. It may be a path, such as "data/new-model.pt"."""
+
+
+class GlobalNames(NamedTuple):
+    """The names of the global variables of a function. Some of them may be built-in names, or may not exist."""
+
+    used: tuple[str, ...]
+    mentioned: tuple[str, ...]
+    """The other names, which occur only in texts. Such a variable is sent only if it can be pickled."""
+
+
+_by_code: WeakKeyDictionary[CodeType, GlobalNames] = WeakKeyDictionary()
+
+
+def global_names(function: FunctionType) -> GlobalNames:
+    code = function.__code__
+    names = _by_code.get(code)
+    if names is None:
+        used = dict.fromkeys((*names_in_instructions(code), *_names_in_classes(code)))
+        texts = [text for text in _texts(code) if len(text) <= MAX_TEXT and text != function.__doc__]
+        mentioned = set().union(*map(_explicit_names, texts))
+        if "globals" in used or "eval" in used:  # as in globals().get("DEBUG", False)
+            mentioned.update(*map(names_in_expression, texts))
+        names = _by_code[code] = GlobalNames(tuple(used), tuple(sorted(mentioned.difference(used))))
+    return names
+
+
+def names_in_text(text: str) -> set[str]:
+    """Return the variables that a text in a cell may name as an expression, a formula or a query."""
+    if len(text) > MAX_TEXT:
+        return set()
+    nodes = _parse(text.replace("@", ""))
+    names = _names(nodes) if any(isinstance(node, _CODE) for node in nodes) else set()
+    tables = _TABLES.findall(text) if _QUERY.match(text) else []
+    return names.union(
+        _explicit_names(text), _CALL.findall(text), *(re.findall(r"\w+", part) for part in tables)
+    )
+
+
+def names_in_expression(text: str) -> set[str]:
+    """Return the names in a text for `globals()` or `eval`."""
+    return _names(_parse(text)) if len(text) <= MAX_TEXT else set()
+
+
+def _explicit_names(text: str) -> set[str]:
+    """Return the names after "@", and the names in a formula such as "y ~ double(x) + a:b"."""
+    names = set(_MARKED.findall(text))
+    if "~" in text:
+        # A part of an f-string, such as "y ~ double(", is not a valid expression.
+        names |= _names(_parse(text.replace("~", "-").replace(":", "*"))) or set(_CALL.findall(text))
+    return names
+
+
+def _parse(text: str) -> list[ast.AST]:
+    """Return the nodes of an expression, or [] for any other text."""
+    try:
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")
+            return list(ast.walk(ast.parse(text.strip(), mode="eval")))
+    except (SyntaxError, ValueError, RecursionError, MemoryError):
+        return []
+
+
+def _names(nodes: list[ast.AST]) -> set[str]:
+    return {node.id for node in nodes if isinstance(node, ast.Name)}
+
+
+def _texts(code: CodeType) -> Iterator[str]:
+    constants = list(code.co_consts)
+    for constant in constants:
+        if isinstance(constant, str):
+            yield constant
+        elif isinstance(constant, CodeType):
+            constants += constant.co_consts
+        elif isinstance(constant, tuple):  # also the items of a list such as ["y ~ a", "y ~ double(a)"]
+            constants += constant
+
+
+def _names_in_classes(code: CodeType) -> Iterator[str]:
+    """Yield the global names that the bodies of the classes inside this code read. cloudpickle misses them."""
+    if not code.co_flags & inspect.CO_OPTIMIZED:
+        assigned = {"__name__"}
+        for instruction in dis.get_instructions(code):
+            if instruction.opname == "STORE_NAME":
+                assigned.add(instruction.argval)
+            elif instruction.opname == "LOAD_NAME" and instruction.argval not in assigned:
+                yield instruction.argval
+    elif "__classdict__" in code.co_freevars:  # annotations and type parameters inside a class
+        instructions = dis.get_instructions(code)
+        yield from (one.argval for one in instructions if one.opname == "LOAD_FROM_DICT_OR_GLOBALS")
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _names_in_classes(constant)
+
+
+def with_inner(code: CodeType) -> Iterator[CodeType]:
+    """Yield the code, and then all functions and classes inside it."""
+    yield code
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from with_inner(constant)
+
+
+def _instructions(code: CodeType) -> list[dis.Instruction]:
+    return [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
+
+
+@functools.lru_cache(maxsize=20_000)
+def code_names(code: CodeType) -> frozenset[str]:
+    """Return the names of all global variables, attributes and modules in this code."""
+    return frozenset(name for part in with_inner(code) for name in part.co_names)
+
+
+@functools.lru_cache(maxsize=20_000)
+def attribute_chains(code: CodeType) -> dict[str, list[tuple[str, ...]]]:
+    """Return, for each use of each global variable, the attributes that follow it. `a.b.c()` gives ("b", "c")."""
+    chains: dict[str, list[tuple[str, ...]]] = {}
+    for part in with_inner(code):
+        uses = None
+        for step in _instructions(part):
+            if step.opname in ("LOAD_GLOBAL", "LOAD_NAME"):
+                uses = chains.setdefault(step.argval, [])
+                uses.append(())
+            elif uses and step.opname in ("LOAD_ATTR", "LOAD_METHOD", "STORE_ATTR"):
+                uses[-1] += (step.argval,)
+            else:
+                uses = None
+    return chains
+
+
+@functools.lru_cache(maxsize=20_000)
+def imported_modules(code: CodeType, package: str) -> list[tuple[str, tuple[str, ...]]]:
+    """Return the module of each `import` statement in this code, with the names after `from ... import`."""
+    imports = []
+    for part in with_inner(code):
+        if dis.opmap["IMPORT_NAME"] not in part.co_code[::2]:
+            continue
+        steps = _instructions(part)
+        for level, members, step in zip(steps, steps[1:], steps[2:], strict=False):
+            if step.opname == "IMPORT_NAME":
+                with contextlib.suppress(ImportError):  # the statement raises this error, too
+                    name = importlib.util.resolve_name("." * level.argval + step.argval, package)
+                    imports.append((name, members.argval or ()))
+    return imports

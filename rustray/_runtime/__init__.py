@@ -1,0 +1,11 @@
+"""The code that runs in drivers and workers. It builds on `_storage`.
+
+- `api`: the public functions, such as `init`, `remote` and `get`.
+- `client`: tasks, leases, objects and actors, as their owner sees them.
+- `worker`: runs tasks and hosts actors.
+- `maps`, `cache`: `rustray.map`, and the keys of its cache and resume.
+- `workspaces`: processes that keep their variables.
+- `project`: syncs modules and files to other machines.
+- `engines`: runs tasks on Ray and Dask clusters.
+- `console`: the output of tasks, progress bars and tracebacks.
+"""

@@ -1,0 +1,482 @@
+"""`init` and `shutdown`: connect this process to a running or new cluster, and disconnect it."""
+
+from __future__ import annotations
+
+import atexit
+import importlib
+import inspect
+import os
+import warnings
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Literal
+
+from rustray._base import runtime_env as runtime_envs
+from rustray._base.errors import OptionError, SessionError, VersionMismatchError
+from rustray._base.model import option_checks
+from rustray._base.model.options import job_options
+from rustray._base.system import batch_jobs
+from rustray._base.system.limits import raise_file_limit
+from rustray._base.text.table import html_table
+from rustray._base.wire import builds
+from rustray._base.wire.codec import from_plain
+from rustray._base.wire.messages.client_node import Hello
+from rustray._base.wire.messages.queries import ReadLine, StopReading
+from rustray._base.wire.messages.specs import JobOptions, JobSpec
+from rustray._cluster.deploy import discovery, processes, registry
+from rustray._cluster.deploy.registry import ADDRESS_VARIABLE, socket_path
+from rustray._pickling import serialization
+from rustray._pickling.integrations.logging import LoggingConfig
+from rustray._runtime.api import debug
+from rustray._runtime.api.functions import driver_environment
+from rustray._runtime.client import session as this_process
+from rustray._runtime.client.imports import ImportReporter
+from rustray._runtime.client.node_backend import NodeBackend
+from rustray._runtime.client.session import (
+    Session,
+    current,
+    current_or_none,
+    is_connected,
+    set_auto_init,
+    set_current,
+)
+from rustray._runtime.client.surroundings import Surroundings
+from rustray._runtime.console import cells, wait_warnings
+from rustray._runtime.console.cells import program_name
+from rustray._runtime.console.output import Output, terminal
+
+if TYPE_CHECKING:
+    from rustray._cluster.deploy.job_cluster import JobCluster
+
+CONNECT_TIMEOUT_S = 30.0
+ENGINES = ("ray", "dask")
+"""The first parts of the addresses that `rustray._runtime.engines` handles."""
+IGNORED_INIT = frozenset(
+    """dashboard_host dashboard_port include_dashboard configure_logging logging_level logging_format
+    log_to_driver_level _enable_object_reconstruction _redis_max_memory
+    _plasma_directory _node_ip_address _driver_object_store_memory _memory _redis_username _redis_password
+    _temp_dir _metrics_export_port _system_config _tracing_startup_hook _node_name allow_multiple
+    enable_resource_isolation cgroup_path proxy_server_url local_mode job_config
+    system_reserved_cpu system_reserved_memory _cgroup_path""".split()
+)
+"""Arguments of `ray.init` that have no effect here. They are accepted so that programs for Ray work."""
+
+_server: processes.StartedProcess | processes.AdoptedServer | JobCluster | None = None
+_must_keep_server: Callable[[], bool] | None = None
+"""Returns whether the server must continue to run after this process, because the next kernel will use it."""
+
+
+class Context(dict[str, Any]):
+    """The result of `init`: a dict with details of the connection. As a context manager, it calls `shutdown` at the
+    end.
+
+    Example
+    -------
+    with rustray.init(num_cpus=4):
+        ...
+    """
+
+    dashboard_url = ""
+    """Always "". The dashboard is part of Jupyter: see ``jupyter rustray dashboard``."""
+
+    @property
+    def address_info(self) -> dict[str, Any]:
+        """The same details as a plain dict."""
+        return dict(self)
+
+    def disconnect(self) -> None:
+        """Call `shutdown`."""
+        shutdown()
+
+    def _repr_html_(self) -> str:
+        return html_table(("", "connected to RustRay"), ((name, str(value)) for name, value in self.items()))
+
+    def __enter__(self) -> Context:
+        return self
+
+    def __exit__(self, *_exc: object) -> None:
+        shutdown()
+
+
+def init(
+    address: str | None = None,
+    *,
+    num_cpus: float | None = None,
+    num_gpus: float | None = None,
+    resources: dict[str, float] | None = None,
+    object_store_memory: int | str | None = None,
+    object_spilling_directory: str | None = None,
+    namespace: str | None = None,
+    runtime_env: Mapping[str, object] | None = None,
+    ignore_reinit_error: bool = False,
+    log_to_driver: bool | None = True,
+    job_name: str = "",
+    labels: dict[str, str] | None = None,
+    qos: Literal["interactive", "normal", "batch"] | None = None,
+    weight: float | None = None,
+    priority: int | None = None,
+    min_cpus: float | None = None,
+    max_cpus: float | None = None,
+    logging_config: LoggingConfig | None = None,
+    **others: object,
+) -> Context:
+    """Connect this process to a cluster. Without an address, start a cluster on this machine.
+
+    Parameters
+    ----------
+    address: the cluster to connect to.
+
+        - None: the cluster in the environment variable RUSTRAY_ADDRESS. If it is not set, start a new cluster, which
+          ends with this process. In a batch job with several machines, it has a node on each of them, unless you
+          give resources. See docs/engines.md.
+        - "auto": the cluster in RUSTRAY_ADDRESS, or else the newest cluster on this machine.
+        - "local": always start a new cluster on this machine.
+        - the name of a cluster on this machine: see `rustray.clusters`.
+        - "host:port" or "host:port,host:port,...": the heads of a cluster in the network. The token is read from
+          RUSTRAY_TOKEN or RUSTRAY_TOKEN_FILE, and certificates from the folder RUSTRAY_TLS_DIR.
+        - a session folder, or the socket of a node.
+        - "ssh://[USER@]HOST[:PORT]": a server with an SSH login. This installs RustRay and this program's packages
+          there, and starts a cluster. Options follow as in "ssh://login?on=slurm&max=8". See docs/how-to/ssh.md.
+        - "ray://HOST:PORT" or "dask://HOST:PORT": a cluster of Ray or Dask. "ray" and "dask" start a new cluster on
+          this machine. If RAY_ADDRESS is set, "ray" connects to that cluster. See docs/engines.md.
+    num_cpus, num_gpus, resources: resources of a new cluster; by default all resources of this machine.
+    object_store_memory: shared memory for objects of a new cluster, in bytes or as "2GB"; by default 30 % of all.
+    object_spilling_directory: folder for a new cluster's objects that do not fit into memory; by default a temporary
+        folder.
+    labels: labels of the node of a new cluster, such as {"zone": "a"}. Tasks can require them.
+    namespace: the namespace of this program's named actors; by default a new namespace.
+    runtime_env: environment variables, files and packages for all tasks: see `rustray.runtime_env.RuntimeEnv`.
+    ignore_reinit_error: if this process is already connected, keep the connection instead of raising an error.
+    log_to_driver: print the output of tasks here; True by default.
+    job_name: the name of this program in lists; by default the name of its notebook or script.
+    qos: the kind of work. "interactive" has weight 2 and priority 1, "batch" has weight 0.5 and priority -1.
+    weight: the share of this program if several programs wait for resources, from 0.01 to 100; 1 by default.
+    priority: a number that is added to the priority of each task: see `rustray.remote`.
+    min_cpus: CPUs guaranteed to this program. While these CPUs are idle, other programs can use them.
+    max_cpus: maximum number of CPUs that this program uses.
+    logging_config: sets up `logging` in this program and in its tasks: see `rustray.LoggingConfig`. Without it, tasks
+        use the levels and the format that this program has set.
+
+    Returns
+    -------
+    A dict with "address", "node_id", "session_dir", "job_id" and "namespace".
+
+    Raises
+    ------
+    OptionError: an argument is not allowed.
+    SessionError: this process is already connected, or the cluster does not answer.
+    ClusterStartError: the new cluster did not start, or there is no cluster at `address`.
+    VersionMismatchError: the cluster has another version of Python, or another build of RustRay.
+    AuthenticationError: the token is wrong, or ssh needs a login.
+
+    Example
+    -------
+    rustray.init()  # a new cluster with all cores of this machine
+    rustray.init("auto")  # the running cluster
+    rustray.init("head1:6380,head2:6380")  # a cluster in the network
+    """
+    global _server
+    for name in others:
+        if name not in IGNORED_INIT:
+            raise option_checks.unknown_name("argument of init()", name, _INIT_NAMES)
+    if others.get("job_config") is not None:
+        raise OptionError("job_config is not supported. Pass namespace= and runtime_env= to init() instead.")
+    if others.get("local_mode"):
+        warnings.warn(
+            "local_mode=True has no effect. Tasks always run in worker processes. To debug a remote function f in this "
+            "process, call f._function(...).",
+            stacklevel=2,
+        )
+    log_to_driver = log_to_driver is not False
+    terms = job_options(qos, weight, priority, min_cpus, max_cpus)
+    namespace = option_checks.text_or_none("namespace", namespace or None)
+    job_name = option_checks.text_or_none("job_name", job_name or None) or ""
+    address = option_checks.text_or_none("address", address or None)
+    if resources is not None:
+        resources = dict(option_checks.mapping_or_none("resources", resources) or {})
+    if object_store_memory is not None:
+        object_store_memory = option_checks.byte_count("object_store_memory", object_store_memory)
+    spill_folder = option_checks.text_or_none("object_spilling_directory", object_spilling_directory or None)
+    if runtime_env is not None:
+        runtime_env = runtime_envs.RuntimeEnv(option_checks.mapping_or_none("runtime_env", runtime_env))
+    with this_process.init_lock:
+        session = current_or_none()
+        if session is not None and session.ended is None:
+            if ignore_reinit_error:
+                return _context(session)
+            raise SessionError.already_a_worker() if session.is_worker else SessionError.already_initialised()
+        if session is not None:
+            shutdown()
+        needs_new_cluster = (num_cpus, num_gpus, resources, object_store_memory, spill_folder, labels) != (
+            None,
+        ) * 6
+        if address in (None, "auto"):
+            address = _default_address(address, needs_new_cluster)
+        if needs_new_cluster and address not in (None, "local", *ENGINES):
+            raise OptionError(
+                "num_cpus, num_gpus, resources, labels, object_store_memory and object_spilling_directory are only for "
+                f"a new cluster. Remove them to connect to {address!r}."
+            )
+        if address is not None and address.partition(":")[0] in ENGINES:
+            new: dict[str, Any] = {"num_cpus": num_cpus, "num_gpus": num_gpus, "resources": resources}
+            new |= {"labels": processes.checked_labels(labels), "object_store_memory": object_store_memory}
+            new["object_spilling_directory"] = spill_folder
+            options = {"namespace": namespace, "runtime_env": runtime_env, "scheduling": terms}
+            options["new"] = {name: value for name, value in new.items() if value not in (None, {})}
+            session = _connect_engine(address, options, log_to_driver)
+            if logging_config is not None:
+                logging_config.apply()
+            return _context(session)
+        update_packages = None
+        if address is None and not needs_new_cluster and (machines := batch_jobs.own_machines()) > 1:
+            from rustray._cluster.deploy import job_cluster
+
+            _server = job_cluster.start(machines)
+        if _server is not None:
+            path = _server.socket
+        elif address is None or address == "local":
+            offered = processes.count_resources(num_cpus, num_gpus, resources)
+            folder = processes.check_spilling_directory(spill_folder) if spill_folder else ""
+            settings = processes.ServerSettings(
+                offered, object_store_memory, folder, labels=processes.checked_labels(labels)
+            )
+            _server = processes.start(settings)
+            path = settings.socket
+        elif ssh_address := discovery.ssh_address(address):
+            from rustray._cluster.deploy.ssh.login import SshCluster
+
+            remote = SshCluster(ssh_address)
+            _server = remote.start_gateway()
+            path = _server.socket
+            update_packages = None if remote.target.python else remote.update_packages
+        else:
+            path = discovery.find_node(address) or ""
+            if not path:
+                _server = discovery.start_gateway(address)
+                path = _server.socket
+        try:
+            session = _connect(
+                path,
+                namespace,
+                runtime_env,
+                name=job_name,
+                log_to_driver=log_to_driver,
+                terms=terms,
+                update_packages=update_packages,
+            )
+        except BaseException:
+            if _server is not None:
+                _server.stop()
+                _server = None
+            raise
+        if logging_config is not None:
+            logging_config.apply()
+        return _context(session)
+
+
+def _default_address(address: str | None, needs_new_cluster: bool) -> str | None:
+    """Return the address to use for None or "auto", from the environment variable.
+
+    If the variable contains the name of a cluster that is not running, the newest cluster is used.
+    `needs_new_cluster` is True if the user has given resources for a new cluster. Then the name is ignored.
+    """
+    wanted = os.environ.get(ADDRESS_VARIABLE)
+    if not wanted:
+        return address
+    if not registry.preferred_name():
+        return wanted
+    if address is None and needs_new_cluster:
+        return None
+    newest = registry.default_cluster()
+    if newest and newest != wanted:
+        warnings.warn(
+            f"The cluster {wanted!r} in {ADDRESS_VARIABLE} is not running. Using {newest!r}, the newest cluster.",
+            stacklevel=3,
+        )
+    return newest or wanted  # if no cluster is running, the error contains the wanted name
+
+
+def init_again(
+    notebook: str,
+    num_cpus: float | None,
+    linger_s: float,
+    must_keep_server: Callable[[], bool],
+    new: bool = False,
+) -> bool:
+    """Connect this kernel to the cluster of the notebook's previous kernel. If there is none, start a new cluster.
+
+    Return whether the cluster belonged to a previous kernel. Raises the same errors as `init`.
+
+    Parameters
+    ----------
+    notebook: identifies the notebook, and is the namespace of the job.
+    linger_s: seconds for which the cluster waits for the next kernel: see `processes.ServerSettings`.
+    must_keep_server: called when this process exits. Returns whether the next kernel will use the cluster.
+    new: always start a new cluster.
+    """
+    global _server, _must_keep_server
+    with this_process.init_lock:
+        session = current_or_none()
+        if session is not None and session.ended is None:
+            raise SessionError.already_initialised()
+        shutdown()
+        server: processes.StartedProcess | processes.AdoptedServer | None = (
+            None if new else discovery.find_remaining_server(notebook)
+        )
+        was_running = server is not None
+        if server is None:
+            offered = processes.count_resources(num_cpus, None, None)
+            server = processes.start(
+                processes.ServerSettings(offered, None, notebook=notebook, linger_s=linger_s)
+            )
+        _server = server
+        _must_keep_server = must_keep_server
+        try:
+            _connect(server.socket, notebook, None, "", True, job_options())
+        except BaseException as error:
+            _server = None
+            if not (was_running and isinstance(error, VersionMismatchError)):  # it may still run cells
+                server.stop()
+            raise
+        return was_running
+
+
+def _connect(
+    path: str,
+    namespace: str | None,
+    runtime_env: runtime_envs.RuntimeEnv | None,
+    name: str,
+    log_to_driver: bool,
+    terms: dict[str, float],
+    update_packages: Callable[[], int] | None = None,
+) -> Session:
+    raise_file_limit()  # not earlier, because the workers of a new server need the original limit
+    sock = discovery.connect_to_node(path)
+    hello: JobSpec = {
+        "pid": os.getpid(),
+        "namespace": namespace,
+        "name": name or program_name(),
+        "options": from_plain(terms, JobOptions),
+        **driver_environment(),
+    }
+    surroundings = Surroundings()
+    if runtime_env:
+        prepared = runtime_envs.prepare(runtime_env, os.path.dirname(path))
+        hello["environment"]["runtime_env"] = prepared
+    output = Output(terminal.take if log_to_driver else None, has_logs=True)
+    exit_reason = None if _server is None else _server.exit_reason
+    session = Session(NodeBackend(sock, Hello(builds.VERSIONS, "driver", hello), exit_reason), output)
+    if log_to_driver:
+        wait_warnings.attach(session)  # before `start`, because `start` may wait for a head
+    session.start(CONNECT_TIMEOUT_S)
+    session.info["runtime_env"] = hello["environment"]["runtime_env"]
+    session.info["socket"] = path
+    session.surroundings = surroundings
+    session.has_own_server = _server is not None
+    session.code.modules.update_packages = update_packages
+    session.on_tick.append(ImportReporter(session.send, surroundings).tick)
+    files = None
+    if _server is None or registry.heads_of(os.path.dirname(path)):
+        from rustray._runtime.project.program import ProgramFiles  # an embedded server has no other machines
+
+        output.on_written = session.project.on_written
+        files = ProgramFiles(session)
+    _attach(session, log_to_driver)
+    if files is not None:
+        files.resume()
+    return session
+
+
+def _connect_engine(address: str, options: dict[str, Any], log_to_driver: bool) -> Session:
+    """Connect to a cluster of Ray or Dask."""
+    engines = importlib.import_module(
+        "rustray._runtime.engines.connect"
+    )  # only now, because it imports Ray or Dask
+    output = Output(terminal.take if log_to_driver else None, has_logs=True)
+    session: Session = engines.open_session(address, options, output)
+    # Register it again, so that it runs before Ray's own function. Ray ends the process if a thread uses it later.
+    atexit.register(_at_exit)
+    _attach(session, log_to_driver)
+    return session
+
+
+def _attach(session: Session, log_to_driver: bool) -> None:
+    """Make `session` the session of this process, and show the output of its tasks."""
+    session.on_end.append(session.code.modules.close)
+    debug.install()
+    session.questions.on(
+        ReadLine, lambda query, answer: answer(cells.read_line(query.prompt, query.question))
+    )
+    session.questions.on(StopReading, lambda query, answer: answer(cells.stop_reading(query.question)))  # type: ignore[func-returns-value]
+    if log_to_driver:
+        cells.attach(session)
+    # The user may pickle a ref, for example into a file. Then its object stays until the session ends.
+    serialization.on_ref_pickled_outside(lambda ref: session.objects.pin(session.sharing.share([ref])))
+    # This comes last, because other threads use the session at once.
+    set_current(session)
+
+
+def _context(session: Session) -> Context:
+    info = session.info
+    return Context(
+        # Workers inherit their socket and have no path.
+        address=info.get("socket") or socket_path(info["folder"]),
+        node_id=info["node"],
+        session_dir=info["folder"],
+        job_id=f"{info['job']:08x}",
+        namespace=info["namespace"],
+    )
+
+
+_INIT_NAMES = [name for name in inspect.signature(init).parameters if name != "others"]
+set_auto_init(lambda: (init(), current())[1])
+
+
+def is_initialized() -> bool:
+    """Return whether this process is connected to a cluster."""
+    return is_connected()
+
+
+def shutdown(_exiting_interpreter: bool = False) -> None:
+    """Disconnect from the cluster. If `init` has started the cluster, also stop it. Does nothing without a connection.
+
+    Raises
+    ------
+    SessionError: a task or an actor has called this function.
+    """
+    global _server, _must_keep_server
+    with this_process.init_lock:
+        session = current_or_none()
+        if session is not None and session.is_worker:
+            raise SessionError.shutdown_in_worker()
+        server = _server
+        _server = _must_keep_server = None
+        try:
+            if session is not None:
+                session.close()
+        finally:
+            # The session is current until it has ended. Otherwise the thread that follows a background cell would fail
+            # while it can still send, and would stop a cell that must survive the restart of the kernel.
+            if session is not None:
+                set_current(None)
+                serialization.on_ref_pickled_outside(None)
+            if server is not None:
+                server.stop()
+
+
+def _after_fork_in_child() -> None:
+    # The cluster belongs to the parent process.
+    global _server
+    _server = None
+
+
+os.register_at_fork(after_in_child=_after_fork_in_child)
+
+
+@atexit.register
+def _at_exit() -> None:
+    global _server
+    session = current_or_none()
+    if session is not None and session.link.pid == os.getpid() and not session.is_worker:
+        if _must_keep_server is not None and _must_keep_server():
+            _server = None
+        shutdown()

@@ -1,0 +1,246 @@
+"""`@rustray.remote` on a function: its options, its environment, and the hash of its code."""
+
+from __future__ import annotations
+
+import functools
+import os
+import sys
+from collections.abc import Callable
+from types import CodeType
+from typing import Any, NamedTuple
+
+from rustray._base import runtime_env as runtime_envs
+from rustray._base.errors import OptionError
+from rustray._base.model.options import TaskOptions
+from rustray._base.runtime_env.variables import for_other_machines
+from rustray._base.system.files import module_path
+from rustray._base.system.processes import file_system_view, variables_at_start
+from rustray._base.wire.messages.specs import Environment, JobSpec
+from rustray._base.wire.security import TOKEN_VARIABLE
+from rustray._pickling.integrations.settings import call_settings
+from rustray._pickling.serialization.changes import Watch
+from rustray._pickling.serialization.snapshot import Taken
+from rustray._runtime.client import session as this_process
+from rustray._runtime.client import surroundings
+from rustray._runtime.client.functions import signature_of
+from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.records import Target, num_returns_of, returns_of
+from rustray._runtime.client.scheduling_classes import (
+    key_of,
+    scheduling_class,
+)
+from rustray._runtime.client.session import Session
+from rustray._runtime.client.snapshots import Watched
+from rustray._runtime.client.tasks import TaskTemplate
+
+
+class _PickledFunction(NamedTuple):
+    """The code that a function shares with its copies from `options()`."""
+
+    session: Session
+    max_calls: int | None
+    code: Watched
+
+
+def _no_change() -> None:
+    return None
+
+
+class RemoteFunction:
+    """A function that runs on the cluster.
+
+    ``f.remote(...)`` submits a task. ``f.options(num_cpus=2).remote(...)`` changes options for this task. To run the
+    function in this process, for example in a debugger, call ``f._function(...)``.
+    """
+
+    def __new__(cls, _function: Callable[..., object], options: TaskOptions) -> RemoteFunction:
+        return super().__new__(_ReplicatingFunction if options.replicas > 1 else cls)
+
+    def __init__(self, function: Callable[..., Any], options: TaskOptions) -> None:
+        functools.update_wrapper(self, function)
+        self._function = function
+        self._options = options
+        qualname = str(getattr(function, "__qualname__", repr(function)))
+        self._name: str = options.name or qualname.rpartition("<locals>.")[2]
+        returns = num_returns_of(options.num_returns, function)
+        self._template = TaskTemplate(
+            returns=returns_of(returns, options._generator_backpressure_num_objects),
+            retries=options.max_retries,
+            retry_exceptions=options.retry_exceptions,
+            timeout=options.timeout,
+            signature=function,
+        )
+        if options.cache:
+            raise OptionError(
+                f"{self._name}(): cache=True is an option of maps, not of single tasks. Remove it here, and use "
+                "rustray.map(..., cache=True)."
+            )
+        self._session: Session | None = None
+        self._placement_group: tuple[bytes, bool] | None = None
+        self._target: tuple[call_settings.Watch, Target | None] = call_settings.EXPIRED, None
+        """The settings of libraries and their class. Threads have their own settings, so this is one value."""
+        self._origin: RemoteFunction | None = None  # the function whose `options()` has created this one
+        self._pickled: _PickledFunction | None = None  # only the origin has it
+        self._fixed: Taken | None = None  # see `_fix`
+        self._change: Callable[[], str | None] = _no_change
+        self._surroundings = -1  # their revision in `_target`
+        self._signature, self._least, self._most = signature_of(function)
+
+    def __call__(self, *args: object, **kwargs: object) -> Any:
+        raise TypeError(
+            f"{self._name}() is a remote function. Call {self._name}.remote(...), and rustray.get() for the result. To "
+            f"run it in this process, call {self._name}._function(...)."
+        )
+
+    def options(self, **changes: object) -> RemoteFunction:
+        """Return the same function with other options.
+
+        The options are listed at `rustray.remote`.
+
+        Example
+        -------
+        f.options(num_cpus=4, max_retries=0).remote(x)
+        """
+        changed = RemoteFunction(self._function, self._options.updated(changes))
+        changed._origin = self._origin or self
+        return changed
+
+    def remote(self, *args: Any, **kwargs: Any) -> Any:
+        """Submit a task and return at once.
+
+        An argument that is an `ObjectRef` is replaced by its value before the task starts.
+
+        Returns
+        -------
+        An `ObjectRef` for `rustray.get`. The option `num_returns` changes this to a list of refs or a generator.
+
+        Raises
+        ------
+        TypeError: the arguments do not match the function.
+        SerializationError: an argument cannot be pickled.
+
+        Example
+        -------
+        total = add.remote(square.remote(3), 1)
+        rustray.get(total)  # 10
+        """
+        if kwargs or not self._least <= len(args) <= self._most:
+            self._check_arguments(args, kwargs)
+        session = this_process._current
+        (count, mark, seen), target = self._target
+        if (
+            session is None
+            or session is not self._session
+            or session.hooks.placement_group != self._placement_group
+            or self._surroundings != surroundings.revision
+            or count != len(sys.modules)
+            or mark() != seen
+            or self._change() is not None
+        ):
+            session, target = self._prepare()
+        return session.tasks.submit(target, self._template, args, kwargs)  # type: ignore[arg-type]
+
+    def _check_arguments(self, args: tuple[object, ...], kwargs: dict[str, object]) -> None:
+        if self._signature is not None:
+            try:
+                self._signature.bind(*args, **kwargs)
+            except TypeError as error:
+                raise TypeError(
+                    f"{self._name}.remote(): {error}. The parameters are {self._signature}."
+                ) from None
+
+    def _prepare(self) -> tuple[Session, Target]:
+        """Register the function with the session. This is repeated when something that its tasks use changes."""
+        session = this_process.auto_init()
+        session.check_open()
+        revision = surroundings.revision
+        code = self._fixed
+        if code is None:
+            code, watch = self._snapshot(session)
+            self._change = watch.change
+        settings = call_settings.watch()
+        limit = self._options.max_concurrency
+        content = code_hash(self._function)
+        target = scheduling_class(
+            session, code.packed, self._name, self._options, content, limit=limit, recipes=code.recipes
+        )
+        self._template.limit = session.tasks.limit_of(self._function, limit)
+        self._target = settings, target
+        self._template.code = code if code.generators or code.classes else None
+        self._session = session
+        self._placement_group = session.hooks.placement_group
+        self._surroundings = revision
+        session.code.on_expiry(self)
+        return session, target
+
+    def _snapshot(self, session: Session) -> Watched:
+        origin = self._origin or self
+        calls = self._options.max_calls
+        pickled = origin._pickled
+        if pickled is None or pickled[:2] != (session, calls) or pickled.code.watch.change() is not None:
+            taken = session.code.pack(self._function, f"function {self._name}", calls)
+            pickled = origin._pickled = _PickledFunction(
+                session, calls, session.code.watch(self._function, taken)
+            )
+            session.code.on_expiry(origin)
+        return pickled.code
+
+    def _fix(self) -> Watch:
+        """Let all later calls use the present variables. Return what shows that the program has changed them."""
+        self._fixed, watch = self._snapshot(this_process.auto_init())
+        return watch
+
+    def expire_code(self) -> None:
+        self._session = None
+        self._pickled = None
+        self._template.code = None
+        self._change = _no_change
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return RemoteFunction, (self._function, self._options)
+
+    def __repr__(self) -> str:
+        return f"RemoteFunction({', '.join((self._name, *self._options.changed()))})"
+
+
+class _ReplicatingFunction(RemoteFunction):
+    """A function with the option `replicas`. It is a separate class, so that other functions stay fast."""
+
+    def remote(self, *args: object, **kwargs: object) -> Any:
+        result = super().remote(*args, **kwargs)
+        for ref in result if isinstance(result, list) else [result]:
+            if isinstance(ref, ObjectRef):
+                this_process.current().objects.replicate(ref, self._options.replicas)
+        return result
+
+
+def driver_environment() -> JobSpec:
+    """Return the environment variables, working directory, module path and warning filters for the workers.
+
+    The token of the cluster is omitted, because tasks could read it.
+    """
+    folder = os.getcwd()
+    path = [os.path.abspath(entry) if os.path.exists(entry or folder) else entry for entry in module_path()]
+    variables = {name: value for name, value in os.environ.items() if name != TOKEN_VARIABLE}
+    environment: Environment = {
+        "env": for_other_machines(variables, variables_at_start()),
+        "cwd": folder,
+        "sys_path": path,
+        "runtime_env": None,
+        "warnings": runtime_envs.warning_filters(),
+        "view": file_system_view(),
+    }
+    return {"environment": environment, "variables": variables}
+
+
+def code_hash(function: Callable[..., object]) -> bytes | None:
+    """Return the key under which the run times of a function are kept. None for compiled code.
+
+    The key stays the same when a notebook cell runs again. The hash of a pickle would change, because a pickle
+    contains file names and line numbers.
+    """
+    code = getattr(function, "__code__", None)
+    if not isinstance(code, CodeType):
+        return None
+    content = repr((function.__module__, function.__qualname__, code.co_code, code.co_names))
+    return key_of(content.encode(errors="surrogateescape"))

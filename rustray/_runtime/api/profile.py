@@ -1,0 +1,50 @@
+"""`rustray.profile`."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterator
+
+from rustray._base.wire.messages.queries import ReportProfile
+from rustray._pickling.integrations.ipykernel import kernel_shell
+from rustray._runtime.client.session import auto_init
+from rustray._runtime.console.output import output_of
+from rustray._runtime.console.profiles import Profile
+
+
+@contextlib.contextmanager
+def profile(*, show: bool = True) -> Iterator[Profile]:
+    """Sample the tasks that start and end in a `with` block. Then show one flame graph, and the hottest lines.
+
+    The profile covers tasks, calls of actors, maps and joblib, and the tasks that they submit, on all workers. It does
+    not cover this process. If the workers have py-spy and may use it, longer tasks also show their compiled functions.
+
+    Parameters
+    ----------
+    show: if False, show nothing at the end of the block.
+
+    Example
+    -------
+    with rustray.profile() as profile:
+        rustray.map(fit, files)
+    seconds, place, source = profile.lines()[0]
+    """
+    session = auto_init()
+    result = Profile()
+    number = int.from_bytes(os.urandom(6)) | 1 << 48
+    profiles = output_of(session).profiles
+    profiles[number] = result._add
+    try:
+        with session.tasks.observed_by(number):
+            yield result
+    finally:
+        del profiles[number]
+        if session.ended is None:
+            session.requests.notify_head(ReportProfile(result._row()))
+        if show and kernel_shell() is not None:
+            from IPython.display import display
+
+            display(result)
+        elif show:
+            print(result)

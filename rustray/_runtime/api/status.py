@@ -1,0 +1,274 @@
+"""`rustray.status()` and `rustray.timeline()`: a summary of the cluster, and a trace of its tasks."""
+
+from __future__ import annotations
+
+import json
+import os
+import time
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from html import escape
+from typing import Any
+
+from rustray._base.errors import UnsupportedError
+from rustray._base.metrics.task_events import RUNNING, Event, chrome_trace
+from rustray._base.model.ids import WORKSPACE_PREFIX
+from rustray._base.model.resources import is_shown
+from rustray._base.model.rows import EstimateRow, NodeRow, Sample, numbers
+from rustray._base.text import amounts, byte_size, duration, launch_lines
+from rustray._base.text.table import html_table
+from rustray._base.wire.messages import queries
+from rustray._runtime.client.session import current
+
+TIMELINE_FILE = "timeline.json"
+"""The default file of the commands that write a trace."""
+
+
+@dataclass(frozen=True)
+class NodeStatus:
+    """One node and the resources that its tasks and actors have reserved.
+
+    Attributes
+    ----------
+    resources: {name: (reserved, total)}. Memory is in bytes.
+    """
+
+    name: str
+    hostname: str
+    alive: bool
+    resources: dict[str, tuple[float, float]]
+
+
+@dataclass(frozen=True)
+class FunctionStatus:
+    """The expected run time and memory of a function's next task, estimated from its finished tasks.
+
+    Attributes
+    ----------
+    run_s: mean run time in seconds; None before the first task finished.
+    memory: memory of a worker that runs the function, in bytes; 0 if unknown.
+    """
+
+    name: str
+    run_s: float | None
+    memory: int
+
+    def __str__(self) -> str:
+        details = [] if self.run_s is None else [f"{duration(self.run_s)} per task"]
+        if self.memory:
+            details.append(byte_size(self.memory))
+        return ", ".join(details)
+
+
+@dataclass(frozen=True)
+class ClusterStatus:
+    """The nodes of a cluster, their use, and recent functions.
+
+    Attributes
+    ----------
+    workers: number of worker processes.
+    busy: number of busy workers; None before the first measurement.
+    cpu: CPU use of the nodes' machines in percent.
+    memory, memory_total: used and total memory of these machines in bytes. A machine with several nodes counts once.
+        0 before the first measurement.
+    store, store_capacity: used and total size of the object store in bytes.
+    tasks_per_s: finished tasks per second.
+    functions: the recent functions, the latest first.
+    stops: when the cluster stops by itself, in words; "" if it does not.
+    launches: why nodes on other machines have not started yet, such as Slurm's reason for a pending job.
+    workspaces: for each workspace of the cluster, its name, its resources and its namespace.
+    """
+
+    nodes: tuple[NodeStatus, ...]
+    workers: int = 0
+    busy: int | None = None
+    cpu: float = 0.0
+    memory: int = 0
+    memory_total: int = 0
+    store: int = 0
+    store_capacity: int = 0
+    tasks_per_s: float = 0.0
+    functions: tuple[FunctionStatus, ...] = ()
+    stops: str = ""
+    launches: Sequence[str] = ()
+    workspaces: Sequence[str] = ()
+
+    def facts(self) -> list[tuple[str, str]]:
+        workers = f"{self.workers}" if self.busy is None else f"{self.busy} busy of {self.workers}"
+        rows = [
+            ("Workers", workers),
+            ("Object store", f"{byte_size(self.store)} of {byte_size(self.store_capacity)}"),
+        ]
+        if self.memory_total:  # it is 0 before the first measurement
+            rows += [
+                ("CPU load", f"{self.cpu:.0f} %"),
+                ("Memory", f"{byte_size(self.memory)} of {byte_size(self.memory_total)}"),
+                ("Tasks", f"{self.tasks_per_s:,.0f}/s"),
+            ]
+        rows += [("Starting on", line) for line in self.launches]
+        rows += [("Workspace", line) for line in self.workspaces]
+        return rows + [("Stops", self.stops)] * bool(self.stops)
+
+    def __repr__(self) -> str:
+        lines = []
+        for node in self.nodes:
+            state = "" if node.alive else "  (lost)"
+            lines.append(f"{node.name}  {node.hostname}{state}")
+            lines += [f"  {name:<18}{used}" for name, used in _amounts(node)]
+        lines.append("cluster")
+        lines += [f"  {name:<18}{value}" for name, value in self.facts()]
+        if self.functions:
+            lines.append("recent functions, with expected run time and memory")
+            lines += [f"  {function.name:<18}{function}" for function in self.functions]
+        return "\n".join(lines)
+
+    def _repr_html_(self) -> str:
+        amounts = [dict(_amounts(node)) for node in self.nodes]
+        names = list(dict.fromkeys(name for row in amounts for name in row))
+        rows = [
+            [node.name + ("" if node.alive else " (lost)"), node.hostname]
+            + [row.get(name, "–") for name in names]
+            for node, row in zip(self.nodes, amounts, strict=True)
+        ]
+        facts = " · ".join(f"{escape(name)} <b>{escape(value)}</b>" for name, value in self.facts())
+        html = f"<div>{facts}</div>{html_table(('Node', 'Host', *names), rows)}"
+        if self.functions:
+            rows = [[function.name, str(function)] for function in self.functions]
+            html += html_table(("Recent function", "Expected"), rows)
+        return html
+
+
+def status() -> ClusterStatus:
+    """Return the status of the connected cluster. Raises SessionError without a connection."""
+    return query_status(current().requests.query)
+
+
+def query_status(query: queries.Querier) -> ClusterStatus:
+    nodes = query(queries.ListNodes())
+    workers = query(queries.ListWorkers())
+    store = query(queries.StoreStats())
+    samples = query(queries.ClusterSamples())
+    functions = query(queries.ListEstimates())
+    return replace(
+        cluster_status(nodes, workers, store, samples, functions),
+        stops=str(query(queries.GetIdleState())),
+        launches=launch_lines(query(queries.ListLaunches())),
+        workspaces=_workspaces(query),
+    )
+
+
+def _workspaces(query: queries.Querier) -> list[str]:
+    try:
+        groups = query(queries.ListGroups(None))
+    except UnsupportedError:  # Ray and Dask
+        return []
+    return [
+        f"{group['name'].removeprefix(WORKSPACE_PREFIX)}: {len(group['bundles'])} × {amounts(group['bundles'][0])}"
+        f"{'' if group['state'] == 'CREATED' else ', waiting'} (namespace {group['namespace']})"
+        for group in groups
+        if group["name"].startswith(WORKSPACE_PREFIX) and group["state"] != "REMOVED"
+    ]
+
+
+def cluster_status(
+    nodes: Iterable[NodeRow],
+    workers: Sequence[object],
+    store: dict[str, int],
+    samples: Sequence[Sample],
+    functions: Iterable[EstimateRow] = (),
+) -> ClusterStatus:
+    """Return the status from the answers to "nodes", "workers", "store", "metrics" and "functions".
+
+    "workers" and "store" describe only the queried node, which may be a gateway. They are used only if there are no
+    metrics yet.
+    """
+    sample = numbers(samples[-1]) if samples else {}
+    return ClusterStatus(
+        tuple(_node(row) for row in nodes),
+        workers=round(sample.get("workers", len(workers))),
+        busy=round(sample["busy"]) if sample else None,
+        cpu=sample.get("cpu", 0.0),
+        memory=round(sample.get("memory", 0)),
+        memory_total=round(sample.get("memory_total", 0)),
+        store=round(sample.get("store", store["used"])),
+        store_capacity=round(sample.get("store_capacity", store["capacity"])),
+        tasks_per_s=sample.get("tasks_per_s", 0.0),
+        functions=tuple(FunctionStatus(**row) for row in functions),
+    )
+
+
+def _node(row: NodeRow) -> NodeStatus:
+    total = row["resources"]
+    free = row["available"]
+    amounts = {name: (amount - free.get(name, 0.0), amount) for name, amount in sorted(total.items())}
+    return NodeStatus(row["name"], row.get("hostname", ""), row.get("alive", True), amounts)
+
+
+def _amounts(node: NodeStatus) -> list[tuple[str, str]]:
+    rows = []
+    for name, (used, total) in node.resources.items():
+        if is_shown(name):
+            rows.append((name, f"{used:g} of {total:g} in use"))
+        elif used and name == "memory":  # reserved, not used; most tasks reserve no memory
+            rows.append(("reserved memory", f"{byte_size(used)} of {byte_size(total)}"))
+    return rows
+
+
+def timeline(filename: str | os.PathLike[str] | None = None) -> list[dict[str, Any]] | None:
+    """Return or write a trace of recent tasks: when and where each task ran.
+
+    The trace contains running tasks and the tasks of the last minutes. If a node runs more than 500 tasks per second,
+    the trace contains only its longest ones.
+
+    Parameters
+    ----------
+    filename: write the trace to this JSON file. Open the file in ui.perfetto.dev or chrome://tracing.
+
+    Returns
+    -------
+    The events of the trace, or None with a filename.
+
+    Raises
+    ------
+    SessionError: this process is not connected to a cluster.
+    OSError: the file cannot be written.
+
+    Example
+    -------
+    rustray.timeline("trace.json")
+    """
+    trace = chrome_trace(task_events(current().requests.query))
+    if filename is None:
+        return trace
+    write(trace, filename)
+    return None
+
+
+def task_events(query: queries.Querier) -> list[Event]:
+    """Return all stored events, oldest first, and one event with the outcome RUNNING per running task."""
+    events: list[Event] = []
+    cursor = 0
+    while True:
+        answer = query(queries.ListTaskEvents(cursor))
+        events += answer["events"]
+        if not answer["events"] or answer["next"] == cursor:
+            now = time.time()
+            events += [
+                Event(
+                    start=since,
+                    seconds=max(0.0, now - since),
+                    node=node,
+                    pid=pid,
+                    function=function,
+                    outcome=RUNNING,
+                    task=task,
+                )
+                for since, node, pid, function, task in answer["running"]
+            ]
+            return events
+        cursor = answer["next"]
+
+
+def write(trace: Sequence[object], filename: str | os.PathLike[str]) -> None:
+    with open(filename, "w", encoding="utf-8") as file:
+        json.dump({"traceEvents": trace, "displayTimeUnit": "ms"}, file, separators=(",", ":"))

@@ -1,0 +1,201 @@
+"""The identity of a run, and the keys of its inputs. The cache compares all of it. `resume` leaves out the code."""
+
+from __future__ import annotations
+
+import ast
+import os
+import sys
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from hashlib import sha256
+from types import FunctionType, ModuleType
+from typing import Any
+
+from msgspec import Struct
+
+from rustray._base import runtime_env
+from rustray._base.model.options import TaskOptions
+from rustray._pickling.integrations import Settings, class_name
+from rustray._runtime.cache.parts import PartHasher
+from rustray._runtime.cache.paths import TREE, Paths
+from rustray._runtime.cache.values import ValueHasher
+from rustray._runtime.client.records import NUMBERS
+from rustray._runtime.client.session import current_or_none
+
+KEY_BYTES = 20
+MAX_NAME = 1000
+"""A longer text is hashed."""
+_WITHOUT_EFFECT = frozenset({"logging", "warnings"})
+"""Imports change these settings, and values do not depend on them."""
+_WITHOUT_DEFAULTS = frozenset({"altair", "bokeh.io.state", "plotly.io", "rdkit.Chem", "xarray"})
+"""These settings count only for code that uses the library, because they appear with its import."""
+
+
+@dataclass(frozen=True)
+class Subject:
+    """What a run computes.
+
+    Attributes
+    ----------
+    name: the name in `rustray cache`, and in the search for earlier runs.
+    code: a callable, or the source of a cell after IPython's changes. variables: those of the cell.
+    values: other values that the results depend on, by their names in reasons, such as "the seed".
+    settings: see `read_settings`.
+    is_named: whether the user has given the name. Then a plain function may be replaced by any other one.
+    is_resumable: whether the name tells this code from other code.
+    """
+
+    name: str
+    code: object
+    variables: dict[str, object] = field(default_factory=dict)
+    values: Mapping[str, object] = field(default_factory=dict)
+    settings: Mapping[str, Settings] = field(default_factory=dict)
+    is_named: bool = False
+    is_resumable: bool = True
+
+
+class Key(Struct, frozen=True, gc=False):
+    """Describes an input.
+
+    Attributes
+    ----------
+    name: a number or a short text itself, or else a hash in which code has only its name. code: the hash of that code.
+    texts, identities: see `ValueHasher`.
+    doubt: the reason why the cache cannot have its result, or "".
+    """
+
+    name: Any
+    code: bytes = b""
+    texts: Collection[str] = ()
+    identities: Mapping[bytes, bytes] | None = None
+    doubt: str = ""
+
+
+class Fingerprint:
+    """All that the results of some code depend on, except its inputs and its files.
+
+    Create it in the program, while the variables are as in the snapshot. `streams` has the seed of each
+    generator by its id. The versions of packages are slow to find, so only the option `cache` adds them.
+
+    Attributes
+    ----------
+    parts, variables, libraries, texts, identities: see `PartHasher`. digest: the hash of all parts.
+    doubt: the reason why the cache cannot be used, or "".
+    """
+
+    def __init__(self, subject: Subject, options: TaskOptions, streams: Mapping[int, object]) -> None:
+        hasher = PartHasher(options.cache, streams)
+        code = subject.code
+        if isinstance(code, str):
+            # The compiler drops a constant in the last line, and the value is not returned after a ";".
+            hasher.add_plain(
+                "the cell\nvalue", (ast.dump(ast.parse(code)), code.rstrip().endswith(";")), is_code=True
+            )
+            flags = ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
+            hasher.add_cell(compile(code, "<cell>", "exec", flags, dont_inherit=True), subject.variables)
+        else:
+            hasher.add(
+                f"`{subject.name}`\nmapped", code, is_code=subject.is_named and type(code) is FunctionType
+            )
+        for title, value in subject.values.items():
+            hasher.add_plain(title, value)
+        hasher.finish()
+        _add_surroundings(hasher, options, subject.settings)
+        self.digest = hasher.finish()[:KEY_BYTES]
+        self.parts = hasher.parts
+        self.variables = hasher.variables
+        self.libraries = hasher.libraries
+        self.texts = hasher.texts
+        self.identities = hasher.identities
+        self.doubt = hasher.doubt
+        self._inputs = _InputHasher(options.cache, self.libraries)
+
+    def key(self, value: Any) -> Key:
+        if type(value) in NUMBERS:
+            return Key(value)
+        if type(value) is str and len(value) <= MAX_NAME:
+            return Key(value, texts=(value,))
+        if (
+            class_name(type(value)) == "numpy.ndarray"
+            and value.dtype.kind in "biufc"
+            and value.size <= MAX_NAME
+        ):
+            # A map may have a million rows, and this is twenty times as fast.
+            return Key(sha256(f"{value.dtype.str}{value.shape}".encode() + value.tobytes()).digest())
+        return self._inputs.key(value, self.identities)
+
+
+def differences(before: Mapping[str, bytes], now: Mapping[str, bytes]) -> list[str]:
+    """Return the parts that both have, and that differ, such as ["`load` has changed"]."""
+    names = [name for name in now if before.get(name, now[name]) != now[name]]
+    names.sort(key=lambda name: not name.startswith("`"))
+    return list(dict.fromkeys(name.partition("\n")[0] + " has changed" for name in names))
+
+
+def _add_surroundings(hasher: PartHasher, options: TaskOptions, settings: Mapping[str, Settings]) -> None:
+    hasher.add_plain("the version of Python", (sys.version, os.uname().machine), is_code=True)
+    hasher.add_plain("the version of RustRay", sys.modules["rustray"].__version__, is_code=True)
+    hasher.add_plain("the option num_gpus", (options.num_gpus > 0, options.accelerator_type), is_code=True)
+    hasher.add_plain("the working directory", os.getcwd())
+    unused = _WITHOUT_EFFECT | {
+        name for name in _WITHOUT_DEFAULTS if name.split(".")[0] not in hasher.libraries
+    }
+    hasher.add_setting(
+        "a setting of a library", {name: one for name, one in settings.items() if one and name not in unused}
+    )
+    session = current_or_none()
+    info: Mapping[str, Any] = session.info if session else {}
+    job = info.get("runtime_env") or {}
+    engine = dict(info["engine_env"][0]) if "engine_env" in info else {}
+    own = dict(runtime_env.RuntimeEnv(options.runtime_env))
+    # Intel's libraries set these variables when they are imported.
+    changed = session.surroundings.changes().variables if session and session.surroundings else ()
+    changed = [(name, value) for name, value in changed if not name.startswith("KMP_")]
+    hasher.add_plain(
+        "an environment variable", (changed, [env.get("env_vars") for env in (job, engine, own)])
+    )
+    hasher.add_setting("the runtime_env", own, is_code=True)
+    # The name of a copied folder is a hash of its content. Its parent is new in each session.
+    copies = [
+        path.rpartition("/runtime_envs/")[2]
+        for path in (job.get("cwd", ""), *job.get("sys_path", ()), *job.get("package_copies", {}).values())
+    ]
+    hasher.add_setting("the runtime_env of init()", (job.get("packages"), copies, engine), is_code=True)
+    for path in filter(None, (engine.get("working_dir"), *engine.get("py_modules", ()))):
+        stamp = Paths("", is_copy=False).stamp((TREE, str(path)))
+        hasher.add_plain(f"the folder {path}", stamp.value, is_code=True)
+        if stamp.changed > info["engine_env"][1]:
+            hasher.doubt = f"{path} has changed since init() sent it to the cluster"
+
+
+class _InputHasher(ValueHasher):
+    """Hashes inputs. The code in them, such as their class, is hashed only once. It adds to `libraries`."""
+
+    def __init__(self, with_versions: bool, libraries: set[str]) -> None:
+        super().__init__({})
+        self._with_versions = with_versions
+        self._libraries = libraries
+        self._code: dict[int, tuple[bytes, bytes, PartHasher]] = {}
+
+    def key(self, value: object, identities: dict[bytes, bytes]) -> Key:
+        self.texts = set()
+        self.identities = identities
+        self.doubt = ""
+        self._seen = {}
+        self._code_digests = b""
+        name = self.digest("the input", value)
+        return Key(name, self._code_digests, self.texts, self.identities, self.doubt)
+
+    def _add_code(self, value: FunctionType | type | ModuleType) -> None:
+        if id(value) not in self._code:
+            hasher = PartHasher(self._with_versions, {})
+            hasher.add("the input", value)
+            whole = hasher.finish()
+            variables = sha256(ascii(sorted(hasher.variables.items())).encode()).digest()
+            self._code[id(value)] = whole, variables, hasher
+            self._libraries |= hasher.libraries
+        whole, variables, hasher = self._code[id(value)]
+        self._write("code", variables, *map(self._substitute, hasher.identities))
+        self._code_digests = sha256(self._code_digests + whole).digest()
+        self.texts |= hasher.texts
+        self.doubt = self.doubt or hasher.doubt

@@ -1,0 +1,108 @@
+"""Describes modules: an installed package by its version, and any other module by the source that was imported."""
+
+from __future__ import annotations
+
+import functools
+import importlib.metadata
+import importlib.util
+import os
+import re
+import sys
+import warnings
+from hashlib import sha256
+from importlib.machinery import ModuleSpec, PathFinder
+
+from rustray._pickling.serialization import modules
+from rustray._runtime.cache import STARTED, Uncacheable
+from rustray._runtime.cache.bytecode import CodeFacts, read_code
+
+_STANDARD = os.path.dirname(os.__file__)
+
+
+def find_spec(name: str) -> ModuleSpec | None:
+    """Find a module without importing it or its parents."""
+    if name in sys.modules:
+        return getattr(sys.modules[name], "__spec__", None) if name != "__main__" else None
+    parent = name.rpartition(".")[0]
+    if not parent:
+        return importlib.util.find_spec(name)
+    folders = getattr(find_spec(parent), "submodule_search_locations", None)
+    return PathFinder.find_spec(name, folders) if folders else None
+
+
+def is_own(top: str) -> bool:
+    """Return whether a top-level module is not a part of Python, of RustRay or of an installed package."""
+    spec = find_spec(top)
+    if spec is None:
+        return top not in sys.stdlib_module_names
+    if spec.has_location:
+        return not modules.is_installed(top, spec.origin or "")
+    # A namespace package may have installed parts and own parts.
+    return not all(modules.is_installed(top, folder) for folder in spec.submodule_search_locations or ())
+
+
+def package_versions(top: str) -> dict[str, bytes] | None:
+    """Return a hash of each package that provides a top-level module, and of each package that these require.
+
+    Return None for an own module: it is not a part of Python, of RustRay or of an installed package.
+    """
+    spec = find_spec(top)
+    if spec is None:
+        return {} if top in sys.stdlib_module_names else None
+    places = list(spec.submodule_search_locations or ()) or [spec.origin or ""]
+    if top == "rustray" or top in sys.stdlib_module_names and not _is_outside_python(places[0]):
+        return {}
+    versions: dict[str, bytes] = {}
+    for folder in map(os.path.dirname, places):  # a namespace package may have installed parts and own parts
+        if not os.path.isdir(folder) or not (found := _versions(top, folder, os.stat(folder).st_mtime_ns)):
+            return None
+        versions |= found
+    return versions
+
+
+def _is_outside_python(place: str) -> bool:
+    return os.path.isabs(place) and not place.startswith((_STANDARD, sys.base_exec_prefix + "/lib"))
+
+
+@functools.lru_cache(1024)
+def _versions(top: str, folder: str, changed: int) -> dict[str, bytes] | None:
+    """An installation changes the time `changed` of the folder."""
+    waiting = list(_providers(folder, changed).get(top, ()))
+    versions = {}
+    for package in waiting:
+        if (name := package.name) not in versions:
+            # The list of files has their hashes, which differ between two commits with the same version.
+            versions[name] = sha256(f"{package.version} {package.read_text('RECORD')}".encode()).digest()
+            for requirement in package.requires or ():
+                if not re.search(r"\bextra\b", requirement):
+                    waiting += importlib.metadata.distributions(name=re.split(r"[^\w.-]", requirement)[0])
+    return versions or None
+
+
+@functools.lru_cache(64)
+def _providers(folder: str, _changed: int) -> dict[str, list[importlib.metadata.Distribution]]:
+    """Return the packages in a folder by their top-level modules. An editable package has its modules elsewhere."""
+    providers: dict[str, list[importlib.metadata.Distribution]] = {}
+    for package in importlib.metadata.distributions(path=[folder]):
+        files = package.read_text("RECORD")
+        if files is None and folder.endswith("-packages"):  # from the system's package manager or from conda
+            files = package.read_text("top_level.txt") or package.name
+        for top in set(re.findall(r"^\w+", files or "", re.MULTILINE)):
+            providers.setdefault(top, []).append(package)
+    return providers
+
+
+def read_module(name: str, file: str) -> CodeFacts:
+    """Read the source of an own module. Raises Uncacheable if workers may have another version of it."""
+    if (own := modules.find(name)) is not None:
+        return _compiled(own.source.text)
+    if os.stat(file).st_ctime > STARTED:
+        raise Uncacheable(f"{file} was edited, and only tasks import it. Import it here")
+    with open(file, "rb") as source:
+        return _compiled(source.read())
+
+
+@functools.lru_cache(1024)
+def _compiled(source: bytes) -> CodeFacts:
+    with warnings.catch_warnings(action="ignore"):  # the import shows them
+        return read_code(compile(source, "<module>", "exec", dont_inherit=True))

@@ -1,0 +1,303 @@
+"""Hashes code with all that it uses. Each function, class, variable, module and package is a part with its own hash.
+
+The hash of a part contains only the names of the other parts that it uses. So an edit changes one part, and the cache
+can name it. A part is either code or a variable. Defaults, closures and the data in a class are variables.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import importlib.util
+import inspect
+import os
+import re
+import sys
+from collections import Counter, deque
+from collections.abc import Callable, Hashable, Mapping
+from hashlib import sha256
+from types import CellType, CodeType, FunctionType, ModuleType
+from typing import Any
+
+from rustray._pickling.integrations.cloudpickle import identity_of, is_importable
+from rustray._pickling.serialization.annotations import reduce_annotate
+from rustray._pickling.serialization.bindings import ABSENT, Bindings, is_code, is_internal, namespace_of
+from rustray._pickling.serialization.class_states import GENERATED
+from rustray._pickling.serialization.classes import state_of, travels_by_value
+from rustray._pickling.serialization.global_names import global_names
+from rustray._pickling.serialization.modules import DISPATCHER
+from rustray._pickling.serialization.pickler import reduce_dispatcher
+from rustray._runtime.cache import Uncacheable, modules
+from rustray._runtime.cache.bytecode import CodeFacts, read_code
+from rustray._runtime.cache.values import ValueHasher
+
+_IGNORED = GENERATED | {"__doc__", "__static_attributes__"}
+_IMMUTABLE = 1 << 8
+"""The flag of compiled classes (Py_TPFLAGS_IMMUTABLETYPE)."""
+_ADDRESS = re.compile(r" at 0x\w+")
+_DYNAMIC = frozenset({"__import__", "eval", "exec"})
+_SUBMITTERS = "rustray._runtime.api.", "rustray._runtime.maps."
+
+
+class _Body:
+    """The value of a part that adds itself."""
+
+    def __init__(self, add: Callable[[], None]) -> None:
+        self.add = add
+
+
+class PartHasher(ValueHasher):
+    """Collects the parts of code.
+
+    Attributes
+    ----------
+    parts: the hash of each part, by a name such as "`load`". A line break may follow, and more that makes it unique.
+    variables: the parts that are not code.
+    libraries: the top-level names of the modules that the code uses, except its own Python modules.
+    """
+
+    def __init__(self, with_versions: bool, streams: Mapping[int, object]) -> None:
+        super().__init__(streams)
+        self.parts: dict[str, bytes] = {}
+        self.variables: dict[str, bytes] = {}
+        self.libraries: set[str] = set()
+        self._with_versions = with_versions
+        self._waiting: deque[tuple[str, object, bool]] = deque()
+        self._known: dict[Hashable, tuple[str, object]] = {}
+        self._titles: Counter[str] = Counter()
+        self._is_own: dict[str, bool] = {}
+        self._bindings = Bindings()
+        self._bound = 0
+
+    def add(self, title: str, value: object, identity: Hashable = None, is_code: bool = False) -> str:
+        """Add a part, unless there is one with this identity. Return its name. `finish` computes its hash."""
+        identity = identity or title
+        if identity not in self._known:
+            self._titles[title] += 1
+            name = title if self._titles[title] == 1 else f"{title}\n{self._titles[title]}"
+            self._known[identity] = name, value
+            self._waiting.append((name, value, is_code))
+        return self._known[identity][0]
+
+    def add_cell(self, code: CodeType, variables: dict[str, object]) -> None:
+        self.add("the cell", code, is_code=True)
+        self._bindings.add_cell(code, variables)
+
+    def add_plain(self, title: str, value: object, is_code: bool = False) -> None:
+        """Add a part whose `repr` is stable."""
+        self._set(title, sha256(ascii(value).encode()).digest(), is_code)
+
+    def add_setting(self, title: str, value: object, is_code: bool = False) -> None:
+        """Add a part whose texts are not paths, and whose classes the code does not use."""
+        hasher = PartHasher(False, {})
+        hasher.add(title, value)
+        self._set(title, hasher.finish(), is_code)
+        self.doubt = self.doubt or hasher.doubt
+
+    def _set(self, name: str, digest: bytes, is_code: bool) -> None:
+        self.parts[name] = digest
+        if not is_code:
+            self.variables[name] = digest
+
+    def finish(self) -> bytes:
+        """Hash all parts and all that they use. Return the hash of the whole."""
+        while True:
+            # These are the variables of the snapshot. Functions and classes add their own attributes.
+            new = self._bindings.variables[self._bound :]
+            self._bound += len(new)
+            for one in new:
+                is_global = isinstance(one.owner, dict | ModuleType) and one.owner is not sys.modules
+                # A missing name in a cell may be the fault that the user fixes. In a module, code may test for it.
+                if is_global and (one.value is not ABSENT or isinstance(one.owner, ModuleType)):
+                    self._add_global(namespace_of(one.owner), str(one.key))
+            if not self._waiting:
+                # A new attribute may replace a default of `getattr`, or the attribute of a base class.
+                for owner in self._bindings.namespaces:
+                    if isinstance(owner, type | ModuleType):
+                        self.add_plain(
+                            f"`{owner.__name__}`\nnames in {getattr(owner, '__module__', '')}",
+                            sorted(_data_names(owner)),
+                        )
+                return sha256(ascii(sorted(self.parts.items())).encode()).digest()
+            name, value, is_code_part = self._waiting.popleft()
+            self._set(name, self.digest(name, value), is_code_part)
+
+    def classes(self) -> frozenset[object]:
+        """Return the classes that the parts use, and the identities of their markers."""
+        classes = (code for code in self._bindings.code.values() if isinstance(code, type))
+        return frozenset((*classes, *self.identities))
+
+    def _add_global(self, variables: dict[str, Any], name: str) -> str:
+        value = variables.get(name, _Body(lambda: None))
+        if name == "__file__":
+            value = repr(value)
+        elif isinstance(value, ModuleType):  # `Bindings` knows which of its variables the code reads
+            value = _Body(functools.partial(self._add_module, value))
+        return self.add(f"`{name}`\n{variables.get('__name__', '__main__')}", value, (id(variables), name))
+
+    def _add_attribute(self, owner: Any, name: str, value: object) -> None:
+        self._write(
+            name, self.add(f"`{name}`\nof {owner.__qualname__}", value, (id(owner), "attribute", name))
+        )
+
+    def _add_object(self, value: Any, kind: type) -> None:
+        if kind is _Body:
+            value.add()
+        elif kind is CodeType:
+            self._add_bytecode(value, {})
+        elif kind is CellType:
+            self._write("cell", None)
+            with contextlib.suppress(ValueError):  # the variable has no value yet
+                self._add(value.cell_contents)
+        else:
+            super()._add_object(value, kind)
+
+    def _note_text(self, text: str) -> None:
+        super()._note_text(text)
+        self._note_environment(text)
+
+    def _note_environment(self, text: str) -> None:
+        if text.isidentifier() and text in os.environ:
+            self.add(f"the environment variable {text}", os.environ[text])
+
+    def _add_module(self, module: ModuleType) -> None:
+        self._write("module", module.__name__)
+        self._use_module(module.__name__)
+        self._use_loaded(module.__name__)
+        if module.__name__ == "rustray":
+            self.libraries.add("rustray")
+
+    def _add_code(self, value: FunctionType | type | ModuleType) -> None:
+        self._bindings.add(value)
+        if isinstance(value, ModuleType):
+            return self._add_module(value)
+        module = str(value.__module__)
+        is_compiled = isinstance(value, type) and value.__flags__ & _IMMUTABLE
+        if not self._use_module(module) and is_importable(value) or is_compiled:
+            self._write("installed", module, value.__qualname__)
+            self._use_loaded(module)
+            if module.startswith(_SUBMITTERS):
+                self.libraries.add("rustray")
+        else:
+            add: Any = self._add_class if isinstance(value, type) else self._add_function
+            title = f"`{value.__qualname__.rpartition('<locals>.')[2]}`"
+            self._write("part", module, self.add(title, _Body(lambda: add(value)), id(value), is_code=True))
+            # A lambda has no name, so only its code tells it from another one.
+            if isinstance(value, FunctionType) and value.__name__ == "<lambda>":
+                self._write(read_code(value.__code__).digests[0])
+
+    def _add_function(self, function: FunctionType) -> None:
+        code = function.__code__
+        variables = function.__globals__
+        special = reduce_dispatcher(function) if code is DISPATCHER else reduce_annotate(function)
+        if special is not None:
+            if code is DISPATCHER:
+                return self._add_attribute(function, function.__name__, special)
+            return self._add(special)
+        self._write(function.__module__, function.__name__, function.__doc__)
+        self._add_bytecode(code, variables)
+        defaults = zip(
+            reversed(code.co_varnames[: code.co_argcount]),
+            reversed(function.__defaults__ or ()),
+            strict=False,
+        )
+        cells = zip(code.co_freevars, function.__closure__ or (), strict=True)
+        attributes = ((f"{function.__name__}.{name}", value) for name, value in vars(function).items())
+        for name, value in (*defaults, *(function.__kwdefaults__ or {}).items(), *cells, *attributes):
+            self._add_attribute(function, name, value)
+        with contextlib.suppress(NameError, AttributeError):  # the name exists only for type checkers
+            self._add(inspect.get_annotations(function))
+        module = str(variables.get("__name__"))
+        if not self._use_module(module) and variables is vars(sys.modules.get(module, sys)):
+            return  # such as the wrapper of a library's decorator
+        names = global_names(function)
+        for name in sorted(variables.keys() & {*names.used, *names.mentioned} - {"__builtins__"}):
+            self._write(name, self._add_global(variables, name))
+
+    def _add_class(self, cls: type) -> None:
+        if travels_by_value(cls):
+            self._substitute(identity_of(cls).encode())
+        self._write(cls.__module__, cls.__qualname__, _ADDRESS.sub("", str(cls.__doc__)))
+        state = {name: value for name, value in state_of(cls).items() if name not in _IGNORED}
+        members = {name: member.value for name, member in getattr(cls, "_member_map_", {}).items()}
+        for name, value in (state | members).items():
+            if is_code(value) or is_internal(name):
+                self._add((name, value))
+            else:
+                self._add_attribute(cls, f"{cls.__name__}.{name}", value)
+        self._add((type(cls), cls.__bases__, vars(cls).get("__slots__")))
+
+    def _add_bytecode(self, code: CodeType, variables: dict[str, Any]) -> None:
+        facts = read_code(code)
+        self._write("code", facts.digests[0])
+        self._note_constants(facts)
+        for name in _imported(facts, variables.get("__package__") or ""):
+            self._use_module(name)
+            if name == "rustray":
+                self.libraries.add(name)
+
+    def _note_constants(self, facts: CodeFacts) -> None:
+        """Note the environment variables and the paths that code names."""
+        for word in sorted(facts.words):
+            # `resume` must also see that a variable was not set.
+            if word.isidentifier() and (word.isupper() or word in os.environ):
+                self.add(f"the environment variable {word}", os.environ.get(word))
+        for text in facts.texts:
+            self._note_text(text)
+        if not _DYNAMIC.isdisjoint(facts.names):
+            self.libraries.add("importlib")
+
+    def _use_module(self, name: str) -> bool:
+        """Add the parts for a module and for the modules that it imports. Return whether it is an own module."""
+        if name not in self._is_own:
+            parent = name.rpartition(".")[0]
+            self._is_own[name] = self._use_module(parent) if parent else self._use_package(name)
+            spec = modules.find_spec(name) if self._is_own[name] else None
+            if spec is not None and spec.origin is not None and spec.has_location:
+                self._use_file(name, spec.origin, spec.parent or "")
+        return self._is_own[name]
+
+    def _use_package(self, name: str) -> bool:
+        is_own = modules.is_own(name)
+        if not is_own and name != "rustray":
+            self.libraries.add(name)
+        if not self._with_versions:
+            return is_own
+        versions = modules.package_versions(name)
+        self.parts |= {f"the version of {package}": each for package, each in (versions or {}).items()}
+        return versions is None
+
+    def _use_file(self, name: str, file: str, package: str) -> None:
+        if not file.endswith(".py"):
+            self.libraries.add(name)
+            return self._note_text(file)
+        try:
+            facts = modules.read_module(name, file)
+        except Uncacheable as reason:  # `resume` does not compare code
+            self.doubt = str(reason)
+            self.libraries.add(name)
+            return
+        self.parts[f"the module {name}"] = facts.digests[0]
+        if name not in sys.modules:  # its variables are not known here
+            self._note_constants(facts)
+        for imported in _imported(facts, package):
+            self._use_module(imported)
+
+    def _use_loaded(self, module: str) -> None:
+        """Add the version in memory. It is older than the files if the user has upgraded the package since."""
+        top = module.partition(".")[0]
+        version = getattr(sys.modules.get(top), "__dict__", {}).get("__version__")
+        if isinstance(version, str) and not self._is_own[top]:
+            self.add_plain(f"the version of {top}\nloaded", version, is_code=True)
+
+
+def _data_names(owner: object) -> list[str]:
+    return [name for name, value in vars(owner).items() if not (is_internal(name) or is_code(value))]
+
+
+def _imported(facts: CodeFacts, package: str) -> list[str]:
+    """Return the absolute names of the modules that code may import, with their parents."""
+    names = [
+        importlib.util.resolve_name(name, package) for name in facts.imports if package or name[0] != "."
+    ]
+    return [name.rsplit(".", up)[0] for name in names for up in range(name.count(".") + 1)]

@@ -1,0 +1,39 @@
+"""The command `cache` of `rustray` and `%rustray`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from rustray._base.text import byte_size, clock, counted, short_duration
+from rustray._base.text.command_line import Parser
+from rustray._base.text.table import Column, Table
+from rustray._runtime.cache.files import LISTS
+from rustray._storage.durable import store_folder
+from rustray._storage.durable.results import ResultTable
+
+
+def add_command(parser: Parser, run: Callable[..., object]) -> None:
+    """Add the command `cache` to `rustray` or `%rustray`."""
+    cache = parser.add_command("cache", run, "List or remove the cached results on this machine.")
+    cache.add_argument("action", nargs="?", choices=("list", "clear"), default="list", metavar="list|clear")
+    cache.add_argument("names", nargs="*", default=(), metavar="FUNCTION", help="default: all functions")
+
+
+def command(action: str, names: Sequence[str]) -> Table:
+    table = ResultTable(store_folder())
+    rows = [
+        row._asdict()
+        for row in table.summary()
+        if row.function != LISTS and (not names or row.function.partition(" (unfinished run ")[0] in names)
+    ]
+    if action == "clear":
+        table.clear([row["function"] for row in rows] + ([] if names else [LISTS]))
+        return Table([], {}, f"Removed {counted(sum(row['entries'] for row in rows), 'result')}.")
+    columns = {
+        "function": Column("function"),
+        "entries": Column("entries", "{:,}".format),
+        "size": Column("size", byte_size),
+        "saved": Column("time saved", short_duration),
+        "used": Column("last use", clock),
+    }
+    return Table(rows, columns, "There are no cached results.")

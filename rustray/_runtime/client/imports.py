@@ -1,0 +1,123 @@
+"""Reports which of the tested packages a program uses, so that nodes can import them before its workers start.
+
+A package may seed a generator in compiled code when it is imported. All forks of that process would then draw the same
+numbers, and no check can see this. So only the packages of a list are imported in advance.
+
+A kernel or a test runner has imported hundreds of modules for itself. So a package counts only if `__main__` refers
+to it, directly or through other modules. `node.warm_zygote` describes the other side.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import sys
+from collections.abc import Callable, Iterator
+from math import inf
+from types import FunctionType, ModuleType
+from typing import Any
+
+from rustray._base.wire.messages.client_node import ProgramImports
+from rustray._pickling.integrations.settings import call_settings
+from rustray._pickling.serialization.modules import is_installed
+from rustray._runtime.client import clock
+from rustray._runtime.client.functions import code_of
+from rustray._runtime.client.surroundings import Changes, Surroundings
+
+SWITCH_VARIABLE = "RUSTRAY_WARM_WORKERS"
+"""The value "0" turns warm workers off. "+name,name" adds packages to `TESTED`."""
+TESTED = frozenset({"matplotlib", "numpy", "pandas", "scipy", "skimage", "sklearn", "torch", "xarray"})
+"""Forks of a process with these packages compute like new processes: see test_warm_workers.py."""
+QUIET_S = 1.0
+"""Seconds without an import before the report. So a short script causes no work."""
+_NOT_FOR_TASKS = sys.stdlib_module_names | {"IPython", "ipykernel", "marimo", "pytest", "_pytest", "rustray"}
+_PRECISIONS = ("mpmath", "torch")
+"""The settings of these libraries change the constants that an import computes. So a warm zygote uses them too."""
+
+
+def import_key(changes: Changes) -> bytes:
+    """Return a hash of the folder, variables and precisions that the imports of a task see, or b"" if unknown."""
+    settings = json.loads(changes.settings or "{}")
+    if "decimal" in settings:  # each thread has its own settings of decimal
+        return b""
+    content = repr((changes.folder, list(changes.variables), [settings.get(name) for name in _PRECISIONS]))
+    return hashlib.sha1(content.encode(), usedforsecurity=False).digest()[:8]
+
+
+def used_modules() -> tuple[list[str], list[str]]:
+    """Return the imported modules of the listed packages that the program refers to. Parents come first.
+
+    Also return the program's own packages, because another machine may have installed packages with the same names.
+    """
+    listed = TESTED.union(os.environ.get(SWITCH_VARIABLE, "").replace("+", " ").replace(",", " ").split())
+    packages: dict[str, dict[str, dict[str, Any]]] = {}
+    own = {"__main__"}
+    for name, module in sys.modules.copy().items():
+        if not issubclass(type(module), ModuleType):
+            continue
+        variables = object.__getattribute__(module, "__dict__")  # without loading a lazy module
+        spec = variables.get("__spec__")
+        package = name.partition(".")[0]
+        if name == "__main__" or (getattr(spec, "has_location", False) and spec.name == name):
+            packages.setdefault(package, {})[name] = variables
+            if name != "__main__" and not is_installed(name, spec.origin):
+                own.add(package)
+    modules: list[str] = []
+    # The list grows during the loop. Each package is visited once, because it leaves `packages`.
+    used = ["__main__"]
+    for package in used:
+        members = {} if package in _NOT_FOR_TASKS else packages.pop(package, {})
+        if package in listed and package not in own:
+            modules += sorted(members)
+            continue
+        for name, variables in members.items():
+            mentioned = set(_origins(variables))
+            if package in own:  # a function may import a package
+                mentioned.update(*(code.co_names for code in code_of(name, variables)))
+            used += sorted(packages.keys() & {each.partition(".")[0] for each in mentioned})
+    return modules, sorted(own)
+
+
+def _origins(variables: dict[str, object]) -> Iterator[str]:
+    """Yield the name of the module that each value comes from."""
+    for value in list(variables.values()):
+        if issubclass(type(value), ModuleType):
+            yield str(object.__getattribute__(value, "__dict__").get("__name__"))
+        else:
+            is_definition = issubclass(type(value), type | FunctionType)
+            yield str(getattr(value if is_definition else type(value), "__module__", ""))
+
+
+class ImportReporter:
+    """Sends `ProgramImports` when a driver has not changed its modules and surroundings for `QUIET_S`."""
+
+    def __init__(self, send: Callable[[ProgramImports], None], surroundings: Surroundings) -> None:
+        self._send = send
+        self._surroundings = surroundings
+        self._state: object = None
+        self._names = 0
+        self._due = inf
+        self._last: ProgramImports | None = None
+
+    def tick(self) -> None:
+        if os.environ.get(SWITCH_VARIABLE) == "0":
+            return
+        try:
+            changes = self._surroundings.changes()._replace(settings=call_settings.read(_PRECISIONS))
+        except KeyError:  # another thread has just removed a variable
+            return
+        now = clock.now()
+        state = (len(sys.modules), changes)
+        names = len(vars(sys.modules["__main__"]))
+        # A new name may refer to a package that was loaded before. It postpones nothing: each cell adds names.
+        if state != self._state or (names != self._names and self._due == inf):
+            self._due = now + QUIET_S
+        self._state = state
+        self._names = names
+        if now >= self._due:
+            self._due = inf
+            report = ProgramImports(*used_modules(), changes, import_key(changes))
+            if report.modules and report != self._last:
+                self._last = report
+                self._send(report)

@@ -1,0 +1,82 @@
+"""Shows the input of a task in one line, for `explain` and the dashboard.
+
+The owner of a task has only pickles. Looking must not change or block anything, so their imports and constructors do
+not run. Only builtin values and paths are restored. Other objects appear as the names of their classes.
+"""
+
+from __future__ import annotations
+
+import functools
+import io
+import pathlib
+import pickle
+from collections.abc import Mapping, Sequence
+from itertools import chain, islice, repeat
+from typing import Any
+
+from rustray._base.errors.short_values import MAX_ITEMS, named
+from rustray._base.wire.messages.tasks import Call, Pickled, Plain, Stored, Value
+from rustray._runtime.client.records import Task, with_dependencies
+
+MAX_PICKLE = 4096
+"""Larger pickles are not read."""
+
+
+class _Unread:
+    """Accepts all that a pickle does to an object."""
+
+    def __init__(self, *_parts: object) -> None: ...
+
+    __setstate__ = __setitem__ = append = extend = add = __init__
+
+
+@functools.lru_cache(maxsize=256)
+def _unread(name: str) -> type[_Unread]:
+    return type(name, (_Unread,), {})
+
+
+class _Outline(pickle.Unpickler):
+    def find_class(self, module: str, name: str) -> object:
+        if module.startswith("pathlib") and name.endswith("PosixPath"):
+            return pathlib.PosixPath
+        if (module, name) == ("builtins", "range"):
+            return range
+        if name[0].isupper():
+            return _unread(name)
+        return _unread("NumPy value" if module.startswith("numpy") else "object")
+
+
+def input_text(args: Sequence[object], kwargs: Mapping[str, object]) -> str:
+    parts = named(islice(chain(zip(repeat(""), args), kwargs.items()), MAX_ITEMS))
+    return ", ".join(parts + ["…"] * (len(parts) < len(args) + len(kwargs)))
+
+
+def outline(value: Value | None) -> Any:
+    """Return the builtin parts of a packed value, with names in place of the other parts."""
+    if value is None or isinstance(value, Stored):  # None: the argument of an ended task was freed
+        return _unread("ObjectRef")()
+    if len(data := value.pickle if isinstance(value, Pickled) else value) <= MAX_PICKLE:
+        try:
+            return _Outline(io.BytesIO(data), buffers=repeat(b"")).load()
+        except Exception:  # a pickle may do anything with its objects
+            return _unread("object")()
+    return _unread("large value")()
+
+
+def input_of_call(call: Call) -> str:
+    if call.args is None:
+        return ""
+    both = (call.args.values, {}) if isinstance(call.args, Plain) else outline(call.args)
+    if type(both) is not tuple:
+        return "<large arguments>"
+    args = list(both[0])
+    kwargs = both[1]
+    for dep in call.deps:
+        (args if isinstance(dep.position, int) else kwargs)[dep.position] = outline(dep.value)  # type: ignore[index]
+    return input_text(args, kwargs)
+
+
+def input_of(task: Task) -> str:
+    if task.input is not None:
+        return task.input
+    return input_of_call(with_dependencies(Call(task.number, args=task.args), task.deps))

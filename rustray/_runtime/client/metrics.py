@@ -1,0 +1,94 @@
+"""The owner's part of the metrics.
+
+Workers measure how long tasks run (`worker.metrics`). Only the owner knows how long they waited, and how they ended.
+It reports this to the node, twice a second and grouped by function: see `metrics.functions.Owned`.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass
+from itertools import chain, islice
+
+from rustray._base.metrics.functions import Owned
+from rustray._base.model import ids
+from rustray._base.wire.messages.client_node import TasksOwned
+from rustray._runtime.client.actor_target import call_name
+from rustray._runtime.client.actors import ActorChannel
+from rustray._runtime.client.leases import LeaseManager
+from rustray._runtime.client.task_queue import SchedulingClass
+from rustray._runtime.client.tasks import Tasks
+
+REPORT_EVERY_S = 0.5
+COUNTED_ONE_BY_ONE = 10_000
+"""Maximum number of waiting tasks that are counted by function. If more are waiting, the counts are scaled up."""
+
+
+@dataclass(eq=False, repr=False)
+class MetricsReporter:
+    _send: Callable[..., None]
+    _lock: threading.RLock
+    _tasks: Tasks
+    _leases: LeaseManager
+    _channels: Callable[[], list[ActorChannel]]
+    _due: float = 0.0
+    _had_tasks: bool = False
+
+    def tick(self, now: float) -> None:
+        if now >= self._due:
+            self._due = now + REPORT_EVERY_S
+            self.report()
+
+    def report(self) -> None:
+        """Send the unfinished tasks, and the counters since the last report. Send nothing if nothing has changed.
+
+        A function may have several rows. The head adds them.
+        """
+        with self._lock:
+            rows = self._waiting_for_arguments()
+            for target in self._leases.cache.classes():
+                if not target.idle:
+                    target.lower_demand()  # while tasks arrive, the demand is rounded up to powers of two
+                rows += target.metrics.take(target.name)
+                if target.is_counted and (target.queue or target.leases):
+                    rows += _tasks_of(target)
+            for channel in self._channels():
+                for method, metrics in channel.metrics.items():
+                    rows += metrics.take(call_name(channel.name, method))
+                channel.metrics.clear()  # each call may have a name of its own
+                rows += _calls_of(channel)
+            rows += self._tasks.take_maps()
+        if rows or self._had_tasks:
+            self._send(TasksOwned(rows))
+        self._had_tasks = any(row.has_tasks for row in rows)
+
+    def _waiting_for_arguments(self) -> list[Owned]:
+        waiting = self._tasks.arguments.waiting
+        counted = Counter(task.target for task in islice(waiting.values(), COUNTED_ONE_BY_ONE))
+        scale = max(1, len(waiting) / COUNTED_ONE_BY_ONE)
+        return [
+            Owned(target.name, round(count * scale)) for target, count in counted.items() if target.is_counted
+        ]
+
+
+def _tasks_of(target: SchedulingClass) -> list[Owned]:
+    busy = [lease for lease in target.leases if lease.in_flight]
+    row = Owned(
+        target.name,
+        waiting=target.queued + sum(len(lease.in_flight) - 1 for lease in busy),
+        running=dict(Counter(lease.node for lease in busy if not lease.suspended)),
+        suspended=dict(Counter(lease.node for lease in busy if lease.suspended)),
+    )
+    return [row] if row.has_tasks else []
+
+
+def _calls_of(channel: ActorChannel) -> list[Owned]:
+    # Only the actor knows which of its calls are running. So all calls are counted under the method of the oldest call.
+    oldest = next(chain(channel.in_flight.values(), channel.queue, channel.incomplete.values()), None)
+    if oldest is None:
+        return []
+    running = len(channel.in_flight) if channel.concurrent else min(1, len(channel.in_flight))
+    nodes = {ids.node_of(channel.worker): running} if running else {}
+    return [Owned(channel.name_of(oldest), channel.unanswered - running, nodes)]

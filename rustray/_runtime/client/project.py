@@ -1,0 +1,98 @@
+"""What each client knows about the folders of its program, and passes on with its tasks: see `project/`."""
+
+from __future__ import annotations
+
+import pickle
+import threading
+from collections.abc import Callable
+from typing import NamedTuple, Protocol
+
+from rustray._base.runtime_env import PreparedEnv
+
+
+class ProjectState(NamedTuple):
+    """The folders of a program at the moment of a call. All paths are paths of the program's machine."""
+
+    project: str
+    """Names the machine and the folder of `init`. The next kernel of a notebook has the same name."""
+    job: int
+    session: str
+    number: int
+    """Increases with each change."""
+    is_sent: bool
+    """Whether the program sends its files. Then the file server has them, or gets them soon."""
+    written: int
+    """The file server's time of the last known write of a task, in nanoseconds."""
+    folder: str
+    """The working directory of `init`."""
+    path: list[str]
+    """The folders with the program's own modules."""
+    proofs: dict[str, str]
+    """For each folder, the text for `project.folders.is_shared`."""
+
+
+class Program(Protocol):
+    """The methods are described at `project.program.ProgramFiles`."""
+
+    def prepare(self, env: PreparedEnv | None, is_detached: bool) -> None: ...
+    def list_files(self) -> list[tuple[str, int | None, str]]: ...
+    def receive(self) -> None: ...
+    def receive_earlier(self) -> None: ...
+    def wait(self, timeout: float | None) -> None: ...
+
+
+class ProjectLink:
+    """`state` and its pickle `packed` are None as long as the cluster is on one machine.
+
+    Attributes
+    ----------
+    program: only in a driver whose cluster can have other machines.
+    before_submit: brings `state` up to date before a task or an actor is created.
+    explain: adds a note to the error of a task if a missing file has caused it.
+    is_receiving: whether a task has written files that the program does not have yet.
+    """
+
+    def __init__(self) -> None:
+        self.state: ProjectState | None = None
+        self.packed: bytes | None = None
+        self.program: Program | None = None
+        self.before_submit: Callable[[], None] | None = None
+        self.explain: Callable[[BaseException], None] = lambda _error: None
+        self.is_receiving = False
+        self._received = b""
+        self._lock = threading.RLock()
+
+    def use(self, new: ProjectState) -> None:
+        """Merge a state into the present one. States arrive in any order, and also from later kernels."""
+        with self._lock:
+            old = self.state or new
+            if new.project != old.project:
+                return
+            is_newer = new.number > old.number if new.session == old.session else new.is_sent
+            state = (new if is_newer else old)._replace(
+                written=max(old.written, new.written),
+                folder=old.folder,
+                path=list(dict.fromkeys(old.path + new.path)),
+                proofs=old.proofs | new.proofs,
+            )
+            if state != self.state:
+                self.packed = pickle.dumps(state)
+                self.state = state
+
+    def receive(self, packed: bytes | None) -> None:
+        if packed and packed != self._received:
+            self.use(pickle.loads(packed))
+            self._received = packed
+
+    def on_written(self, time: int) -> bool:
+        """Let later tasks see the files that a task has written. Return whether this process is the program."""
+        if self.state is not None:
+            self.use(self.state._replace(written=time))
+        if self.program is not None:
+            self.program.receive()
+        return self.program is not None
+
+    def wait(self, timeout: float | None = None) -> None:
+        """Wait until the files of finished tasks have arrived."""
+        if self.is_receiving and self.program is not None:
+            self.program.wait(timeout)

@@ -1,0 +1,203 @@
+"""Stores a large value once, although it is an argument of many calls, or a variable of many snapshots.
+
+Each call is pickled, because the program may have changed the value in place. Then the large *parts* of the call, its
+buffers and the middle of a long pickle, are compared with the calls that are still stored. A reference replaces each
+part with the same bytes. The worker puts the call together again, so it unpickles exactly what the program has pickled.
+Each task maps the stored parts privately, so its changes reach no other task.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from pickle import PickleBuffer
+from typing import Any, NamedTuple
+
+from rustray._base.errors import RustRayError
+from rustray._pickling import serialization
+from rustray._pickling.serialization import Packed
+from rustray._pickling.serialization.hooks import with_bases
+from rustray._pickling.serialization.pickler import OnArrival
+from rustray._runtime.client.objects import ObjectRef, ObjectTable
+from rustray._runtime.client.records import INLINE_LIMIT, Entry, packed_size
+from rustray._runtime.client.values import Writer
+
+MIN_PART = 16 << 10
+"""Bytes of the smallest part that is compared."""
+HEAD = 256
+TAIL = 66 << 10
+"""The first and the last bytes of a pickle may contain other arguments. The last frame of a pickle has up to 64 KiB."""
+PIECE = 64 << 10
+"""Bytes that are compared at once. They fit into the cache of the processor."""
+OWN_OBJECT = 1 << 20
+"""A part of a snapshot with this many bytes is an object of its own, so that it outlives changes of other parts."""
+MAX_AGE = 10
+"""Such an object stays until this many cells or snapshots in a row have not used it, or its array is deleted."""
+
+Keep = Callable[[Packed], ObjectRef]
+"""Stores a pickled value in another process, which then owns the object. The objects of a gateway are out of reach
+while it is away."""
+
+
+class StoredPart(NamedTuple):
+    ref: ObjectRef
+    position: int  # in the result of `_parts`
+
+
+@dataclass(eq=False, repr=False)
+class RepeatedParts:
+    """The parts of the stored calls of one session. It keeps no call alive.
+
+    `is_on` is False on Ray and Dask, where a comparison would download the stored call.
+    """
+
+    _table: ObjectTable
+    _writer: Writer
+    _is_on: bool
+    _stored: dict[tuple[int, bytes], tuple[Entry, int, int]] = field(default_factory=dict)
+    """By the `_sample` of a part: its object, its position, and the size of the whole object."""
+    _recent: dict[ObjectRef, int] = field(default_factory=dict)
+    """The objects of the last snapshots, with their ages."""
+    _kept: dict[bytes, tuple[Keep, ObjectRef]] = field(default_factory=dict)
+    """The copies that `Keep` has made, by the id of the original."""
+
+    def put(self, packed: Packed, contained: tuple[Entry, ...]) -> Entry:
+        """Do the same as `Writer.put_packed`, and remember the parts for later calls."""
+        entry = self._writer.put_packed(packed, contained)
+        size = packed_size(packed)
+        # A later call must not keep the objects and actors of this one alive.
+        if self._is_on and not contained:
+            parts = enumerate(_parts(packed.pickle, packed.buffers))
+            places = {_sample(part): (entry, at, size) for at, part in parts if len(part) >= MIN_PART}
+            with self._table.lock:
+                self._stored |= places
+                self._table.on_forgotten[entry.id] = partial(self._forget, entry, list(places))
+        return entry
+
+    def _forget(self, entry: Entry, samples: list[tuple[int, bytes]]) -> None:
+        self._kept.pop(entry.id, None)
+        for sample in samples:
+            if sample in self._stored and self._stored[sample][0] is entry:
+                del self._stored[sample]
+
+    def shorten(self, packed: Packed) -> Packed:
+        """Return a pickle of the same value, in which references replace the parts that are stored."""
+        if not self._is_on:
+            return packed
+        parts = _parts(packed.pickle, packed.buffers)
+        stored = self._find(parts)
+        new = [at for at, part in enumerate(parts) if at not in stored and len(part) >= MIN_PART]
+        if (stored or packed.refs) and sum(len(parts[at]) for at in new) >= INLINE_LIMIT:
+            ref = self._table.new_ref(self.put(Packed(b"", [parts[at] for at in new], ()), ()))
+            stored |= {at: StoredPart(ref, position) for position, at in enumerate(new, 1)}
+        return _shortened(packed, parts, stored) if stored else packed
+
+    def store(self, packed: Packed, keep: Keep | None, stays: bool) -> Packed:
+        """Do the same as `shorten` for a snapshot. The result is always small. `stays`: see `MAX_AGE`."""
+        if self._is_on:
+            if stays:
+                self.age()
+            parts = _parts(packed.pickle, packed.buffers)
+            stored = self._find(parts)
+            for at, part in enumerate(parts):
+                if at not in stored and len(part) >= OWN_OBJECT:
+                    stored[at] = StoredPart(self._put_part(part), 1)
+            if stays:
+                self._recent |= {part.ref: 0 for part in stored.values()}
+            if keep is not None:
+                stored = {at: part._replace(ref=self._copy_of(part.ref, keep)) for at, part in stored.items()}
+            packed = _shortened(packed, parts, stored)
+        if packed_size(packed) < INLINE_LIMIT:
+            return packed
+        ref = self._writer.put_pickled(packed) if keep is None else keep(packed)
+        return serialization.serialize(OnArrival(load_stored, ref))
+
+    def age(self) -> None:
+        self._recent = {ref: age + 1 for ref, age in self._recent.copy().items() if age < MAX_AGE}
+
+    def _put_part(self, part: memoryview) -> ObjectRef:
+        # An unused part of the same size is probably the earlier content of the same array.
+        with self._table.lock:
+            earlier = {place[0].id for (size, _bytes), place in self._stored.items() if size == len(part)}
+        self._recent = {
+            ref: age for ref, age in self._recent.copy().items() if age != 1 or ref.binary() not in earlier
+        }
+        ref = self._table.new_ref(self.put(Packed(b"", [part], ()), ()))
+        with suppress(TypeError):  # bytes allow no weak references
+            weakref.finalize(with_bases(part)[-1], self._drop, ref.binary()).atexit = False
+        return ref
+
+    def _drop(self, oid: bytes) -> None:
+        self._recent = {ref: age for ref, age in self._recent.copy().items() if ref.binary() != oid}
+
+    def _copy_of(self, ref: ObjectRef, keep: Keep) -> ObjectRef:
+        kept = self._kept.get(ref.binary())
+        if kept is None or kept[0] != keep:
+            data, buffers = self._table.read_parts(ref._entry)
+            kept = self._kept[ref.binary()] = keep, keep(Packed(bytes(data), buffers, ()))
+        return kept[1]
+
+    def _find(self, parts: list[memoryview]) -> dict[int, StoredPart]:
+        similar: dict[tuple[ObjectRef, int], list[tuple[int, int]]] = {}
+        with self._table.lock:
+            for at, part in enumerate(parts):
+                if len(part) >= MIN_PART and (place := self._stored.get(_sample(part))) and place[0].count:
+                    entry, position, size = place
+                    similar.setdefault((self._table.new_ref(entry), size), []).append((at, position))
+        found: dict[int, StoredPart] = {}
+        for (ref, size), pairs in similar.items():
+            # A worker on another node copies the whole object. So at least half of it must be needed.
+            if 2 * sum(len(parts[at]) for at, _position in pairs) >= size:
+                with suppress(RustRayError):  # the store has no room to read it from the disk
+                    old = _read(ref)
+                    found |= {at: StoredPart(ref, to) for at, to in pairs if same_bytes(parts[at], old[to])}
+        return found
+
+
+def load_stored(ref: ObjectRef) -> Any:
+    """Return the value of a stored object. Pickles contain a call of this function in place of large data."""
+    return ref._table.read(ref._entry)
+
+
+def _shortened(packed: Packed, parts: list[memoryview], stored: dict[int, StoredPart]) -> Packed:
+    ends = packed.pickle[:HEAD], packed.pickle[HEAD + len(parts[0]) :]
+    places = [stored.get(at) or PickleBuffer(part) for at, part in enumerate(parts)]
+    short = serialization.serialize(OnArrival(_join, *ends, places))
+    return short._replace(refs=[*short.refs, *packed.refs])
+
+
+def _parts(data: bytes | memoryview, buffers: Sequence[memoryview]) -> list[memoryview]:
+    """Return the middle of a pickle, and its buffers. The middle stays the same if the pickle grows by some bytes."""
+    return [memoryview(data)[HEAD : max(0, len(data) - TAIL) // MIN_PART * MIN_PART], *buffers]
+
+
+def _sample(part: memoryview) -> tuple[int, bytes]:
+    return len(part), bytes(part[:: len(part) // 256 | 1])
+
+
+def same_bytes(first: memoryview, second: memoryview) -> bool:
+    """Compare two views of bytes. The operator == is ten times slower for views."""
+    return len(first) == len(second) and all(
+        bytes(first[start : start + PIECE]).startswith(second[start : start + PIECE])
+        for start in range(0, len(first), PIECE)
+    )
+
+
+def _read(ref: ObjectRef) -> list[memoryview]:
+    return _parts(*ref._table.read_parts(ref._entry))
+
+
+def _join(head: bytes, tail: bytes, parts: list[StoredPart | memoryview]) -> object:
+    unused: dict[ObjectRef, dict[int, memoryview]] = {}
+    views = []
+    for part in parts:
+        if isinstance(part, StoredPart):
+            if part.position not in unused.get(part.ref, ()):  # two equal arrays need separate memory
+                unused[part.ref] = dict(enumerate(_read(part.ref)))
+            part = unused[part.ref].pop(part.position)
+        views.append(part)
+    middle, *buffers = views
+    return serialization.deserialize(b"".join((head, middle, tail)), buffers)

@@ -1,0 +1,338 @@
+"""A client's session with its cluster. Creates the parts of the client core and connects them.
+
+`current` returns the session of this process. `init` opens it in a driver, and `worker.process` in a worker."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+import threading
+import traceback
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from rustray._base.errors import RustRayError, SessionError, error_packing
+from rustray._base.model.ids import ClientNumber
+from rustray._base.wire.messages import Dispatcher
+from rustray._base.wire.messages.queries import MainValue, SendProject
+from rustray._pickling import serialization
+from rustray._runtime.client import clock, objects
+from rustray._runtime.client.actors import Actors
+from rustray._runtime.client.backend import Backend
+from rustray._runtime.client.borrowing import Sharing
+from rustray._runtime.client.describe import TaskDescriber
+from rustray._runtime.client.node_link import ClientInfo, HeadContact, NodeLink, Requests, UserWaits
+from rustray._runtime.client.objects import ObjectRef, ObjectTable
+from rustray._runtime.client.reactor import Reactor
+from rustray._runtime.client.records import OutputReceiver, Target, WorkerHooks
+from rustray._runtime.client.repeated_parts import RepeatedParts
+from rustray._runtime.client.snapshots import Snapshots
+from rustray._runtime.client.surroundings import Surroundings
+from rustray._runtime.client.tasks import Tasks
+from rustray._runtime.client.values import Reader, Writer
+
+
+class _NoOutput:
+    def take(self, *_output: object, **_more: object) -> None: ...
+    def tick(self) -> None: ...
+    def text_of(self, number: int) -> str:
+        return ""
+
+
+class Session:
+    """The connection of a driver or worker to its cluster.
+
+    Parameters
+    ----------
+    output: receives the output of tasks. By default, it is discarded.
+    hooks: the callbacks and message handlers that only a worker has; None in a driver.
+    """
+
+    has_own_server = False
+    """Whether this process has started the server of its cluster."""
+    surroundings: Surroundings | None = None
+    """None if workers do not follow the working directory and the environment variables of this process."""
+
+    def __init__(
+        self, backend: Backend, output: OutputReceiver | None = None, hooks: WorkerHooks | None = None
+    ) -> None:
+        self.backend = backend
+        self.is_worker = hooks is not None
+        hooks = self.hooks = hooks or WorkerHooks()
+        self.output: OutputReceiver = output or _NoOutput()
+        self.closed = False  # whether this process has ended the session with `close`
+        self.on_tick: list[Callable[[], None]] = [self.output.tick]  # called about ten times a second
+        self.on_end: list[Callable[[], None]] = []  # the session has ended for any reason
+        self.on_leave: list[Callable[[], None]] = []  # this process leaves a cluster that continues to run
+        self._reported: set[object] = set()  # the functions of these lists that have raised an exception
+        self.cell_repeats: dict[str, Callable[..., object]] = {}
+        """For `%debug`: by the name of each `%%remote` cell without `--map`, a function that runs it again."""
+        self.unraised: RustRayError | None = None
+        """For `%debug`: the error of a cell or map that has failed in the background since the last traceback."""
+        self.questions = Dispatcher[[Callable[[object], None]]]()
+        """Functions that answer other processes of the job (`Requests.ask_driver`). Each call has its own thread."""
+        self.questions.on(MainValue, lambda query, answer: answer(self._pack_main_value(query.name)))
+        self.questions.on(SendProject, lambda _query, answer: answer(None))
+
+        link = self.link = NodeLink(backend.send)
+        self.send = backend.send
+        self.check_open = link.check_open
+        reactor = self.reactor = Reactor(self._tick, backend.on_alarm, self.on_defect, hooks.on_background)
+        self.head = HeadContact(reactor.wait)
+        requests = self.requests = Requests(link, reactor.wait, self.head)
+        waits = self.waits = UserWaits(link, reactor, requests, hooks.lend, backend.wait, hooks.running)
+
+        objects = self.objects = ObjectTable(link, lambda entry: self.reader.value_of(entry))
+        sharing = self.sharing = Sharing(link.send, objects)
+        self.store = backend.open_store(self)
+        self.writer = Writer(link, objects, sharing, self.store, reactor.shield)
+        parts = RepeatedParts(objects, self.writer, backend.is_native)
+        self.code = Snapshots(parts, are_copied=not backend.is_native)
+
+        tasks = self.tasks = Tasks(
+            link,
+            requests,
+            objects,
+            sharing,
+            parts,
+            snapshots=self.code,
+            waits=waits,
+            visit=reactor.visit,
+            running=hooks.running,
+            prepare_stream=backend.prepare_stream,
+            awaits_arguments=backend.awaits_arguments,
+        )
+        self.project = tasks.project
+        self.actors = Actors(
+            link.send,
+            objects,
+            sharing,
+            tasks,
+            reactor,
+            on_output=self.output.take,
+            hooks=hooks,
+            new_target=backend.actor,
+        )
+        self.describer = TaskDescriber(
+            link, requests, objects, tasks, self.targets, backend.without_worker, self.output
+        )
+        self.on_leave.append(self.describer.report_failures)
+        self.reader = Reader(objects, sharing, self.store, waits, self.describer.why_not_started)
+        objects.read_parts = self.reader.parts_of
+        backend.attach(self)
+
+    @property
+    def client(self) -> ClientNumber:
+        return self.link.client
+
+    @property
+    def info(self) -> ClientInfo:
+        return self.link.info
+
+    @property
+    def ended(self) -> RustRayError | None:
+        return self.link.ended
+
+    def start(self, timeout: float) -> None:
+        """Join the cluster and start the background thread.
+
+        Raises SessionError after `timeout` seconds. Raises VersionMismatchError if the node refuses this version.
+        """
+        self.backend.start(timeout)
+        self.reactor.start()
+
+    def targets(self) -> list[Target]:
+        """Return the functions and actors that may have tasks of this session."""
+        return [*self.backend.functions(), *self.actors.channels()]
+
+    def _pack_main_value(self, name: str) -> bytes | None:
+        """Return the pickle of a variable of the main program, or None if it does not exist."""
+        try:
+            value = getattr(sys.modules["__main__"], name)
+        except AttributeError:
+            return None
+        packed = serialization.serialize_code(value, name)
+        self.sharing.share(packed.refs)
+        return packed.pickle
+
+    def on_defect(self, error: Exception) -> None:
+        """End the session, because a handler has raised an exception."""
+        traceback.print_exception(error)
+        self.end(
+            SessionError(
+                f"The session has ended because of a defect in RustRay: {type(error).__name__}: {error}. The "
+                "traceback is on standard error: please report it. Call rustray.shutdown() and rustray.init() "
+                "to continue."
+            )
+        )
+
+    def _tick(self) -> None:
+        self.objects.tick()
+        self.objects.settle_drops()
+        self.requests.tick()
+        now = clock.now()
+        self.reader.tick(now)
+        self.backend.tick(now)
+        self.tasks.tick()
+        self.describer.report_failures()
+        self._call_all(self.on_tick)
+
+    def _call_all(self, calls: list[Callable[[], None]]) -> None:
+        for call in tuple(calls):
+            try:
+                call()
+            except Exception as error:
+                # Many of these functions write to the user's own streams, which may fail. The session continues, and
+                # the function stays, because its next call may succeed.
+                code = getattr(call, "__code__", call)  # a method would keep its object alive
+                if code in self._reported:
+                    continue
+                self._reported.add(code)
+                with contextlib.suppress(Exception):  # standard error may be closed as well
+                    traceback.print_exception(error)
+
+    def end(self, error: RustRayError) -> None:
+        """Let all tasks, objects and requests fail with `error`."""
+        self.link.ended = error
+        packed = error_packing.pack_system_error(error)
+        self.backend.fail_all(packed)
+        self.actors.fail_all(packed)
+        self.objects.fail_all(packed)
+        self.objects.futures.close()
+        self.requests.end()
+        self._call_all(self.on_end)
+        self.reactor.end_waits()
+
+    def abandon(self) -> None:
+        """Release the parent's sockets in a forked child, without sending anything."""
+        self.link.ended = SessionError.forked(self.link.pid)
+        self.backend.abandon()
+
+    def close(self) -> None:
+        """Leave the cluster. Pending objects fail with SessionError."""
+        if self.ended is None:
+            self._call_all(self.on_leave)
+            self.closed = True
+            self.backend.send_rest()
+            self.end(
+                SessionError(
+                    "rustray.shutdown() was called: this reference belongs to a session that has ended."
+                )
+            )
+        self.reactor.close()
+        self.backend.close()
+
+
+# -- the session of this process -----------------------------------------------------------------------------
+
+_current: Session | None = None
+_forked = False
+"""Whether this process was forked from a process with a session, and has no session itself."""
+_auto_init: Callable[[], Session] | None = None
+_no_auto_init = ""
+"""The reason why `auto_init` must not open a session, or ""."""
+init_lock = threading.RLock()
+"""Held while a session is opened or closed. A fork replaces it, so do not import it by its name."""
+
+
+def current() -> Session:
+    """Return the session of this process. Raise SessionError if there is none."""
+    session = _current
+    if session is None:
+        if _forked:
+            raise SessionError.forked(os.getppid())
+        raise SessionError.not_initialised()
+    return session
+
+
+def current_or_none() -> Session | None:
+    return _current
+
+
+def is_connected() -> bool:
+    return _current is not None and _current.ended is None
+
+
+def set_current(session: Session | None) -> None:
+    global _current, _forked, _no_auto_init
+    _current = session
+    _forked = False
+    if session is not None:
+        _no_auto_init = ""
+
+
+def auto_init(open_session: Callable[[], Session] | None = None) -> Session:
+    """Return the session of this process. If there is none, open it with default settings, as Ray does."""
+    session = _current
+    if session is not None:
+        return session
+    with init_lock:
+        # Another thread may have opened a session in the meantime.
+        if _current is not None or _auto_init is None or _forked:
+            return current()
+        if _no_auto_init:
+            raise SessionError(_no_auto_init)
+        return (open_session or _auto_init)()
+
+
+def forbid_auto_init(reason: str) -> None:
+    """Let `auto_init` raise a SessionError with this reason until there is a session.
+
+    The user has named a cluster that cannot be used. A new cluster must not silently replace it.
+    """
+    global _no_auto_init
+    _no_auto_init = reason
+
+
+def set_auto_init(open_session: Callable[[], Session]) -> None:
+    """Set the function that `auto_init` calls. The public API does this, because `client` cannot import `init`."""
+    global _auto_init
+    _auto_init = open_session
+
+
+def _after_fork_in_child() -> None:
+    # The child has copies of the parent's sockets. It must not write to them.
+    global _current, _forked, init_lock
+    init_lock = threading.RLock()  # a thread of the parent may have held the lock
+    if _current is not None:
+        _current.abandon()
+        _current = None
+        _forked = True
+
+
+os.register_at_fork(after_in_child=_after_fork_in_child)
+
+
+def _load_ref(oid: bytes) -> objects.ObjectRef:
+    return current().sharing.ref_of(oid)
+
+
+objects.set_ref_loader(_load_ref)
+
+
+def serialize_with_objects(
+    value: object, name: str, read: Callable[[ObjectRef], object]
+) -> serialization.Packed:
+    """Pickle a value. Each ref in it, also in nested values, is replaced by the value of the ref.
+
+    Unpickling stores the values of the refs again, and puts new refs in their places.
+    """
+    from rustray._pickling.serialization import pickler
+
+    values: dict[bytes, object] = {}  # pickle writes a value only once, even if there are several refs to it
+
+    class Pickler(pickler.ByValuePickler):
+        def reducer_override(self, part: Any) -> Any:
+            if type(part) is not ObjectRef:
+                return super().reducer_override(part)
+            if part.binary() not in values:
+                values[part.binary()] = read(part)
+            return _put_again, (values[part.binary()],)
+
+    return serialization.serialize_with(partial(pickler.dumps, pickler=Pickler), value, name)
+
+
+def _put_again(value: object) -> ObjectRef:
+    return current().writer.put(value)

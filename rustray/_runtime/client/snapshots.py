@@ -1,0 +1,267 @@
+"""Sends code with its variables: takes snapshots in the program, and gives each call in a worker its copy.
+
+For a task, a variable is like an argument:
+
+1. Before each call, the program looks for changes, and takes a new snapshot if there are any.
+2. A worker keeps its copy. If a task has changed the copy, the next task gets a new one. Only a variable without a
+   value keeps what a task has loaded into it.
+3. The *context* of a call has its seeds for random generators, and the variables for the code among its arguments.
+"""
+
+from __future__ import annotations
+
+import functools
+import pickle
+import sys
+import threading
+from collections import defaultdict
+from collections.abc import Collection, Sequence
+from types import CodeType, ModuleType
+from typing import Any, NamedTuple, Protocol
+from weakref import WeakSet
+
+from rustray._pickling import serialization
+from rustray._pickling.integrations.logging import LoggerSettings, read_loggers, use_loggers
+from rustray._pickling.integrations.random_numbers import Seed, start_stream, take_seed
+from rustray._pickling.serialization import Packed, snapshot
+from rustray._pickling.serialization.changes import Watch
+from rustray._pickling.serialization.hooks import opened_files
+from rustray._pickling.serialization.pickler import OnArrival
+from rustray._pickling.serialization.snapshot import Copy, Taken
+from rustray._runtime.client.functions import LimitedCalls
+from rustray._runtime.client.modules import ModuleChanges
+from rustray._runtime.client.records import INLINE_LIMIT, packed_size
+from rustray._runtime.client.repeated_parts import Keep, RepeatedParts
+from rustray._runtime.client.surroundings import note_change
+
+STORED_BYTES = 1 << 20
+"""The code of a function or class is stored as an object from this size. In a message, it would delay later ones."""
+ADDITIONS_KEPT = 16
+NOTABLE_S = 1.0
+SLOW_VARIABLE = (
+    "rustray: `{}` can change in place, so each call of .remote() reads all of it. This has taken {:.1f} s so far. "
+    "Store it once with rustray.put and pass the ref, or use rustray.map."
+)
+
+
+# -- in the program ------------------------------------------------------------------------------------------
+
+
+class Watched(NamedTuple):
+    """A snapshot that is valid until `watch` finds a change."""
+
+    taken: Taken
+    watch: Watch
+
+
+class Expiring(Protocol):
+    """An owner of pickled code, such as a remote function."""
+
+    def expire_code(self) -> None:
+        """Pickle the code again before its next use."""
+
+
+class Snapshots:
+    """Takes the snapshots of one session. `are_copied` is described at `ModuleChanges`."""
+
+    def __init__(self, parts: RepeatedParts, are_copied: bool) -> None:
+        self.modules = ModuleChanges(are_copied)
+        self._parts = parts
+        self._owners: WeakSet[Expiring] = WeakSet()
+        self._additions: dict[frozenset[object], Watched] = {}
+        self._seconds: dict[str, float] = defaultdict(float)
+
+    def on_expiry(self, owner: Expiring) -> None:
+        """Call `owner.expire_code()` once, at the next `expire`."""
+        self._owners.add(owner)
+
+    def expire(self) -> None:
+        """A new cell begins. Drop the snapshots, because they keep values that the cell may delete."""
+        self.modules.expire()
+        self._parts.age()
+        self._additions = {}
+        note_change()
+        owners = list(self._owners)
+        self._owners.clear()
+        for owner in owners:
+            owner.expire_code()
+
+    def take(
+        self,
+        value: object,
+        name: str,
+        *,
+        cell: CodeType | None = None,
+        keep: Keep | None = None,
+        is_for_calls: bool = False,
+    ) -> Taken:
+        """Take a snapshot whose pickle is short, because its large parts are in the object store.
+
+        `name` describes the value in errors, such as "function f". The stored parts stay for later maps and cells,
+        unless the snapshot `is_for_calls` of a function or class, which keeps them itself. Raises SerializationError.
+        """
+        self.modules.check_new()
+        taken = snapshot.take(value, name, cell, self.modules.are_copied)
+        packed = taken.packed
+        if packed_size(packed) >= (STORED_BYTES if is_for_calls else INLINE_LIMIT):
+            packed = self._parts.store(packed, keep, stays=not is_for_calls)
+        data = pickle.dumps(
+            OnArrival(serialization.deserialize, packed.pickle, list(map(bytes, packed.buffers))), 5
+        )
+        return taken._replace(packed=Packed(data, (), packed.refs))
+
+    def pack(self, code: object, name: str, max_calls: int | None = None) -> Taken:
+        """Take the snapshot of a remote function or an actor class. A worker unpickles it as a `ReceivedCode`."""
+        taken = self.take(code, name, is_for_calls=True)
+        packed = serialization.serialize_code(ReceivedCode(taken.packed, max_calls), name)
+        return taken._replace(packed=self._with_loggers(packed))
+
+    def watch(self, value: object, taken: Taken) -> Watched:
+        return Watched(taken, Watch(value, taken.generators, on_hashed=self._on_hashed))
+
+    def _on_hashed(self, name: str, seconds: float) -> None:
+        # Calls with small variables may also add up to a second, but the advice would not help them.
+        if seconds > 1e-4 and self._seconds[name] < NOTABLE_S:
+            self._seconds[name] += seconds
+            if self._seconds[name] >= NOTABLE_S:
+                print(SLOW_VARIABLE.format(name, self._seconds[name]), file=sys.stderr)
+
+    def addition(self, definitions: Collection[object]) -> Taken:
+        """Return the snapshot for definitions of own modules that a pickle contains only by their names."""
+        key = frozenset(definitions)
+        watched = self._additions.get(key)
+        if watched is None or watched.watch.change() is not None:
+            value = list(key)
+            watched = self.watch(value, self.take(value, "the code in the arguments"))
+            self._additions = dict([*self._additions.items(), (key, watched)][-ADDITIONS_KEPT:])
+        return watched.taken
+
+    def context(self, generators: Sequence[object], definitions: Collection[object]) -> Packed:
+        """Return the context of a call, for `use_context`. `generators` are among the variables of its function."""
+        added = self.addition(definitions) if definitions else Taken(Packed(b"", (), ()), [], frozenset())
+        seeds = [[take_seed(one, 1) for one in group] for group in (generators, added.generators)]
+        return Packed(pickle.dumps((added.packed.pickle, *seeds), 5), (), added.packed.refs)
+
+    def _with_loggers(self, code: Packed) -> Packed:
+        settings = read_loggers()
+        if not settings:
+            return code
+        packed = serialization.serialize_code(_WithLoggers(settings, code.pickle), "settings of logging")
+        return packed._replace(refs=code.refs)
+
+
+# -- in a worker ---------------------------------------------------------------------------------------------
+
+
+def _load_with_loggers(settings: LoggerSettings, code: bytes) -> Any:
+    loaded = serialization.deserialize(code)
+    use_loggers(settings)  # last, because some libraries create their loggers when they are imported
+    return loaded
+
+
+class _WithLoggers(NamedTuple):
+    """The pickle of a function or class. A worker that loads it gets the program's settings of `logging`."""
+
+    settings: LoggerSettings
+    code: bytes
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return _load_with_loggers, tuple(self)
+
+
+class FreshCopy:
+    """Gives each call the variables as the program has sent them. `code` is the pickle of a snapshot."""
+
+    def __init__(self, code: bytes, is_addition: bool = False) -> None:
+        self._code = code
+        self._is_addition = is_addition
+        self._loaded: tuple[Copy, Watch] | None = None
+
+    def enter(self) -> Copy:
+        kept = {}
+        if self._loaded is not None:
+            copy, watch = self._loaded
+            if copy.enter():
+                if watch.change() is None or snapshot.is_actor():
+                    return copy
+                kept = {(one.name, one.address): one.reader()() for one in watch.unset}
+                copy.leave()
+            del copy, watch
+            self._loaded = None
+        files = opened_files.count
+        copy = Copy(self._code, self._is_addition)
+        watch = Watch(copy.value, copy.generators, in_worker=True)
+        for variable in watch.unset if kept else ():
+            value = kept.get((variable.name, variable.address), variable.value)
+            if not isinstance(value, ModuleType):  # the import runs again
+                variable.write(value)
+        # An idle worker must not keep files open.
+        if opened_files.count == files:
+            self._loaded = copy, watch
+        return copy
+
+
+class _Running(threading.local):
+    generators: Sequence[object] = ()
+
+
+_running = _Running()
+
+
+class ReceivedCode:
+    """A remote function or an actor class. `packed` is its snapshot, and keeps the objects that it refers to."""
+
+    def __init__(self, packed: Packed, max_calls: int | None) -> None:
+        self._packed = packed
+        self._max_calls = max_calls
+        self._copy = FreshCopy(packed.pickle)
+        self._limited: LimitedCalls | None = None
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return ReceivedCode, (self._packed, self._max_calls)
+
+    def for_call(self) -> Any:
+        """Return the function for the next task."""
+        copy = self._copy.enter()
+        _running.generators = copy.generators
+        if not self._max_calls:
+            return copy.value
+        self._limited = self._limited or LimitedCalls(copy.value, self._max_calls)
+        self._limited.function = copy.value
+        return self._limited
+
+    def for_actor(self) -> Any:
+        copy = Copy(self._packed.pickle)
+        _running.generators = copy.generators
+        snapshot.become_actor()
+        return copy.value
+
+
+@functools.lru_cache(ADDITIONS_KEPT)
+def _addition(code: bytes, _thread: int) -> FreshCopy:
+    return FreshCopy(code, is_addition=True)
+
+
+def use_context(context: bytes) -> None:
+    """Prepare for a call, after its function was loaded and before its arguments are."""
+    code, seeds, added_seeds = pickle.loads(context)
+    _start_streams(_running.generators, seeds)
+    if code:
+        added = _addition(code, threading.get_ident()).enter()
+        # The generators of an actor continue from call to call.
+        if not (snapshot.is_actor() and added.was_used):
+            _start_streams(added.generators, added_seeds)
+        added.was_used = True
+
+
+def _start_streams(generators: Sequence[object], seeds: Sequence[Seed]) -> None:
+    for generator, seed in zip(generators, seeds, strict=False):
+        start_stream(generator, seed, 0)
+
+
+def release() -> None:
+    """Let the modules of this worker no longer refer to the values of its last task."""
+    if not snapshot.is_actor():
+        snapshot.leave()
+        _addition.cache_clear()
+        _running.generators = ()

@@ -1,0 +1,105 @@
+"""The working directory and the environment variables that a program has changed since it joined the cluster.
+
+Workers start with the values of that time. Each task and each new actor carries the changes at the moment of its call,
+and its worker applies them: see `worker.process_state`. So only the variables that the program has set are sent.
+
+Reading the directory and the variables would take a fifth of the time of `f.remote()`, and an audit hook would make
+`copy.deepcopy` 60 % slower. So the functions of `os` that change them are replaced by functions that count the calls.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+import sys
+from collections.abc import Callable
+
+from rustray._base.wire.messages.specs import Changes as Changes
+from rustray._base.wire.security import TOKEN_VARIABLE
+
+revision = 0
+"""Increases whenever the directory or a variable of this process may have changed."""
+
+
+UNCHANGED = Changes()
+
+
+class Surroundings:
+    """The working directory and the environment variables of this process when the object was created."""
+
+    def __init__(self) -> None:
+        _count_calls()
+        self.folder = working_directory()
+        self.variables = dict(os.environ)
+        self.copy = ""
+        """In a worker on another machine, the folder that it puts in front of the program's paths."""
+        self._last = revision, UNCHANGED
+
+    def changes(self) -> Changes:
+        """Return the changes since then."""
+        current = revision
+        if self._last[0] != current:
+            self._last = current, self._compare()
+        return self._last[1]
+
+    def _compare(self) -> Changes:
+        now = dict(os.environ)
+        folder = working_directory()
+        names = sorted((now.keys() | self.variables.keys()) - {TOKEN_VARIABLE})
+        variables = tuple(
+            (name, now.get(name)) for name in names if now.get(name) != self.variables.get(name)
+        )
+        if folder == self.folder:
+            return Changes(variables=variables)
+        return Changes(folder.removeprefix(self.copy), self.folder, "" in sys.path, variables)
+
+
+DELETED = "/(a deleted folder)"
+"""Stands for a working directory that no longer exists. A worker cannot enter it."""
+
+
+def working_directory() -> str:
+    try:
+        return os.getcwd()
+    except FileNotFoundError:
+        return DELETED
+
+
+def folder_number() -> int:
+    """Return the inode of the working directory. It differs if the program has replaced a folder by a new one."""
+    try:
+        return os.stat(os.curdir).st_ino
+    except OSError:  # the program cannot use the folder either
+        return 0
+
+
+def note_change() -> None:
+    """Let the next call read the surroundings again. Compiled code can change the directory without `os`."""
+    global revision
+    revision += 1
+
+
+def counted(function: Callable[..., object], module: str) -> Callable[..., object]:
+    """Return a replacement for a function of `module` that also increases `revision`."""
+
+    @functools.wraps(function)
+    def replacement(*args: object, **kwargs: object) -> object:
+        try:
+            return function(*args, **kwargs)
+        finally:
+            note_change()
+
+    replacement.__module__ = module  # pickle looks the function up there
+    return replacement
+
+
+@functools.cache
+def _count_calls() -> None:
+    chdir = os.chdir
+    for name in ("chdir", "fchdir", "putenv", "unsetenv"):  # `os.environ` calls the last two
+        setattr(os, name, counted(getattr(os, name), "os"))
+    if chdir in os.supports_fd:
+        os.supports_fd.add(os.chdir)
+    for name, module in sys.modules.copy().items():  # after `from os import chdir`
+        if name != os.name and type(module) is type(os) and vars(module).get("chdir") is chdir:
+            vars(module)["chdir"] = os.chdir

@@ -1,0 +1,323 @@
+"""Finds the notebook cell that a task belongs to. Sends output there, and handles the stop button.
+
+ipykernel does not always show the output of a background thread in the cell that has submitted the task. So this module
+sends the output as a Jupyter message of the right cell.
+
+Tasks have increasing numbers. When a cell starts, the number of the next task is noted. So the number of a task shows
+its cell, and submitting a task needs no extra work. If a thread continues after its cell, its later tasks still belong
+to that cell. If a cell ends with a KeyboardInterrupt, its tasks are cancelled.
+
+Clients without a front end, such as nbclient, listen only to the running cell. They lose output that arrives later.
+"""
+
+from __future__ import annotations
+
+import bisect
+import ctypes
+import json
+import os
+import select
+import sys
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Mapping
+from pathlib import PurePath
+from typing import TYPE_CHECKING, Generic, TypeVar
+
+from rustray._base.errors import SessionError
+from rustray._base.model.ids import is_internal_code
+from rustray._base.wire.messages.tasks import Notice, Printed
+from rustray._pickling.integrations.ipykernel import kernel_shell
+from rustray._runtime.client.cancellation import Stop, finish_stop, unfinished_tasks
+from rustray._runtime.client.records import Task
+from rustray._runtime.client.threads import numbers_alive, present
+from rustray._runtime.console import output, tracebacks
+from rustray._runtime.console.transcript import STREAMS, OutputSource, Shown, Transcript, source_of
+
+if TYPE_CHECKING:
+    from ipykernel.zmqshell import ZMQInteractiveShell
+    from IPython.core.interactiveshell import ExecutionResult
+
+    from rustray._runtime.client.session import Session
+
+Cell = TypeVar("Cell")
+
+MAX_CELLS = 10_000
+"""Maximum number of remembered cells, and also of ended threads. The oldest are forgotten first."""
+MAX_CELLS_OF_THREAD = 8
+"""Maximum number of remembered cells per thread. The thread of a subshell runs many cells."""
+SPARE = 100
+"""How many cells are forgotten at once."""
+
+Write = Callable[[str, str], None]
+"""Called with kind and text: see `Printed`."""
+
+
+class CellTable(Generic[Cell]):
+    """The cells of one session, by the number of the first task after the start of each cell.
+
+    If a cell is forgotten, the output of its tasks is not shown. `rustray.logs` still returns it.
+    """
+
+    def __init__(self) -> None:
+        self._first: list[int] = []
+        self._cells: list[Cell] = []
+        self._of_threads: dict[int, list[tuple[int, Cell | None]]] = {}
+        """For each thread, its cells as (number of the first task, cell). If the cell is None, the thread has ended."""
+        self._alive: set[int] = set()
+        self._ended: deque[int] = deque()
+
+    def begin(self, first: int, cell: Cell) -> None:
+        """Start a cell. Tasks with the number `first` or higher belong to it."""
+        self._first.append(first)
+        self._cells.append(cell)
+        if len(self._first) > MAX_CELLS + SPARE:
+            del self._first[:SPARE], self._cells[:SPARE]
+
+    def note_threads(self, first: int, alive: set[int]) -> None:
+        """Assign threads to cells before the next cell begins with the task `first`.
+
+        `alive` has the running threads. A new thread belongs to the cell that ran last. A thread that is not in
+        `alive` has ended, or runs the next cell.
+        """
+        for thread in alive - self._alive if self._cells else ():
+            self._of_threads.setdefault(thread, []).append((first, self.latest()))
+        for thread in self._alive - alive:
+            if thread in self._of_threads:
+                self._of_threads[thread].append((first, None))
+                del self._of_threads[thread][:-MAX_CELLS_OF_THREAD]
+                self._ended.append(thread)
+        while len(self._ended) > MAX_CELLS:
+            if (thread := self._ended.popleft()) not in alive:
+                self._of_threads.pop(thread, None)
+        self._alive = alive
+
+    def cell_of(self, number: int, thread: int = 0) -> Cell | None:
+        """Return the cell that submitted the task `number` from this thread, or None if the cell is forgotten."""
+        for first, cell in reversed(self._of_threads.get(thread, ())):
+            if first <= number:
+                if cell is None:
+                    break
+                return cell
+        index = bisect.bisect_right(self._first, number) - 1
+        return self._cells[index] if index >= 0 else None
+
+    def latest(self) -> Cell:
+        """Return the cell that is running, or that ran last."""
+        return self._cells[-1]
+
+
+class CellOutput:
+    """The output of tasks in one cell. `parent` is the request that ran the cell. For `logs` see `Transcript`."""
+
+    _lock = threading.RLock()
+    _waiting: set[CellOutput] = set()
+
+    def __init__(self, shell: ZMQInteractiveShell, parent: Mapping[str, object], logs: str) -> None:
+        self._shell = shell
+        self._parent = parent
+        self._transcript = Transcript(logs)
+
+    def take(self, kind: str, text: str, source: OutputSource | None = None) -> None:
+        """Show text, with its source in front of each line. Any thread may call this."""
+        with self._lock:
+            self._show(self._transcript.take(time.monotonic(), kind, text, source))
+            if self._transcript.waits:
+                self._waiting.add(self)
+
+    @classmethod
+    def show_due(cls, now: float) -> None:
+        """Show the text that is due at `now` in all cells. With infinity, show all text that was held back."""
+        if not cls._waiting:
+            return
+        with cls._lock:
+            for cell in list(cls._waiting):
+                cell._show(cell._transcript.due(now))
+                if not cell._transcript.waits:
+                    cls._waiting.discard(cell)
+
+    def _show(self, shown: Shown) -> None:
+        for kind, text in shown:
+            if is_redirected(kind) and self._is_running():
+                self._capture(kind, text)
+            else:
+                publish(self._shell, self._parent, kind, text)
+
+    def _is_running(self) -> bool:
+        running: Mapping[str, object] = self._shell.get_parent()
+        return running.get("header") == self._parent.get("header")
+
+    def _capture(self, kind: str, text: str) -> None:
+        if kind == "display_data":
+            content = json.loads(text)
+            self._shell.display_pub.publish(content["data"], content["metadata"])
+        else:
+            output.write(kind, text)
+
+
+def attach(session: Session) -> None:
+    """Show the output of a session's tasks in their notebook cells, or in the terminal if there is no notebook."""
+    tracebacks.install()
+    shell = kernel_shell()
+    if shell is None:
+        session.on_tick.append(output.terminal.tick)
+        session.on_end.append(output.terminal.end)
+        return
+    table = CellTable[CellOutput]()
+    running: dict[int, CellOutput] = {}  # by thread, because each subshell runs its own cells
+
+    def begin(*_info: object) -> None:
+        session.code.expire()
+        first = session.link.next_number()
+        table.note_threads(first, numbers_alive() - {present.number})
+        table.begin(first, CellOutput(shell, shell.get_parent(), "rustray.logs(ref)"))
+        running[present.number] = table.latest()
+
+    def show(notice: Notice, name: str, task: Task | None) -> None:
+        cell = table.latest() if task is None else table.cell_of(task.number, task.thread)
+        if cell is not None and isinstance(notice, Printed):
+            cell.take(notice.kind, notice.text, source_of(notice, name))
+
+    def end(result: ExecutionResult | None) -> None:
+        CellOutput.show_due(float("inf"))
+        cell = running.pop(present.number, None) or table.latest()
+        # There is no result if the shell was interrupted outside the cell's code.
+        interrupted = result is None or isinstance(result.error_in_exec, KeyboardInterrupt)
+        if interrupted and session.ended is None:
+            tasks = [
+                task
+                for task in unfinished_tasks(session)
+                if table.cell_of(task.number, task.thread) is cell and not is_internal_code(task.target.name)
+            ]
+            if tasks:
+                print(f"rustray: {_stop(session, tasks)}", file=sys.stderr)
+
+    def leave() -> None:
+        shell.events.unregister("pre_run_cell", begin)
+        shell.events.unregister("post_run_cell", end)
+        CellOutput.show_due(float("inf"))
+
+    begin()
+    output.output_of(session).sink = show
+    shell.events.register("pre_run_cell", begin)
+    shell.events.register("post_run_cell", end)
+    session.on_tick.append(lambda: CellOutput.show_due(time.monotonic()))
+    session.on_end.append(leave)
+
+
+def _stop(session: Session, tasks: list[Task]) -> str:
+    """Cancel tasks after the stop button was pressed. The third press ends the waiting."""
+    started = time.monotonic()
+    stop = Stop(session, tasks)
+    try:
+        try:
+            return str(finish_stop(stop, started))
+        except KeyboardInterrupt:
+            return str(finish_stop(stop, started))
+    except KeyboardInterrupt:
+        return "The tasks of this cell are being stopped."
+
+
+def writer() -> Write:
+    """Return a function that writes to the cell that is running now. Any thread may call it, even after the cell."""
+    shell = kernel_shell()
+    return output.write if shell is None else CellOutput(shell, shell.get_parent(), "").take
+
+
+def publish(shell: ZMQInteractiveShell, cell: Mapping[str, object], kind: str, text: str) -> None:
+    for stream in STREAMS if kind not in STREAMS else (kind,):
+        getattr(sys, stream).flush()  # keep the order with the cell's own output
+    kernel = shell.kernel
+    content = {"name": kind, "text": text} if kind in STREAMS else json.loads(text)
+    kernel.session.send(
+        kernel.iopub_socket,  # this socket is safe for all threads
+        "stream" if kind in STREAMS else kind,
+        content,
+        parent=cell,
+        ident=(f"stream.{kind}" if kind in STREAMS else kind).encode(),
+    )
+
+
+_readers: dict[str, int] = {}
+"""For each question of a task, the thread that waits for the answer. 0 if the task has already ended."""
+_readers_lock = threading.Lock()
+
+
+def read_line(prompt: str, question: str) -> str:
+    """Let the user answer `input` or a debugger of a task, in the running cell or in the terminal.
+
+    `question` is a unique name for `stop_reading`.
+    """
+    if kernel_shell() is None and not sys.stdin.isatty():
+        raise SessionError(
+            "A task has called input() or breakpoint(), but this program has no terminal. Run it in a terminal or in a "
+            "notebook, or remove the call."
+        )
+    CellOutput.show_due(float("inf"))
+    with _readers_lock:
+        if _readers.setdefault(question, threading.get_ident()) == 0:
+            return ""
+    try:
+        if kernel_shell() is None:
+            _wait_for_terminal(prompt)
+            prompt = ""
+        return input(prompt)  # ipykernel replaces this function while a cell runs
+    finally:
+        with _readers_lock:
+            _readers.pop(question, None)
+
+
+def _wait_for_terminal(prompt: str) -> None:
+    """Print the prompt, and wait for a line. `stop_reading` can interrupt this loop, but not `input`."""
+    print(prompt, end="", flush=True)
+    while not select.select([sys.stdin], [], [], 0.1)[0]:
+        pass
+
+
+def stop_reading(question: str) -> None:
+    """Stop waiting for an answer, because the task has ended. Otherwise the thread would take the next line."""
+    with _readers_lock:
+        thread = _readers.setdefault(question, 0)
+        if thread:
+            # `threading` ignores this exception, and ipykernel does not catch it.
+            ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), ctypes.py_object(SystemExit))
+
+
+def running_cell() -> str | None:
+    """Return the id of the running cell, or None outside a notebook."""
+    shell = kernel_shell()
+    return None if shell is None else shell.get_parent().get("header", {}).get("msg_id")
+
+
+def card_metadata(card: str) -> dict[str, object]:
+    """Return the metadata for the display of a card in the running cell, and for all its updates.
+
+    After a reload of the page, JupyterLab finds the card by this metadata (`cards.ts`).
+    """
+    shell = kernel_shell()
+    cell = None if shell is None else shell.get_parent().get("metadata", {}).get("cellId")
+    return {"rustray": {"card": card, "cell": cell}} if cell else {}
+
+
+def is_redirected(kind: str) -> bool:
+    """Return whether the user has replaced the kernel's stream, as `%%capture` does."""
+    return not hasattr(sys.stderr if kind == "stderr" else sys.stdout, "pub_thread")
+
+
+def notebook_path() -> str:
+    """Return the path of this kernel's notebook, or "" if there is none or it is unknown."""
+    shell = kernel_shell()
+    if shell is None:
+        return ""
+    return str(shell.user_ns.get("__vsc_ipynb_file__") or os.environ.get("JPY_SESSION_NAME") or "")
+
+
+def program_name() -> str:
+    """Return a name such as "My Data.ipynb", "train.py", "pytest" or "ipython"."""
+    if kernel_shell() is not None:
+        return PurePath(notebook_path()).name or "notebook"
+    path = PurePath(sys.argv[0] if sys.argv else "")
+    if path.name == "__main__.py":  # python -m PACKAGE
+        return path.parent.name
+    return "python" if path.name in ("", "-c", "-m") else path.name

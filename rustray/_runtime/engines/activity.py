@@ -1,0 +1,135 @@
+"""Answers the queries of the dashboard and of `rustray.status` on another engine, where there is no head.
+
+An engine reports its nodes and their use. Only this process knows its own tasks.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from rustray._base.metrics.errors import ErrorLog
+from rustray._base.metrics.functions import FunctionMetrics, Owned
+from rustray._base.metrics.task_events import FAILED, Event, RunningTask, TaskEvents
+from rustray._base.model.ids import NodeNumber
+from rustray._base.model.rows import FunctionRow, ProfileRow, Sample
+from rustray._base.wire.messages import queries
+from rustray._runtime.client import clock
+
+if TYPE_CHECKING:
+    from rustray._runtime.engines.calls import EngineFunction
+
+TASKS_S = 5.0
+"""The number of tasks per second is an average over this time."""
+
+
+@dataclass
+class Activity:
+    """The tasks of one session, and the load of the nodes.
+
+    Attributes
+    ----------
+    usage: returns {node: usage}. Each value is the entry "usage" of a row of `Engine.nodes`.
+    functions: returns the functions of the session.
+    """
+
+    usage: Callable[[], dict[str, dict[str, float]]]
+    functions: Callable[[], Iterable[EngineFunction]]
+    clock: Callable[[], float] = time.time
+    _events: TaskEvents = field(default_factory=TaskEvents)
+    _runs: defaultdict[str, FunctionMetrics] = field(default_factory=lambda: defaultdict(FunctionMetrics))
+    _errors: ErrorLog = field(default_factory=ErrorLog)
+    _profile: ProfileRow | None = None
+    _ended: Counter[int] = field(default_factory=Counter)
+    """The number of finished tasks in each second."""
+    _maps: list[Owned] = field(default_factory=list)
+
+    def add(self, event: Event, is_counted: bool) -> None:
+        """Record a finished task. A batch appears only in the task stream."""
+        self._events.add([event])
+        if is_counted:
+            failed = event.outcome == FAILED
+            runs = self._count(Owned(event.function, finished=not failed, failed=failed))
+            runs.run.add(event.seconds)
+            runs.longest = max(runs.longest, event.seconds)
+
+    def add_maps(self, rows: list[Owned]) -> None:
+        """Record the result of `Tasks.take_maps`."""
+        self._maps = rows
+        for row in rows:
+            self._count(row)
+
+    def _count(self, row: Owned) -> FunctionMetrics:
+        runs = self._runs[row.name]
+        runs.add_owned(row)
+        runs.last = self.clock()
+        self._ended[int(runs.last)] += row.finished
+        return runs
+
+    def answer(self, query: queries.Query[object]) -> object:
+        """Return the result of a query of the panels, or None for another query."""
+        match query:
+            case queries.ClusterSamples():
+                return [self._cluster()]
+            case queries.NodeSamples():
+                return {name: [{**sample, "gpus": []}] for name, sample in self._nodes().items()}
+            case queries.ListTaskEvents():
+                return self._task_events(query.cursor)
+            case queries.ListFunctionMetrics():
+                return self._function_metrics(query.histograms)
+            case queries.ListEstimates() | queries.ListWorkers() | queries.ListGoneNodes():
+                return []
+            case queries.ReportErrors():
+                self._errors.add(query.groups, self.clock())
+                return True
+            case queries.ReportProfile():
+                self._profile = query.profile
+                return True
+            case queries.LastProfile():
+                return self._profile or {}
+            case queries.ListErrors():
+                return self._errors.groups(self.clock())
+            case queries.StoreStats():
+                return {"used": 0, "capacity": 0}
+        return None
+
+    def _nodes(self) -> dict[str, dict[str, float]]:
+        zeros = dict.fromkeys(ZEROS, 0.0)
+        now = self.clock()
+        return {name: {**zeros, "time": now, **sample} for name, sample in self.usage().items()}
+
+    def _cluster(self) -> dict[str, float]:
+        nodes = self._nodes().values()
+        now = self.clock()
+        for second in [second for second in self._ended if second < now - 2 * TASKS_S]:
+            del self._ended[second]
+        total = {name: sum(node[name] for node in nodes) for name in ZEROS}
+        total["cpu"] = sum(node["cpu"] * node["cpus"] for node in nodes) / max(1, total["cpus"])
+        ended = sum(count for second, count in self._ended.items() if second >= now - TASKS_S)
+        return {**total, "time": now, "tasks_per_s": ended / TASKS_S}
+
+    def _task_events(self, cursor: int) -> dict[str, object]:
+        running = [
+            RunningTask(self.clock() - (clock.now() - since), "", 0, function.name, "")
+            for function in self.functions()
+            for since in list(function.begun.values())
+        ]
+        return {**self._events.since(cursor), "running": running}
+
+    def _function_metrics(self, histograms: bool) -> list[FunctionRow]:
+        present = [row for row in self._maps if row.has_tasks]
+        for function in self.functions():
+            if function.is_counted and (function.waiting or function.begun):
+                present.append(Owned(function.name, function.waiting, {NodeNumber(0): len(function.begun)}))
+                self._runs[function.name].last = self.clock()
+        return [
+            runs.row(name, [row for row in present if row.name == name], histograms)
+            for name, runs in list(self._runs.items())
+        ]
+
+
+ZEROS = (*Sample.__annotations__, "objects")
+"""The fields of a sample. A field that an engine does not report is 0."""

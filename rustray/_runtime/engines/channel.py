@@ -1,0 +1,89 @@
+"""The connection from a task in a worker of another engine to its submitter.
+
+Short tasks return their output together with the result. Longer tasks send it ten times a second.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import threading
+import time
+from collections.abc import Sequence
+from concurrent.futures import Future
+
+from rustray._base.wire.messages.tasks import InStore, Notice, Streamed, StreamItem, TaskAnswer, TaskNotice
+from rustray._runtime.client.records import Entry
+from rustray._runtime.engines import Engine
+from rustray._runtime.engines.objects import EngineStore
+from rustray._runtime.engines.records import Event, Events, Request, Source, Status, Yielded
+
+SEND_ITEMS_EVERY_S = 0.01
+_HOST_NAME = socket.gethostname()
+
+
+class EngineChannel:
+    """The `Submitter` of one task or call. `status` has its result when it has ended."""
+
+    def __init__(self, engine: Engine, store: EngineStore, lease: int, request: Request) -> None:
+        self._engine = engine
+        self._store = store
+        self.lease = lease
+        self.client = request.client
+        self.origin = request.origin
+        self.resources: dict[str, float] = {}
+        self.thread = 0  # the thread of a task; 0 for actors
+        self.status: Future[Status] = Future()
+        self._lock = threading.Lock()
+        self._events: list[Event] = []
+        self._sources: dict[bytes, Source] = {}  # of the references in the next result
+        self._began = time.time()
+        self._sent_at = time.monotonic()
+        self._sent = 0
+
+    def hold(self, entries: Sequence[Entry]) -> None:
+        self._sources |= self._store.sources_of(entries)
+
+    def must_wait(self, number: int, count: int, stream: Streamed | None) -> bool:
+        return False
+
+    def notify(self, number: int, notice: Notice) -> None:
+        with self._lock:
+            self._events.append(TaskNotice(number, notice))
+
+    def flush(self) -> None:
+        """Do nothing. `EngineWorker` sends the events regularly."""
+
+    def send_item(self, item: StreamItem) -> None:
+        if isinstance(item.result, InStore):
+            item.result.location = self._engine.put(item.result.location)
+        with self._lock:
+            self._events.append(Yielded(item, self._sources))
+        self._sources = {}
+        if time.monotonic() - self._sent_at > SEND_ITEMS_EVERY_S:
+            self.send_events()
+
+    def send_now(self, event: Event) -> None:
+        with self._lock:
+            self._events.append(event)
+        self.send_events()
+
+    def send_events(self) -> None:
+        with self._lock:  # held while sending, so that the messages keep their order
+            events = self._events
+            self._events = []
+            origin = self.origin
+            is_first = not (self._sent or origin.is_nested or self.status.done())
+            if (events or is_first) and origin.address is not None:
+                self._sent += 1
+                self._sent_at = time.monotonic()
+                self._engine.send_events(origin.address, Events(origin, events))
+
+    def answer(self, answer: TaskAnswer, spent: float) -> None:
+        answer.borrowed = ()  # the engine counts the references
+        with self._lock:
+            events, self._events = self._events, []
+            sent = 0 if self.origin.is_nested else self._sent
+        self.status.set_result(
+            Status(answer, self._sources, events, sent, self._began, spent, _HOST_NAME, os.getpid())
+        )

@@ -1,0 +1,65 @@
+"""Connects a program to a cluster of Ray or Dask. Only this module loads the module of an engine."""
+
+from __future__ import annotations
+
+import importlib
+import random
+import tempfile
+import time
+import uuid
+from collections.abc import Mapping
+from typing import Any
+
+from rustray._base.errors import VersionMismatchError
+from rustray._base.runtime_env.versions import as_display, differences, used
+from rustray._base.wire.builds import changed_files
+from rustray._runtime.client.records import OutputReceiver
+from rustray._runtime.client.session import Session
+from rustray._runtime.console import cells
+from rustray._runtime.engines import Engine, unsupported
+from rustray._runtime.engines.backend import EngineBackend
+
+ENGINES = {"ray": "rustray._runtime.engines.ray_engine", "dask": "rustray._runtime.engines.dask_engine"}
+"""The modules of the engines, by the first part of an address such as "ray://HOST:PORT"."""
+
+
+def open_engine(address: str, options: Mapping[str, Any]) -> Engine:
+    """Connect to the cluster at `address`.
+
+    `options` are arguments of `rustray.init`. "new" contains the arguments that the user has given for a new cluster.
+    """
+    module = importlib.import_module(ENGINES[address.partition(":")[0]])
+    engine: Engine = module.connect(address, options)
+    return engine
+
+
+def open_session(address: str, options: Mapping[str, Any], output: OutputReceiver) -> Session:
+    """Connect this program to the cluster of another engine.
+
+    `options` are arguments of `rustray.init`. "scheduling" is the result of `model.options.job_options`.
+    """
+    if changed := changed_files("program"):  # the workers get these files
+        raise VersionMismatchError(changed)
+    started = time.time()
+    engine = open_engine(address, options)
+    info: dict[str, object] = {
+        "namespace": options.get("namespace") or uuid.uuid4().hex,
+        "job": random.getrandbits(31),
+        "node": engine.name,
+        "folder": tempfile.gettempdir(),
+        "socket": address,
+        "runtime_env": None,
+        "engine_env": (options.get("runtime_env") or {}, started),  # for the keys of the cache
+    }
+    try:
+        if options["scheduling"]:
+            raise unsupported(engine, f"init() with {' and '.join(options['scheduling'])}")
+        different = differences(used(), engine.versions(), engine.name)
+    except BaseException:
+        engine.close()
+        raise
+    if different:
+        cells.writer()("display_data", as_display(different, engine.name))
+    session = Session(EngineBackend(engine, info), output)
+    session.start(0.0)
+    return session

@@ -1,0 +1,155 @@
+"""The objects of a session on another engine. Large values are in the store of the engine, small ones in messages."""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+from typing import SupportsIndex
+
+from rustray._base.errors import SessionError, error_packing
+from rustray._base.wire.messages.tasks import Failure, InStore, Result
+from rustray._pickling import serialization
+from rustray._runtime.client.objects import ObjectTable, entries_of
+from rustray._runtime.client.records import BLOCK, ERROR, VALUE, Entry, Task, small_value
+from rustray._runtime.client.tasks import results_of, unpack_result
+from rustray._runtime.engines import Engine
+from rustray._runtime.engines.records import EngineJob, Known, Native, Promised, Source, Sources, Status
+from rustray._storage.store.copy_on_write import OnRelease
+
+
+class Buffer:
+    """Bytes that pickle does not copy. Unlike a `PickleBuffer`, it can be pickled again after it was received."""
+
+    __slots__ = ("raw",)
+
+    def __init__(self, raw: bytes | memoryview | pickle.PickleBuffer) -> None:
+        self.raw = raw
+
+    def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[object, ...]:
+        return Buffer, (pickle.PickleBuffer(self.raw) if int(protocol) >= 5 else bytes(self.raw),)
+
+
+@dataclass(frozen=True)
+class LargeValue:
+    """A value in the store of the engine. `sources` belong to the references in it."""
+
+    pickle: bytes
+    buffers: Sequence[Buffer]
+    sources: Sources
+
+
+@dataclass(eq=False, repr=False)
+class EngineStore:
+    """The `Store` of a session on an engine. It also keeps the sources of objects that came from other processes.
+
+    Parameters
+    ----------
+    _when_done: see `EngineBackend.when_done`.
+    _job_of: returns the job of an unfinished task, or None if the task cannot be sent yet.
+    """
+
+    _engine: Engine
+    _objects: ObjectTable
+    _when_done: Callable[[Native, Callable[[object], object]], None]
+    _job_of: Callable[[Task], EngineJob | None]
+    sources: dict[bytes, Source] = field(default_factory=dict)
+
+    # -- large values ----------------------------------------------------------------------------------
+
+    def write(self, packed: serialization.Packed) -> Native:
+        return self._engine.put(*self.write_results([packed]))
+
+    def write_results(self, values: Sequence[serialization.Packed]) -> list[Native]:
+        """Keep the large results of a task in this process. The task returns them, so that its submitter owns them."""
+        return [
+            LargeValue(one.pickle, list(map(Buffer, one.buffers)), self.sources_of(entries_of(one.refs)))
+            for one in values
+        ]
+
+    def seal(self, *_block: object, **_options: object) -> None:
+        """Do nothing. The value is complete when it is written."""
+
+    def read(self, location: Native, on_release: OnRelease) -> tuple[bytes, list[memoryview]]:
+        try:
+            value = self._engine.get(location)
+        except Exception as error:
+            raise self._engine.error(error, "the object") from None
+        finally:
+            on_release(False)  # the buffers keep their memory alive
+        assert isinstance(value, LargeValue)
+        self.add_sources(value.sources)
+        # Other tasks may use the same memory, so `deserialize` must copy it.
+        return value.pickle, [memoryview(buffer.raw).toreadonly() for buffer in value.buffers]
+
+    # -- sources ---------------------------------------------------------------------------------------
+
+    def sources_of(self, entries: Iterable[Entry]) -> dict[bytes, Source]:
+        """Return the sources of some objects, so that another process can read them."""
+        with self._objects.lock:
+            return {entry.id: self.sources.get(entry.id) or self._own_source(entry) for entry in entries}
+
+    def _own_source(self, entry: Entry) -> Source:
+        # Without a payload, it is an actor that does not exist yet.
+        if entry.state == VALUE and entry.payload is not None:
+            return Known(small_value(entry.payload), self.sources_of(entry.contains))
+        if entry.state in (BLOCK, ERROR):
+            return Known(InStore(entry.payload) if entry.state == BLOCK else Failure(entry.payload), {})
+        task = entry.task
+        if task is None or entry not in task.entries or (job := self._job_of(task)) is None:
+            raise SessionError(
+                f"The object {entry.id.hex()} cannot be sent to another process yet, because its task or actor waits "
+                f"for arguments. On {self._engine.name}, wait for the object with rustray.wait() before you send it."
+            )
+        index = task.entries.index(entry)
+        return Promised(EngineJob(job.status, job.values[index : index + 1], job.position), index)
+
+    def add_sources(self, sources: Sources) -> None:
+        """Store the sources of references that this process has received."""
+        for oid, source in sources.items():
+            entry = self._objects.entries.get(oid)
+            if entry is None or not entry.owned:
+                self.sources[oid] = source
+
+    def on_want(self, oid: bytes) -> None:
+        """This process needs a value. Deliver it, or request it from the engine."""
+        entry = self._objects.entries.get(oid)
+        source = self.sources.get(oid)
+        if entry is not None and entry.state == BLOCK:
+            self._objects.on_object(oid, BLOCK, entry.payload)
+        elif isinstance(source, Promised):
+            self._when_done(source.job.status, lambda outcome: self.deliver(oid, self.kept(source, outcome)))
+        elif isinstance(source, Known):
+            self.deliver(oid, source)
+        else:
+            self.deliver(oid, Known(Failure(error_packing.pack_object_lost(oid)), {}))
+
+    def kept(self, promise: Promised, outcome: object) -> Known:
+        """Return the result that was promised. `outcome` is the value or the exception of the job's status."""
+        job = promise.job
+        if isinstance(outcome, BaseException):
+            return Known(
+                Failure(error_packing.pack_system_error(self._engine.error(outcome, "the task"))), {}
+            )
+        status = outcome[job.position or 0] if isinstance(outcome, list) else outcome
+        assert isinstance(status, Status)
+        answer = status.answer.outcome
+        result: Result = answer if isinstance(answer, Failure) else results_of(answer)[promise.index]
+        return Known(
+            InStore(*job.values) if isinstance(result, InStore) and job.values else result, status.sources
+        )
+
+    def deliver(self, oid: bytes, known: Known) -> None:
+        objects = self._objects
+        with objects.lock:
+            entry = objects.entries.get(oid)
+            if entry is None:
+                return
+            if known.sources:
+                self.add_sources(known.sources)
+                objects.set_contents(
+                    entry, tuple(objects.entries.get(one) or objects.enter(one) for one in known.sources)
+                )
+            entry.asked = True
+            state, payload, _contains = unpack_result(known.result)
+            objects.on_object(oid, state, payload)

@@ -1,0 +1,478 @@
+"""Runs tasks on Ray. The process is a driver of Ray, a Ray Client, or a worker of Ray."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import logging
+import os
+import pathlib
+import signal
+import sys
+import tempfile
+import threading
+import types
+import uuid
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+import cloudpickle
+import psutil
+import ray
+from ray import exceptions as ray_errors
+from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
+
+from rustray._base import errors
+from rustray._base.runtime_env.versions import installed
+from rustray._base.system.programs import send_signal
+from rustray._base.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
+from rustray._runtime.engines import package_files, unsupported
+from rustray._runtime.engines.records import EngineJob, EngineNode, Events, Native, Request
+from rustray._runtime.engines.worker import HostedActor, run_task, with_separate_values
+from rustray._runtime.worker.executor import Exit
+
+NAMESPACE = "rustray"
+"""The namespace of the actors that forward events."""
+CLOSE_S = 5.0
+"""Maximum time that `close` waits for the thread that receives events."""
+TAKE_S = 10.0
+"""Seconds for which a request for events waits."""
+CALLS_AT_ONCE = 10_000
+START_ATTEMPTS = 3
+WORKER_START_S = 600
+"""Seconds for the start of a worker in a cluster that RustRay starts. A busy machine can exceed Ray's default of 60."""
+RELEASE_S = 0.01
+"""Seconds for which `RayEngine.release` interrupts a task. Ray starts other tasks at the beginning of this time."""
+
+
+def connect(address: str, options: Mapping[str, Any]) -> RayEngine:
+    """Connect to "ray://HOST:PORT" (a Ray Client), "ray:HOST:PORT" or "ray:auto".
+
+    "ray" is the cluster in the environment variable RAY_ADDRESS. If it is not set, start a new cluster.
+    """
+    runtime_env = dict(options.get("runtime_env") or {})
+    given: dict[str, object] = {
+        "runtime_env": runtime_env,
+        "namespace": options.get("namespace"),
+        "log_to_driver": False,
+        "configure_logging": False,
+    }
+    if address == "ray":
+        address = os.environ.get("RAY_ADDRESS") or "local"
+    if not address.startswith("ray://"):
+        address = address.removeprefix("ray:")
+        new = dict(options["new"])
+        if new.pop("object_spilling_directory", None):
+            raise unsupported(RayEngine, "The option object_spilling_directory")
+        given |= {**new, "include_dashboard": False}
+    log = logging.getLogger("ray")
+    level = log.level
+    log.setLevel(logging.ERROR)  # Ray would fill the first cell of the notebook with lines about its packages
+    folder = tempfile.TemporaryDirectory(prefix="rustray-")
+    try:
+        modules = [_copy(module, folder.name) for module in (sys.modules["rustray"], cloudpickle)]
+        runtime_env["py_modules"] = [*runtime_env.get("py_modules", ()), *modules]
+        if address.startswith("ray://"):
+            _use_token()
+        if address == "local":
+            _start(given)
+        else:
+            _join(address, given)
+    except Exception as error:  # Ray has no common class for these errors
+        raise errors.ClusterStartError(f"Cannot connect to Ray at {address!r}: {error}") from error
+    finally:
+        folder.cleanup()
+        log.setLevel(level)
+    return RayEngine()
+
+
+def _copy(module: types.ModuleType, folder: str) -> str:
+    """Copy the package `module` to a folder, from which Ray sends it to the workers. Return the path of the copy."""
+    package = os.path.dirname(module.__file__ or "")
+    for file, content in package_files(package):
+        path = pathlib.Path(folder, file)
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(content)
+    return os.path.join(folder, os.path.basename(package))
+
+
+def _start(given: Mapping[str, object]) -> None:
+    """Start a cluster on this machine.
+
+    Ray gives up if its processes need more than 15 s to start, for example because their files are not in memory yet.
+    No option of `ray.init` raises this limit, but the next attempt is faster.
+    """
+    os.environ.setdefault("RAY_worker_register_timeout_seconds", str(WORKER_START_S))
+    this = psutil.Process()
+    for attempt in range(1, START_ATTEMPTS + 1):
+        present = this.children()
+        try:
+            ray.init("local", **given)
+            return
+        except Exception:
+            for process in set(this.children()) - set(present):  # otherwise they run until this program ends
+                send_signal([*process.children(recursive=True), process], signal.SIGKILL)
+            if attempt == START_ATTEMPTS:
+                raise
+
+
+def _join(address: str, given: Mapping[str, object]) -> None:
+    """Connect to a running cluster. Ray starts a server for each client, which may crash or start too slowly.
+
+    Ray 2.60 reports this with various texts, depending on the moment of the crash (Ray's issue 63202). The type of the
+    error is always the same. A lasting cause, such as a wrong `runtime_env`, is raised after the last attempt.
+    """
+    for attempt in range(1, START_ATTEMPTS + 1):
+        try:
+            ray.init(address, **given)
+            return
+        except ConnectionAbortedError:
+            if attempt == START_ATTEMPTS:
+                raise
+
+
+def _use_token() -> None:
+    """Make Ray send the user's token, if it exists, to the cluster. By default, only local clusters receive it."""
+    with contextlib.suppress(ImportError, AttributeError):  # a private name, which Ray has since version 2.60
+        from ray._private.authentication import authentication_token_setup as tokens
+
+        tokens.maybe_enable_token_auth_if_token_available(warn_if_disabled=False)
+
+
+class EventQueue:
+    """An actor that keeps the events of running tasks until their program takes them."""
+
+    def __init__(self) -> None:
+        self._messages: list[Events] = []
+        self._news = asyncio.Event()
+
+    async def nodes(self) -> list[EngineNode]:
+        return await asyncio.to_thread(_nodes)
+
+    async def versions(self) -> dict[str, str]:
+        return installed()
+
+    async def put(self, message: Events) -> None:
+        self._messages.append(message)
+        self._news.set()
+
+    async def take(self) -> list[Events]:
+        if not self._messages:
+            with contextlib.suppress(asyncio.TimeoutError):
+                await asyncio.wait_for(self._news.wait(), TAKE_S)
+        messages, self._messages = self._messages, []
+        self._news.clear()
+        return messages
+
+
+class RayEngine:
+    name = "Ray"
+    can = frozenset({"streams", "interrupt", "spread"})
+    runs_one_task = True
+    lend = None
+
+    def __init__(self) -> None:
+        self.event_address: str | None = None
+        self._event_queues: dict[str, Native] = {}
+        self._closed = False
+        self._event_reader: threading.Thread | None = None
+        self._awaited: Sequence[Native] = ()
+
+    @classmethod
+    def for_tasks(cls) -> RayEngine:
+        """Create the engine of a worker that runs tasks. Only the main thread can call this."""
+        engine = cls()
+        signal.signal(signal.SIGURG, engine._wait_in_main_thread)
+        return engine
+
+    # -- tasks -----------------------------------------------------------------------------------------
+
+    def function(self, name: str, code: bytes, spec: ClassSpec) -> Native:
+        def task(payload: Request | list[Request], returns: int, *ready: object) -> object:
+            status = run_task(RayEngine.for_tasks, code, payload, *ready)
+            return status if isinstance(status, list) else _returned(with_separate_values(status, returns))
+
+        task.__name__ = task.__qualname__ = name
+        return ray.remote(task), {"name": name, **_options(spec)}
+
+    def submit(
+        self,
+        function: Native,
+        payload: Request | list[Request],
+        needs: Sequence[Native],
+        returns: int,
+        retries: int,
+    ) -> EngineJob:
+        task, options = function
+        submitted = task.options(num_returns=1 + returns, max_retries=retries, **options)
+        return _call(submitted.remote(payload, returns, *needs), returns)
+
+    def cancel(self, job: EngineJob, force: bool, recursive: bool) -> None:
+        ray.cancel(job.status, force=force, recursive=recursive)
+
+    def this_node(self) -> str:
+        return str(ray.get_runtime_context().get_node_id())
+
+    def run_on(self, node: str, function: Callable[..., object], *args: object) -> Native:
+        strategy = NodeAffinitySchedulingStrategy(node, soft=False)
+        return ray.remote(function).options(num_cpus=0, scheduling_strategy=strategy).remote(*args)
+
+    # -- actors ----------------------------------------------------------------------------------------
+
+    def create(self, actor: bytes, spec: ActorSpec, payload: Request) -> tuple[Native, Native]:
+        is_concurrent = spec["asynchronous"] or spec["concurrency"] > 1 or bool(spec["groups"])
+        options = {
+            "max_restarts": spec["max_restarts"],
+            "max_task_retries": spec["handle"]["retries"],
+            "max_concurrency": CALLS_AT_ONCE if is_concurrent else 1,
+            **_options(spec),
+        }
+        if spec["registered"]:
+            options |= {"name": spec["registered"], "namespace": spec["namespace"]}
+            options["lifetime"] = "detached" if spec["detached"] else None
+        actor_class = ray.remote(_ConcurrentRayActor if is_concurrent else _RayActor).options(**options)
+        native = actor_class.remote(actor, spec, payload)
+        return native, native.failure.remote()
+
+    def call(self, actor: Native, payload: Request, returns: int) -> EngineJob:
+        return _call(actor.call.options(num_returns=1 + returns).remote(payload, returns), returns)
+
+    def kill(self, actor: Native, no_restart: bool) -> None:
+        ray.kill(actor, no_restart=no_restart)
+
+    def find(self, name: str, namespace: str) -> tuple[Native, bytes, HandleSpec] | None:
+        try:
+            native = ray.get_actor(name, namespace)
+        except ValueError:
+            return None
+        return native, *ray.get(native.description.remote())
+
+    # -- objects ---------------------------------------------------------------------------------------
+
+    def put(self, value: object) -> Native:
+        return ray.put(value)
+
+    def get(self, ref: Native) -> object:
+        return ray.get(ref)
+
+    def when_done(self, ref: Native, call: Callable[[object], object]) -> None:
+        ref.future().add_done_callback(lambda future: call(future.exception() or future.result()))
+
+    def wait(self, refs: Sequence[Native], timeout: float) -> None:
+        ray.wait(list(refs), num_returns=1, timeout=timeout, fetch_local=False)
+
+    def release(self, thread: int, refs: Sequence[Native]) -> None:
+        """Ray releases the CPUs of a task only while the main thread waits in Ray. A signal makes it wait there."""
+        if thread == threading.main_thread().ident:
+            self._awaited = refs
+            signal.pthread_kill(thread, signal.SIGURG)
+
+    def is_abandoned(self, thread: int) -> bool:
+        return False
+
+    def _wait_in_main_thread(self, _signal: int, frame: types.FrameType | None) -> None:
+        refs, self._awaited = self._awaited, ()
+        while frame is not None and (module := frame.f_globals.get("__name__")) != run_task.__module__:
+            if str(module).startswith("ray."):
+                return  # a call of Ray must not begin inside another one
+            frame = frame.f_back
+        if refs:
+            self.wait(refs, RELEASE_S)
+
+    def error(self, error: BaseException, name: str) -> errors.RustRayError:
+        """Return RustRay's error for an error of Ray."""
+        while isinstance(error, ray_errors.RayTaskError) and isinstance(error.cause, BaseException):
+            error = error.cause
+        if isinstance(error, errors.RustRayError):
+            return error
+        text = str(error).strip()
+        for theirs, ours in _ERRORS:
+            if isinstance(error, theirs):
+                return ours(f"{name} failed on Ray: {text}")
+        return errors.RustRayError(f"{name} failed on Ray: {type(error).__name__}: {text}")
+
+    # -- events ----------------------------------------------------------------------------------------
+
+    def send_events(self, address: str, events: Events) -> None:
+        queue = self._event_queues.get(address)
+        if queue is None:
+            queue = self._event_queues[address] = ray.get_actor(address, NAMESPACE)
+        ray.get(queue.put.remote(events))
+
+    @functools.cached_property
+    def event_queue(self) -> Native:
+        """The actor that receives the events of this process's tasks."""
+        self.event_address = f"events-{uuid.uuid4().hex}"
+        options: dict[str, object] = {"num_cpus": 0, "max_concurrency": CALLS_AT_ONCE}
+        return (
+            ray.remote(EventQueue).options(name=self.event_address, namespace=NAMESPACE, **options).remote()
+        )
+
+    def listen(self, take: Callable[[Events], object]) -> None:
+        event_queue = self.event_queue
+
+        def follow() -> None:
+            # This loop has its own thread, because a Ray Client cannot make calls in a callback of `when_done`.
+            while not self._closed:
+                try:
+                    messages = ray.get(event_queue.take.remote())
+                except Exception:  # the connection has ended; Ray has no common class for this
+                    return
+                for message in messages:
+                    if not self._closed:
+                        take(message)
+
+        self._event_reader = threading.Thread(target=follow, name="rustray-events", daemon=True)
+        self._event_reader.start()
+
+    # -- the cluster -----------------------------------------------------------------------------------
+
+    def nodes(self) -> list[EngineNode]:
+        # A Ray Client cannot read the free resources of each node, but an actor can.
+        in_client = ray.util.client.ray.is_connected()
+        found: list[EngineNode] = ray.get(self.event_queue.nodes.remote()) if in_client else _nodes()
+        return found
+
+    def versions(self) -> dict[str, str]:
+        found: dict[str, str] = ray.get(self.event_queue.versions.remote())
+        return found
+
+    def close(self) -> None:
+        self._closed = True
+        if self._event_reader is not None and self._event_reader is not threading.current_thread():
+            # Ray ends the process if a thread still waits for a result after `ray.shutdown`.
+            with contextlib.suppress(Exception):  # the connection has ended
+                self.event_queue.put.remote(None)
+            self._event_reader.join(CLOSE_S)
+        ray.shutdown()
+
+
+def _free_resources() -> dict[str, dict[str, float]]:
+    """Return the free resources of each node, by its id. Ray has no public function for this."""
+    try:
+        from ray._private.state import available_resources_per_node
+    except ImportError:
+        raise errors.UnsupportedError(
+            f"RustRay cannot read the free resources of the nodes from Ray {ray.__version__}, so nodes(), status() and "
+            "the dashboard do not work. Tasks and actors are not affected. Use Ray's own dashboard, or an older Ray."
+        ) from None
+    return dict(available_resources_per_node())
+
+
+def _nodes() -> list[EngineNode]:
+    free = _free_resources()
+    rows: list[EngineNode] = []
+    for node in ray.nodes():
+        total = node["Resources"]
+        available = free.get(node["NodeID"], {})
+        used = {name: amount - available.get(name, 0.0) for name, amount in total.items()}
+        cpus = total.get("CPU", 0.0)
+        usage = {
+            "cpu": 100 * used.get("CPU", 0.0) / max(1.0, cpus),
+            "cpus": cpus,
+            "busy": round(used.get("CPU", 0.0)),
+            "workers": round(cpus),
+            "memory": used.get("memory", 0.0),
+            "memory_total": total.get("memory", 0.0),
+            "store": used.get("object_store_memory", 0.0),
+            "store_capacity": total.get("object_store_memory", 0.0),
+        }
+        rows.append(
+            {
+                "name": node["NodeID"],
+                "alive": node["Alive"],
+                "hostname": node["NodeManagerHostname"],
+                "address": f"{node['NodeManagerAddress']}:{node['NodeManagerPort']}",
+                "resources": total,
+                "available": available,
+                "labels": node.get("Labels", {}),
+                "usage": usage,
+            }
+        )
+    return rows
+
+
+def _returned(values: list[object]) -> object:
+    """Ray expects a tuple from a task with several results."""
+    return tuple(values) if len(values) > 1 else values[0]
+
+
+def _call(refs: Native, returns: int) -> EngineJob:
+    return EngineJob(refs[0], tuple(refs[1:])) if returns else EngineJob(refs)
+
+
+def _options(spec: ClassSpec) -> dict[str, object]:
+    """Return Ray's options for the resources and the environment of a task or actor."""
+    resources = dict(spec["resources"])
+    options: dict[str, object] = {
+        "num_cpus": resources.pop("CPU", 0),
+        "num_gpus": resources.pop("GPU", 0),
+        "memory": resources.pop("memory", None),
+        "resources": resources,
+    }
+    env = spec.get("runtime_env")
+    if env:
+        if env["cwd"] or env["sys_path"] or "packages" in env:
+            raise errors.UnsupportedError(
+                "On Ray, the runtime_env of a task or actor can only contain env_vars. Pass the other entries to "
+                "rustray.init(runtime_env=...)."
+            )
+        options["runtime_env"] = {"env_vars": env["env_vars"]}
+    if spec.get("constraint", {}).get("spread"):
+        options["scheduling_strategy"] = "SPREAD"
+    return options
+
+
+class _RayActor:
+    """An actor of Ray that contains an actor of RustRay. It runs one call after another."""
+
+    def __init__(self, actor: bytes, spec: ActorSpec, payload: Request) -> None:
+        self.hosted = HostedActor(RayEngine, actor, spec, payload)
+
+    def failure(self) -> bytes | None:
+        return self.hosted.failure
+
+    def description(self) -> tuple[bytes, HandleSpec]:
+        return self.hosted.id, self.hosted.spec["handle"]
+
+    def call(self, payload: Request, returns: int) -> object:
+        try:
+            channel = self.hosted.submit(payload)
+        except Exit:
+            ray.actor.exit_actor()
+        return _returned(self.hosted.finish(channel, returns))
+
+
+class _ConcurrentRayActor(_RayActor):
+    """Runs several calls at once. `HostedActor` limits their number."""
+
+    async def failure(self) -> bytes | None:  # type: ignore[override]
+        return self.hosted.failure
+
+    async def description(self) -> tuple[bytes, HandleSpec]:  # type: ignore[override]
+        return self.hosted.id, self.hosted.spec["handle"]
+
+    async def call(self, payload: Request, returns: int) -> object:
+        channel = self.hosted.submit(payload)
+        try:
+            await asyncio.shield(asyncio.wrap_future(channel.status))
+        except asyncio.CancelledError:
+            self.hosted.cancel(channel, payload)
+            raise
+        return _returned(self.hosted.finish(channel, returns))
+
+
+_ERRORS: tuple[tuple[type, type[errors.RustRayError]], ...] = (
+    (ray_errors.TaskCancelledError, errors.TaskCancelledError),
+    (ray_errors.GetTimeoutError, errors.GetTimeoutError),
+    (ray_errors.ActorDiedError, errors.ActorDiedError),
+    (ray_errors.ActorUnavailableError, errors.ActorUnavailableError),
+    (ray_errors.OutOfMemoryError, errors.OutOfMemoryError),
+    (ray_errors.OwnerDiedError, errors.OwnerDiedError),
+    (ray_errors.ObjectLostError, errors.ObjectLostError),
+    (ray_errors.WorkerCrashedError, errors.WorkerCrashedError),
+    (ray_errors.NodeDiedError, errors.WorkerCrashedError),
+    (ray_errors.RuntimeEnvSetupError, errors.RuntimeEnvSetupError),
+    (ray_errors.ObjectStoreFullError, errors.ObjectStoreFullError),
+)

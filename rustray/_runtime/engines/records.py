@@ -1,0 +1,139 @@
+"""What travels between a submitter and a worker of another engine, inside the arguments and results of its tasks.
+
+A reference that leaves a process is sent together with its *source*: where the receiver finds the value. The engine
+counts the references to its own objects, so a process only has to keep the sources of the objects that it uses.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, TypedDict
+
+from rustray._base.model.ids import ClientNumber
+from rustray._base.wire.messages.specs import Position
+from rustray._base.wire.messages.tasks import Call, Result, StreamItem, TaskAnswer, TaskNotice
+
+Native = Any
+"""An object of the engine: a reference to a value, a handle of an actor, or a prepared function."""
+
+
+@dataclass(frozen=True)
+class EngineJob:
+    """A task or a call that was submitted to the engine.
+
+    `status` refers to its `Status`, which contains the small results. `values` has one reference for each result. The
+    value of this reference is None for a small result. If `values` is empty, the status also contains the references
+    to large results.
+    """
+
+    status: Native
+    values: Sequence[Native] = ()
+    position: int | None = None
+    """If several tasks were sent together, `status` refers to a list. This is the task's position in it."""
+
+
+@dataclass(frozen=True)
+class Known:
+    """The source of a value or an error. `sources` belong to the references in a small value."""
+
+    result: Result
+    sources: Sources
+
+
+@dataclass(frozen=True)
+class Promised:
+    """The source of the result `index` of an unfinished task. The job has only the reference to this result."""
+
+    job: EngineJob
+    index: int
+
+
+@dataclass(frozen=True)
+class Hosted:
+    """The source of an actor."""
+
+    actor: Native
+
+
+Source = Known | Promised | Hosted
+Sources = Mapping[bytes, Source]
+"""Sources by the id of their object."""
+
+
+@dataclass(frozen=True)
+class Origin:
+    """Events of a task go to the process at `address`, as events of its task `number`.
+
+    `is_nested` is True if the running task is not that task, but was submitted by it.
+    """
+
+    address: str | None
+    number: int
+    is_nested: bool = False
+
+
+@dataclass
+class Request:
+    """A task, a call, or a constructor. The engine waits for the objects `awaited`, which are `Promised`."""
+
+    client: ClientNumber
+    namespace: str
+    origin: Origin
+    name: str
+    call: Call
+    sources: Sources
+    awaited: Sequence[bytes] = ()
+
+
+@dataclass(frozen=True)
+class Yielded:
+    item: StreamItem
+    sources: Sources
+
+
+@dataclass(frozen=True)
+class Timed:
+    """A task with a time limit begins. `path` is the `wire.clock_file` of its worker on the machine `node`."""
+
+    node: str
+    path: str
+
+
+Event = TaskNotice | Yielded | Timed | Position
+"""A `Position` reports that the task does not stop at its time limit."""
+
+
+@dataclass(frozen=True)
+class Events:
+    """What a running task has sent. The first message may have no events. It shows that the task is running."""
+
+    origin: Origin
+    events: Sequence[Event]
+
+
+@dataclass(frozen=True)
+class Status:
+    """What a task returns to its submitter. `events` are its last ones, after `sent` earlier messages."""
+
+    answer: TaskAnswer
+    sources: Sources
+    events: Sequence[Event]
+    sent: int
+    began: float  # in seconds since the epoch
+    seconds: float
+    host: str
+    pid: int
+
+
+class EngineNode(TypedDict):
+    """A part of a `NodeRow`. `usage` has the fields of a `Sample` that the engine measures."""
+
+    name: str
+    alive: bool
+    hostname: str
+    address: str
+    resources: dict[str, float]
+    available: dict[str, float]
+    labels: dict[str, str]
+    usage: dict[str, float]

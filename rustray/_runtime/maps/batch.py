@@ -1,0 +1,383 @@
+"""Runs the batches of a map in a worker. Each batch is a task with two results: its `Outcome`, and None or an error.
+
+The task of a cell without `--map` has the cell's value in place of None, and then the variables of `-o`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import pickle
+import sys
+import threading
+import traceback
+from array import array
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from time import perf_counter
+from types import CodeType
+from typing import Any, NamedTuple
+
+from rustray._base.errors.error_packing import pack_error, pack_system_error
+from rustray._base.errors.task_error import Frame, user_stack
+from rustray._base.system.modules import imported
+from rustray._base.text.code import line_of
+from rustray._base.wire.messages.tasks import Stall
+from rustray._pickling.integrations import Settings
+from rustray._pickling.integrations.random_numbers import global_seeder
+from rustray._pickling.integrations.settings.cell_settings import use_settings
+from rustray._pickling.serialization.hooks import opened_files
+from rustray._runtime.cache.observer import Observer
+from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.records import INLINE_LIMIT, NUMBERS, Running
+from rustray._runtime.client.session import current
+from rustray._runtime.maps.groups import HAS_DRAWN, rows_of, wrong_result
+from rustray._runtime.maps.random_numbers import Seeded
+from rustray._runtime.maps.records import (
+    COPIED_BYTES,
+    Elements,
+    Item,
+    Outcome,
+    Point,
+    decode,
+    encode,
+    items_text,
+)
+from rustray._runtime.maps.shared import Build, Loads, SharedCopy
+from rustray._runtime.worker.channel import running
+from rustray._runtime.worker.executor import PartialFailure
+from rustray._runtime.worker.failures import kept_failures
+from rustray._runtime.worker.time_limits import frame_of
+
+STALL_S = 0.2
+"""An element that runs for this many seconds is reported."""
+REPORT_EVERY_S = 1.0
+BATCH_BYTES = 8 << 20
+"""A batch ends when its values have this size."""
+TINY_S = 2e-5
+GROUP = 256
+"""Reading the clock takes longer than a tiny call. If the first `GROUP` elements of a batch take less than `TINY_S`
+seconds on average, later ones are timed in groups of this size."""
+_PLOTS = "rustray._pickling.integrations.matplotlib_backend"
+
+
+class FunctionCaller:
+    """The `Build` for a function. With `spreads`, an input is a tuple of arguments. Arguments may be refs or points."""
+
+    def __init__(self, spreads: bool, function: Callable[..., object]) -> None:
+        self._spreads = spreads
+        self.function = function
+
+    def __call__(self, given: Any) -> object:
+        if not self._spreads:
+            return self.function(**given) if type(given) is Point else self.function(given)
+        args = [decode(one) if type(one) is ObjectRef else one for one in given if type(one) is not Point]
+        kwargs = {name: value for one in given if type(one) is Point for name, value in one.items()}
+        return self.function(*args, **kwargs)
+
+    @property
+    def for_plain(self) -> Callable[[Any], object]:
+        return self if self._spreads else self.function
+
+
+class _Loaded(NamedTuple):
+    """The variables and settings of a `map`. A cell without `--map` is never saved, so nothing observes its files."""
+
+    map: str
+    settings: dict[str, Settings]
+    copy: SharedCopy
+    observer: Observer | None = None
+    loads: Loads | None = None
+
+
+@dataclass
+class BatchRunner:
+    """The function of a map's tasks. A worker keeps it between the tasks, and so it keeps the shared variables.
+
+    Attributes
+    ----------
+    id: "", or a text that makes the pickle different. Maps with equal pickles have one scheduling class, so a map can
+        use the leases of the map before. Maps that run at once must not share it, or workers would load them in turns.
+    seed, with_torch: the option `seed`, and whether the program has imported PyTorch.
+    is_plain_cell: see `Layout`. is_cached: the option `cache`. is_copy: see `cache.paths.Paths`.
+    """
+
+    id: str
+    name: str
+    shared: Seeded
+    build: Build
+    cell: CodeType | None
+    settings: dict[str, Settings]
+    seed: int | None
+    with_torch: bool
+    is_plain_cell: bool
+    is_cached: bool
+    is_copy: bool
+    _copies: dict[int, _Loaded] = field(default_factory=dict)  # by thread, because Dask has several
+
+    def __call__(self, packed: Elements | bytes, source: Any) -> tuple[object, ...]:
+        """Run elements until the time of the batch is over. `source` is described at `Chunk`."""
+        elements: Elements = pickle.loads(packed) if isinstance(packed, bytes) else packed
+        task = running.get()
+        assert task is not None
+        if task.clock is not None:
+            task.clock.stop()  # the limit is for each element
+        files = opened_files.count
+        loaded = self._copies.pop(threading.get_ident(), None)
+        if loaded is None or loaded.map != elements.map or not loaded.copy.copy.enter():
+            del loaded  # free the old variables before the new ones need memory
+            loaded = self._load(elements.map)
+        _map, settings, copy, observer, loads = loaded
+        with observer.loading() if observer and elements.added else contextlib.nullcontext():
+            copy.add(elements.added)
+        items = elements.items
+        if source is not None:
+            items = list(map(decode(source).__getitem__, items))
+        run = _Run(self.name, task, observer, elements)
+        run.is_seeded = self.seed is not None
+        if len(items) > 1:
+            task.find_element = run.element
+        elif not self.is_plain_cell:
+            task.only_element = elements.indices[0]
+        copy.drawn = run.outcome.drawn
+        with use_settings(settings):
+            call = self._caller(task, copy, elements)
+            if observer is None or loads is None:
+                error = run.run(call, items)
+            else:
+                with observer.observing(run.outcome.values.__len__):
+                    error = run.run(call, items)
+                    run.outcome.reads = observer.end_batch(loads.has_changed)
+        run.outcome.changed = copy.change()
+        task.elements = len(run.outcome.values)
+        # An idle worker must not keep files open.
+        if opened_files.count == files and not self.is_plain_cell:
+            self._copies[threading.get_ident()] = loaded
+        results: dict[int, object] = {0: run.outcome}
+        if self.is_plain_cell:
+            results |= vars(copy.call).pop("results")
+        elif error is None:
+            results[1] = None
+        if error is not None:
+            raise PartialFailure(error, results)
+        return tuple(results.values())
+
+    def _load(self, map: str) -> _Loaded:
+        settings = self.settings.copy()  # `use_settings` writes the changes of elements into it
+        if self.is_plain_cell:
+            return _Loaded(map, settings, SharedCopy(self.shared, self.build, self.cell, is_watched=False))
+        observer = Observer(self.is_copy, waits=self.is_cached)
+        with observer.loading():
+            copy = SharedCopy(self.shared, self.build, self.cell, is_watched=True)
+        # Large variables are objects of the store.
+        is_eager = self.is_cached or not self.shared.packed.refs
+        return _Loaded(map, settings, copy, observer, Loads(copy, self.cell, is_eager))
+
+    def _caller(self, task: Running, copy: SharedCopy, elements: Elements) -> Callable[[Any], object]:
+        """Return the function for the items or groups, in their order. If that is enough, it is the user's."""
+        if (
+            elements.is_plain
+            and self.seed is None
+            and not (copy.streams or task.clock or _PLOTS in sys.modules)
+        ):
+            return copy.call.for_plain if isinstance(copy.call, FunctionCaller) else copy.call
+        seed_globals = None if self.seed is None else global_seeder(self.seed, self.with_torch)
+        remaining = iter(elements.indices[:: elements.batch_size])
+
+        def call(item: Any) -> object:
+            index = next(remaining)
+            value = list(map(decode, item)) if elements.batch_size else decode(item)
+            if seed_globals is not None:
+                seed_globals(index)
+            run = copy.call if task.clock is None else partial(task.clock.run_element, index, copy.call)
+            try:
+                return copy.run_with_streams(index, run, value) if copy.streams else run(value)
+            finally:
+                if plots := imported(_PLOTS):  # the next element must not draw into the same figure
+                    plots.show_open(task)
+
+        return call
+
+
+class _Run:
+    """The elements of one batch. Another thread calls `_tick`, and reports an element that takes long."""
+
+    def __init__(self, name: str, task: Running, observer: Observer | None, elements: Elements) -> None:
+        self._observer = observer
+        self._elements = elements
+        self._is_trial = elements.is_trial
+        self.is_seeded = False
+        self._name = name
+        self._task = task
+        self._thread = threading.get_ident()
+        self._lock = threading.Lock()  # no report is being prepared after the end of `run`
+        self._deadline = perf_counter() + elements.seconds
+        self._seen = 0
+        self._due = perf_counter() + STALL_S
+        self._has_reported = False
+        self.outcome = Outcome()
+
+    def run(self, call: Callable[[Any], object], items: Sequence[object]) -> BaseException | None:
+        """Fill `outcome`. Return the error that ends the task, if there is one."""
+        outcome = self.outcome
+        values = outcome.values
+        ticks = current().on_tick
+        what = f"the result of {self._name}()"
+        untimed = 0
+        self._items = items
+        self._task.input = items_text(items)
+        ticks.append(self._tick)
+        began = last = perf_counter()
+        try:
+            if self._elements.batch_size:
+                self._run_groups(call, self._elements.batch_size, what)
+                return None
+            for item in items:
+                try:
+                    value = call(item)
+                    if type(value) not in NUMBERS and type(value := encode(value, what)) is Item:
+                        self._add_size(value.size)
+                except Exception as error:
+                    # The task of one element fails, so that `retry_exceptions` and the dashboard see the error.
+                    if len(items) == 1 or _has_failed_to_load(error):
+                        raise
+                    if self._is_trial and not values:
+                        self._deadline = 0.0
+                    outcome.errors[len(outcome.values)] = self._pack(error)
+                    value = None
+                values.append(value)
+                if untimed and self._deadline:
+                    untimed -= 1
+                    continue
+                last = self._record_time(last)
+                if last > self._deadline:
+                    break
+                if len(values) >= GROUP and last - began < TINY_S * len(values):
+                    untimed = GROUP - 1
+        except BaseException as error:  # the caller raises it again
+            if len(values) < len(items):
+                values.append(None)
+                outcome.has_raised = True
+                outcome.has_failed_to_load = _has_failed_to_load(error)
+            return error
+        finally:
+            with self._lock:
+                self._due = float("inf")
+                ticks.remove(self._tick)
+            self._task.find_element = None
+            self._record_time(last)
+            outcome.is_plain = {Item, dict, list}.isdisjoint(map(type, values))
+        return None
+
+    def element(self) -> int | None:
+        """Return the index of the element that runs, or None for a group of several."""
+        first = len(self.outcome.values)
+        group = self._elements.indices[first : first + (self._elements.batch_size or 1)]
+        return group[0] if len(group) == 1 else None
+
+    def _run_groups(self, call: Callable[[Any], object], size: int, what: str) -> None:
+        """Do the work of `run` with `batch_size`. A failed call ends the task."""
+        outcome = self.outcome
+        for first in range(0, len(self._items), size):
+            group = self._items[first : first + size]
+            count = len(group)
+            began = perf_counter()
+            try:
+                result = call(group)
+                error = wrong_result(self._name, result, count)
+                values = [None] * count if error else [encode(row, what) for row in rows_of(result, count)]
+            except BaseException as raised:
+                if count > 1 and not _has_failed_to_load(raised):
+                    outcome.failed_group = count
+                raise
+            # The next call may need the memory of a GPU.
+            del result
+            if error is not None:
+                outcome.errors |= dict.fromkeys(range(first, first + count), self._pack(error))
+            if self._observer is not None:
+                has_drawn = self.is_seeded or self._elements.indices[first] in outcome.drawn
+                self._observer.end_group(range(first, first + count), HAS_DRAWN if has_drawn else "")
+            self._add_size(sum(value.size for value in values if type(value) is Item))
+            outcome.seconds += array("d", [(perf_counter() - began) / count]) * count
+            # This comes last, because `_tick` may report these elements at any time.
+            outcome.values += values
+            if error is not None or perf_counter() > self._deadline:
+                break
+
+    def _add_size(self, size: int) -> None:
+        self.outcome.size += size
+        # The next element may overwrite the memory of a value that was not copied.
+        if size >= COPIED_BYTES or self.outcome.size >= BATCH_BYTES:
+            self._deadline = 0.0
+
+    def _record_time(self, since: float) -> float:
+        """Divide the time among the elements that have ended since then. Return the present time."""
+        now = perf_counter()
+        seconds = self.outcome.seconds
+        count = len(self.outcome.values) - len(seconds)
+        if count == 1:
+            seconds.append(now - since)
+        elif count and self._has_reported:  # the last element of the group has taken long
+            seconds.extend([0.0] * (count - 1) + [now - since])
+        elif count:
+            seconds += array("d", [(now - since) / count]) * count
+        return now
+
+    def _pack(self, error: Exception) -> bytes:
+        clock = self._task.clock
+        if clock is not None and clock.error is error:
+            self._deadline = 0.0  # an interrupted worker runs no further element
+            return pack_system_error(clock.error)
+        current().project.explain(error)
+        return pack_error(error, self._name, pid=os.getpid(), keep=partial(kept_failures.add, self._task))
+
+    def _tick(self) -> None:
+        with self._lock:
+            now = perf_counter()
+            count = len(self.outcome.values)
+            if now > self._deadline:
+                self._deadline = 0.0  # it also ends a group
+            if count != self._seen and self._due != float("inf"):
+                self._seen = count
+                self._due = now + STALL_S
+            if now < self._due:
+                return
+            self._deadline = 0.0
+            self._due = now + REPORT_EVERY_S
+            count = len(self.outcome.values)  # read after the deadline was set, so no later element starts
+            frames = reversed(list(traceback.walk_stack(frame_of(self._thread))))
+            line = line_of(
+                user_stack(
+                    [Frame(one.f_code.co_filename, number or 0, one.f_code.co_name) for one, number in frames]
+                )
+            )
+            before = None if self._has_reported or not count else self._finished(count)
+            self._has_reported = True
+            if len(self._items) > 1:
+                self._task.input = items_text(self._items[count : count + 1] or self._items)
+            self._task.notify(Stall(count, line, before))
+            self._task.channel.flush()
+
+    def _finished(self, count: int) -> bytes | None:
+        """Return the pickled outcome of the first elements, if they need nothing from the object store."""
+        outcome = self.outcome
+        values = outcome.values[:count]
+        if outcome.size >= INLINE_LIMIT or any(type(value) is Item and value.refs for value in values):
+            return None
+        seconds = outcome.seconds + array("d", [0.0]) * GROUP  # the last group has no time yet
+        reads = self._observer.reads() if self._observer else None
+        finished = Outcome(
+            values,
+            seconds[:count],
+            dict(outcome.errors),
+            drawn=outcome.drawn.copy(),
+            reads=reads,
+            size=outcome.size,
+        )
+        return pickle.dumps(finished, 5)
+
+
+def _has_failed_to_load(error: BaseException) -> bool:
+    """Return whether the factory of `rustray.per_worker` has raised this error."""
+    return "_has_failed_to_load" in vars(error)

@@ -1,0 +1,212 @@
+"""Shows the progress of a map: as a card in Jupyter, as a spinner in marimo, and as a bar elsewhere."""
+
+from __future__ import annotations
+
+import json
+import logging
+import time
+from collections.abc import Mapping
+from html import escape
+from typing import Any
+
+from rustray._base.errors.error_packing import error_text
+from rustray._base.model.launches import Launch
+from rustray._base.system.modules import imported
+from rustray._base.text import clock, colours, launch_lines
+from rustray._base.text.file_names import with_cell_names
+from rustray._base.wire.messages.queries import ListLaunches
+from rustray._pickling.integrations.ipykernel import kernel_shell
+from rustray._runtime.api.progress import EVERY_S, Screen
+from rustray._runtime.client.session import Session, current_or_none
+from rustray._runtime.console import cells, output
+from rustray._runtime.console.bars import Bar, colour_bar, laid_out
+from rustray._runtime.maps.failures import Row
+from rustray._runtime.maps.records import Report, Status
+from rustray._runtime.maps.state import MapState
+
+log = logging.getLogger(__name__)
+
+TRACEBACK_CHARS = 4000
+"""A card has the end of a longer traceback."""
+
+
+class MapCard:
+    """The card of a map. Any thread can call `update`.
+
+    Clients without a front end only listen to the running cell. So the last state is repeated after the next cell.
+    Only the card of an earlier kernel's map has a `label`. Its updates stay in the cell that has attached it.
+    """
+
+    def __init__(self, state: MapState, id: str, label: str = "") -> None:
+        self.state = state
+        self._label = label or state.layout.name
+        self.id = id
+        self._id = f"rustray-{id}"
+        self._shown = 0.0
+        self._is_attached = bool(label)
+        self._metadata: dict[str, object] = {}
+        self._parent: Mapping[str, object] | None = None
+        self._last_line = ""
+        self._launches: list[Launch] = []
+
+    def close(self, status: Status) -> None:
+        """Show the last state of a run that this kernel no longer follows. Later errors do not change it."""
+        state = self.state
+        with state.changed:
+            if not state.has_ended:
+                state.report = Report(status)
+                state.end()
+            self._last_line = self._line()
+            self.update()
+
+    def _line(self) -> str:
+        return self.state.summary() + ("" if self.state.has_ended else f" (as of {clock(time.time())})")
+
+    def _starting(self) -> list[str]:
+        """Return why the nodes that could run this work have not started, such as Slurm's reason for a pending job."""
+        return [f"Starting on {line}" for line in launch_lines(self._launches) if not self.state.has_ended]
+
+    def _on_launches(self, launches: list[Launch]) -> None:
+        self._launches = launches
+
+    def __repr__(self) -> str:
+        return "\n".join([f"{self._label}: {self._line()}", *self.state.details(), *self._starting()])
+
+    def _title(self) -> str:
+        state = self.state
+        colour = colours.CANCELLED
+        if state.report.status in (Status.RUNNING, Status.LEFT):
+            colour = colours.RUNNING
+        elif state.is_success:
+            colour = colours.DONE
+        elif state.errors or state.problem is not None or state.report.status is Status.TIMED_OUT:
+            colour = colours.FAILED
+        return (
+            f'<span style="color:{colour}">&#9679;</span> <b>{escape(self._label)}</b> {escape(self._line())}'
+        )
+
+    def _description(self, row: Row) -> str:
+        """Return the text of a row. A click opens the output and the traceback of each failed input."""
+        state = self.state
+        # While the map runs, the next update of the card would close them again.
+        if not (row.failed and state.has_ended):
+            return f"<span>{escape(row.text)}</span>"
+        reports = ""
+        for index in row.failed:
+            printed = state.outputs.get(index, "").rstrip()
+            traceback = with_cell_names(error_text(state.errors[index]))
+            if len(traceback) > TRACEBACK_CHARS:
+                traceback = "…" + traceback[-TRACEBACK_CHARS:]
+            if len(row.failed) > 1:
+                reports += f"<b>{escape(state.name_of(index))}</b>"
+            for text in filter(None, (printed, traceback)):
+                reports += f'<pre style="margin:0 0 .5em 1em;white-space:pre-wrap">{escape(text)}</pre>'
+        summary = f'<summary style="cursor:pointer;display:list-item">{escape(row.text)}</summary>'
+        return f"<details>{summary}{reports}</details>"
+
+    def _repr_html_(self) -> str:
+        state = self.state
+        rows = "".join(
+            f'<code style="background:none;padding:0">{escape(row.inputs)}</code>{self._description(row)}'
+            for row in state.rows()
+        )
+        look = "display:grid;grid-template-columns:fit-content(40%) 1fr;gap:0 1.5em;align-items:baseline"
+        return laid_out(
+            self._title(),
+            colour_bar(state.total, state.done, len(state.errors), state.stopped, state.report.batches),
+            rows and f'<div style="{look}">{rows}</div>',
+            *(f"<small>{escape(sentence)}</small>" for sentence in (*state.sentences(), *self._starting())),
+        )
+
+    def display(self) -> None:
+        from IPython.display import display
+
+        self.state.card_cell = cells.running_cell()
+        self._metadata = cells.card_metadata(self._id)
+        self._shown = time.monotonic()
+        display(self, display_id=self._id, metadata=self._metadata)
+        if (shell := kernel_shell()) is not None:
+            if self._is_attached:
+                self._parent = shell.get_parent()
+                self._publish()  # the map may have ended meanwhile
+            elif not self.state.has_ended:
+                shell.events.register("post_run_cell", self._on_cell_end)
+
+    def update(self) -> None:
+        if self._shown and (self.state.has_ended or time.monotonic() - self._shown >= 2 * EVERY_S):
+            self._publish()
+
+    def _publish(self) -> None:
+        try:
+            self._send()
+            session = current_or_none()
+            # The next update shows the answer. Without a head, the queries would pile up.
+            if session is not None and session.head.lost_since is None and not self.state.has_ended:
+                session.requests.query_soon(ListLaunches(), self._on_launches)
+        except Exception:  # a card that cannot be shown must not stop its map
+            log.exception("Cannot update the card of %r", self._label)
+
+    def _send(self) -> None:
+        if (shell := kernel_shell()) is not None:
+            with self.state.changed:  # an older state must not arrive last
+                self._shown = time.monotonic()
+                data = {"text/plain": repr(self), "text/html": self._repr_html_()}
+                content = {"data": data, "metadata": self._metadata, "transient": {"display_id": self._id}}
+                cells.publish(
+                    shell, self._parent or shell.get_parent(), "update_display_data", json.dumps(content)
+                )
+
+    def _on_cell_end(self, *_result: object) -> None:
+        if self.state.has_ended and (shell := kernel_shell()) is not None:
+            shell.events.unregister("post_run_cell", self._on_cell_end)
+        self._publish()
+
+
+class _MapBar(Bar):
+    def words(self) -> str:
+        return self.details[0]
+
+
+class MapBar:
+    """The bar of a map. Lines cannot be changed in a log file, so each failure and each note is printed once."""
+
+    def __init__(self, state: MapState, session: Session, is_blocking: bool) -> None:
+        self._state = state
+        self._is_blocking = is_blocking
+        self._screen = Screen(session)
+        self._printed: set[str] = set()
+        self._shown = time.monotonic()
+        self._spinner: Any = None
+
+    def display(self) -> None:
+        marimo = imported("marimo")
+        if marimo is not None and self._is_blocking and marimo.running_in_notebook():
+            self._context = marimo.status.spinner(self._state.layout.name)
+            self._spinner = self._context.__enter__()
+        self.update()
+
+    def update(self) -> None:
+        state = self._state
+        if not state.has_ended and time.monotonic() - self._shown < EVERY_S:
+            return
+        self._shown = time.monotonic()
+        summary = state.summary()
+        will_raise = state.has_ended and self._is_blocking and state.has_failed
+        failures = [(row.text, f"{row.inputs}   {row.text}") for row in state.failures.rows(state.name_of)]
+        for key, line in (
+            () if will_raise else (*failures, *zip(state.sentences(), state.sentences(), strict=True))
+        ):
+            if key not in self._printed:
+                self._printed.add(key)
+                with output.terminal.without_bars():
+                    output.write("stderr", f"{state.layout.name}: {line}\n")
+        failed = len(state.errors)
+        self._screen.show(
+            _MapBar(state.layout.name, state.done, state.total, (summary,), failed, state.stopped)
+        )
+        if self._spinner is not None:
+            self._spinner.update(subtitle=escape(summary))
+        if state.has_ended:
+            self._screen.close()
+            if self._spinner is not None:
+                self._context.__exit__(None, None, None)

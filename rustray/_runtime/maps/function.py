@@ -1,0 +1,198 @@
+"""`rustray.map`."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import math
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
+
+from rustray._base.errors import OptionError
+from rustray._base.model import option_checks as check
+from rustray._base.model.options import TaskOptions
+from rustray._pickling.integrations.ipykernel import kernel_shell
+from rustray._pickling.integrations.settings.cell_settings import read_settings
+from rustray._runtime.api.functions import RemoteFunction, code_hash
+from rustray._runtime.cache.fingerprints import Subject
+from rustray._runtime.client.functions import signature_of
+from rustray._runtime.client.session import auto_init
+from rustray._runtime.maps.batch import FunctionCaller
+from rustray._runtime.maps.groups import group_caller
+from rustray._runtime.maps.inputs import arguments_of
+from rustray._runtime.maps.records import Layout
+from rustray._runtime.maps.results import MapResults
+from rustray._runtime.maps.run import MapRun, Work, own_job
+
+if TYPE_CHECKING:
+    from typing import Unpack
+
+    from rustray._runtime.api.signatures import MapKeywords
+
+T = TypeVar("T")
+QUIET_S = 0.5
+"""A map that ends within this time shows no progress. An optimiser runs hundreds of them."""
+
+
+def map(
+    function: Callable[..., T] | RemoteFunction,
+    /,
+    *iterables: Iterable[Any],
+    timeout: float | None = None,
+    cache: bool = False,
+    max_concurrency: int | None = None,
+    batch_size: int | None = None,
+    resume: bool | MapResults[Any] = False,
+    errors: Literal["raise", "keep"] = "raise",
+    block: bool = True,
+    seed: int | None = None,
+    progress: bool = True,
+    **options: Unpack[MapKeywords],
+) -> MapResults[T]:
+    """Call a function for each input, in parallel, and return a list of the values. A card or a bar shows the progress.
+
+    Each element gets its own stream from each random generator that the function uses. docs/map.md has all rules.
+
+    Parameters
+    ----------
+    function: a plain or a remote function, or a `functools.partial` of one.
+    iterables: one for each argument. A dict or a groupby gives its values, and the results keep its keys. The points of
+        `rustray.grid` are passed as keyword arguments. A generator is read only as fast as its elements finish.
+    timeout: the seconds after which an element is interrupted and fails.
+    cache: save each value on disk. Later runs compute only new or changed elements.
+    max_concurrency: how many elements may run at the same time.
+    batch_size: call the function with a list of up to this many inputs, or one list for each iterable. It returns
+        one value for each input. docs/models.md has the rules.
+    resume: keep the values of this function's runs that failed or were stopped, if only the code has changed. Or pass
+        earlier results, to keep their values without any check.
+    errors: "keep" returns the results even if elements have failed, and never stops early.
+    block: if False, return `MapResults` at once, which are then not a `list`. See their `as_completed` and `wait`.
+    seed: seed the global generators of `random`, NumPy and PyTorch for each element, from this number and its index.
+    progress: if False, show a card or a bar only for failures and notes. A quick map does that anyway.
+    options: the options of tasks, such as `num_gpus` and `max_retries`. They apply to each element.
+
+    Raises
+    ------
+    MapError: elements have failed. The message names their inputs, and `results` has the other values.
+    SerializationError: the function or an input cannot be pickled.
+
+    Example
+    -------
+    fits = rustray.map(fit, files, timeout=600, cache=True)
+    table = fits.to_pandas()
+    """
+    task_options = TaskOptions()
+    if isinstance(function, RemoteFunction):
+        task_options = function._options
+        function = function._function
+    elif type(function) is functools.partial and isinstance(remote := function.func, RemoteFunction):
+        task_options = remote._options
+        function = functools.partial(remote._function, *function.args, **function.keywords)
+    # An option that is left out keeps the value of a remote function.
+    named = {"timeout": timeout, "max_concurrency": max_concurrency, "cache": cache or None}
+    try:
+        task_options = task_options.updated(
+            {**options, **{key: one for key, one in named.items() if one is not None}}
+        )
+    except OptionError as error:
+        if unknown := options.keys() - TaskOptions.__dataclass_fields__.keys():
+            raise OptionError(
+                "To pass an argument to each call, map over "
+                f"functools.partial({_name_of(function)}, {min(unknown)}=...). {error}"
+            ) from None
+        raise
+    name = task_options.name or _name_of(function)
+    _check(function, name, iterables, task_options)
+    check.one_of("raise", "keep")("errors", errors)
+    if not isinstance(resume, bool) and (not isinstance(resume, MapResults) or resume._state.layout.outputs):
+        raise OptionError(
+            f"resume must be True, False or the results of rustray.map, not {check.type_text(resume)}."
+        )
+    if seed is not None:
+        seed = check.count(least=0)("seed", seed)
+    values: dict[str, object] = {"the number of iterables": len(iterables), "the seed": seed}
+    if batch_size is not None:
+        batch_size = check.count(least=1)("batch_size", batch_size)
+        # The number itself does not count, because a value must not depend on its group.
+        values["the option batch_size"] = True
+        if task_options.max_retries == 0:
+            raise OptionError(
+                f"map({name}): batch_size does not work with max_retries=0, because the inputs of a failed call "
+                "run again. Remove one of these options."
+            )
+    signature = signature_of(function)[0]
+    parameters = signature.parameters.values() if signature else ()
+    positional = [one.name for one in parameters if one.kind <= inspect.Parameter.POSITIONAL_OR_KEYWORD]
+    session = auto_init()
+    session.check_open()
+    inputs, names, spreads = arguments_of(iterables, positional or ["input"])
+    inputs.group = batch_size or 1
+    start_owner = own_job
+    keep = None
+    if kernel_shell() is not None and not session.is_worker:
+        from rustray._ui.notebook.map_owner import start_in_server, uploader
+
+        start_owner = start_in_server
+        keep = uploader(session)
+    subject = Subject(
+        name,
+        function,
+        values=values,
+        settings=read_settings(),
+        is_named=bool(task_options.name),
+    )
+    build = functools.partial(group_caller if batch_size else FunctionCaller, spreads)
+    work = Work(subject, function, build, code_hash(function))
+    layout = Layout(
+        name,
+        inputs.total,
+        names,
+        keeps_errors=errors == "keep",
+        expected=inputs.expected,
+        batch_size=batch_size,
+    )
+    run = MapRun(
+        session,
+        start_owner,
+        work,
+        inputs,
+        layout,
+        task_options,
+        resume=resume._state if isinstance(resume, MapResults) else resume,
+        seed=seed,
+        block=block,
+        keep=keep,
+        quiet_s=QUIET_S * block if progress else math.inf,
+    )
+    if not inputs.has_keys:
+        run.state.repeat = functools.partial(_repeat, function, task_options, spreads, batch_size)
+    del inputs, work, subject  # a traceback keeps this frame
+    run.run()
+    results = MapResults[T](run.state)
+    return results._as_list().wait() if block else results
+
+
+def _repeat(
+    function: Callable[..., object], options: TaskOptions, spreads: bool, batch_size: int | None, given: Any
+) -> object:
+    once = RemoteFunction(function, options.updated({"cache": False}))
+    return map(once, *([part] for part in (given if spreads else [given])), batch_size=batch_size)
+
+
+def _name_of(function: object) -> str:
+    while isinstance(function, functools.partial):
+        function = function.func
+    return str(getattr(function, "__qualname__", type(function).__name__)).rpartition("<locals>.")[2]
+
+
+def _check(function: object, name: str, iterables: tuple[object, ...], options: TaskOptions) -> None:
+    if not callable(function):
+        raise OptionError(f"map() needs a function as its first argument, not {check.type_text(function)}.")
+    if not iterables:
+        raise OptionError(f"map() needs the inputs after the function, such as map({name}, files).")
+    kinds = inspect.isgeneratorfunction, inspect.iscoroutinefunction, inspect.isasyncgenfunction
+    if options.num_returns not in (None, 1) or any(is_kind(function) for is_kind in kinds):
+        raise OptionError(
+            f"map() needs one value from each call of {name}(). It does not work with num_returns, generators or "
+            "async functions. Write a function that returns a tuple or a list, or that calls asyncio.run."
+        )

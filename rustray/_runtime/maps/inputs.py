@@ -1,0 +1,355 @@
+"""The inputs of a map: what iterables mean, and how they are read and pickled in chunks.
+
+An iterable may change an object and yield it again. So each input is pickled before the next one is read. Only the
+items of a built-in container or of an array exist all at once, and can be read ahead. Consecutive rows of an array, and
+consecutive groups of a table, are stored as one object. A worker takes its inputs from this `Chunk.source`.
+"""
+
+from __future__ import annotations
+
+import itertools
+import sys
+import time
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from rustray._base.errors import OptionError, RustRayError
+from rustray._base.model.option_checks import type_text
+from rustray._base.system.modules import imported
+from rustray._pickling.integrations import class_name
+from rustray._pickling.integrations.registry import integration
+from rustray._pickling.serialization import Packed, serialize
+from rustray._runtime.cache.fingerprints import Key
+from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.records import INLINE_LIMIT
+from rustray._runtime.client.repeated_parts import Keep
+from rustray._runtime.client.session import Session
+from rustray._runtime.maps.failures import label
+from rustray._runtime.maps.plan import whole_groups
+from rustray._runtime.maps.random_numbers import Repeats
+from rustray._runtime.maps.records import Item, Point, Rows, are_plain, decode, encode
+
+MAX_CHUNK = 65_536
+CHUNK_BYTES = 4 << 20
+READ_S = 0.05
+"""After this many seconds, the inputs that were read are sent. So a slow iterator holds nothing back."""
+KEPT_BYTES = 4096
+"""If an input from an iterator is larger, the results keep only its description, unless its element has failed."""
+
+
+def grid(**values: Iterable[object]) -> list[Point]:
+    """Return all combinations of the values as dicts. `rustray.map` passes each dict as keyword arguments.
+
+    The last name changes fastest, as in nested loops. You can filter the list before you use it.
+
+    Raises
+    ------
+    OptionError: a value is a text, or is not iterable.
+
+    Example
+    -------
+    points = rustray.grid(rate=[0.1, 0.01], depth=range(8))
+    table = rustray.map(train, points).to_pandas()  # calls train(rate=0.1, depth=0), ...
+    """
+    for name, options in values.items():
+        if isinstance(options, str | bytes) or not isinstance(options, Iterable):
+            raise OptionError(
+                f"grid() needs a list for {name}, not {type_text(options)}. Write {name}=[{options!r}]."
+            )
+    return [Point(zip(values, point, strict=True)) for point in combinations(values.values())]
+
+
+def combinations(iterables: Iterable[Iterable[object]]) -> list[tuple[object, ...]]:
+    """Return what `itertools.product` gives, with each item as it was when it was read."""
+    return list(itertools.product(*(one if _is_stored(one) else map(_copy, one) for one in iterables)))
+
+
+def _copy(value: object) -> object:
+    if type(value) is ObjectRef:
+        return value
+    item = encode(value, "a value of the grid")
+    if type(item) is Item:
+        item.buffers = [bytearray(buffer) for buffer in item.buffers]
+    return decode(item)
+
+
+_CONTAINERS: tuple[Any, ...] = (
+    list,
+    tuple,
+    range,
+    dict,
+    set,
+    frozenset,
+    deque,
+    type({}.keys()),
+    type({}.values()),
+    type({}.items()),
+)
+
+
+def _is_stored(iterable: object) -> bool:
+    """Return whether a loop over this iterable runs only the code of a built-in container or of an array."""
+    arrays = [sys.modules["numpy"].ndarray] if "numpy" in sys.modules else []
+    iterate = getattr(type(iterable), "__iter__", None)
+    return any(iterate is kind.__iter__ for kind in (*_CONTAINERS, *arrays))
+
+
+def _index_of(iterable: Any) -> Any:
+    pandas = imported("pandas")
+    return iterable.index if pandas and isinstance(iterable, pandas.Series) else None
+
+
+def _has_rows(iterable: Any) -> bool:
+    """Return whether this is an array of numbers or texts with several dimensions."""
+    is_array = class_name(type(iterable)) == "numpy.ndarray"
+    if not (is_array and iterable.ndim > 1 and iterable.size) or iterable.dtype.hasobject:
+        return False
+    # The copy of another array could have its rows in another order of axes, and sums would be rounded differently.
+    return bool(iterable.ndim == 2 or iterable.flags.c_contiguous)
+
+
+class _Groups(list[tuple[object, object]]):
+    """The pairs of key and `integrations.pandas.Group` from one groupby."""
+
+
+def _length(iterable: Any) -> int | None:
+    try:
+        return len(iterable)
+    except (TypeError, NotImplementedError):  # also a wrapper such as tqdm, if its iterable has no length
+        return None
+
+
+class Read(NamedTuple):
+    """Consecutive inputs.
+
+    Attributes
+    ----------
+    values: the inputs. shown: what the results have for them, which may be their keys or descriptions.
+    items, labels: `values` and `shown`, encoded. `labels` are only for a new kernel.
+    keys: the results of `describe`, or None if the values can be described later. size: the bytes of the items.
+    source: see `Chunk`.
+    """
+
+    values: Sequence[object]
+    shown: Sequence[object]
+    items: Sequence[object]
+    labels: Sequence[object] | Rows
+    keys: list[Key] | None
+    is_plain: bool
+    size: int
+    source: object = None
+
+
+class Inputs:
+    """The inputs of one map. With `has_keys`, the iterable gives pairs of key and input.
+
+    Attributes
+    ----------
+    total: their number, or None if they are read one by one. shown: what the results have for all, if `total` is known.
+    expected: the length that the iterable claims to have. A loop does not rely on it, so it never limits the inputs.
+    index: the index of a Series of pandas, or None.
+    hides_column: whether the inputs are groups with a column "name".
+    count: how many were read. is_exhausted: whether these are all.
+    repeats: finds a random generator that is in several inputs.
+    describe: if it is set, it gets each input that may change, before the next one is read.
+    group: the option `batch_size`. Each read but the last gives a multiple of it.
+    """
+
+    def __init__(self, iterable: Iterable[Any], has_keys: bool = False, expected: int | None = None) -> None:
+        self.expected = expected or _length(iterable)
+        self.has_keys = has_keys
+        self.index = _index_of(iterable)
+        self._values: Sequence[Any] = ()
+        self._iterator: Iterator[Any] | None = None
+        self.shown: Sequence[object] = ()
+        self._array = iterable if _has_rows(iterable) else None
+        self._are_groups = type(iterable) is _Groups
+        if _is_stored(iterable):
+            rows: Sequence[Any] = iterable if isinstance(iterable, range) else list(iterable)
+            self.shown = [key for key, _value in rows] if has_keys else rows
+            self._values = [value for _key, value in rows] if has_keys else rows
+        else:
+            self._iterator = iter(iterable)
+        self.total = len(self._values) if self._iterator is None else None
+        first_groups = self._values[:1] if self._are_groups else ()
+        self.hides_column = any("name" in getattr(group.table, "columns", ()) for group in first_groups)
+        self.count = 0
+        self.group = 1
+        self.repeats = Repeats()
+        self.describe: Callable[[object], Key] | None = None
+        self.is_exhausted = self.total == 0
+
+    def read(self, session: Session, count: int, name: str, keep: Keep | None) -> Read:
+        """Read at most `count` inputs, or one group. Raises SerializationError, and the errors of the iterator."""
+        first = self.count
+        count = whole_groups(min(count, MAX_CHUNK), self.group)
+        if self._iterator is None:
+            values = self._values[first : first + count]
+            shown = self.shown[first : first + count]
+            if (joined := self._join(values)) is not None:
+                read = self._store(joined, keep or session.writer.put_pickled, name)
+            elif not self.has_keys and are_plain(values):
+                read = Read(values, values, values, values, keys=None, is_plain=True, size=0)
+            else:
+                read = self._encode(session, zip(shown, values, strict=True), name)
+            self.is_exhausted = first + len(read.values) == self.total
+        else:
+            read = self._encode(session, self._next_pairs(self._iterator, count), name)
+        self.count += len(read.values)
+        return read
+
+    def _join(self, values: Sequence[Any]) -> Sequence[object] | None:
+        """Return the first of these inputs as one value, if its elements are equal to them."""
+        if not values:
+            return None
+        if self._array is not None:
+            count = whole_groups(CHUNK_BYTES // values[0].nbytes, self.group)
+            return self._array[self.count : self.count + min(count, len(values))]  # type: ignore[index,no-any-return]
+        self._are_groups &= self.group == 1
+        joined = integration("pandas").join_groups(values, CHUNK_BYTES) if self._are_groups else None
+        self._are_groups = joined is not None  # another attempt would probably fail, too
+        return joined
+
+    def _store(self, joined: Sequence[object], keep: Keep, name: str) -> Read:
+        values = self._values[self.count : self.count + len(joined)]
+        shown = self.shown[self.count : self.count + len(joined)]
+        what = f"the inputs of {name}"
+        source = keep(serialize(joined, what))
+        return Read(
+            values,
+            shown,
+            items=range(len(joined)),
+            labels=[encode(key, what) for key in shown] if self.has_keys else Rows(source, len(joined)),
+            keys=list(map(self.describe, values)) if self.describe else None,
+            is_plain=True,
+            size=0,
+            source=source,
+        )
+
+    def _next_pairs(self, iterator: Iterator[Any], count: int) -> Iterator[tuple[object, object]]:
+        for value in itertools.islice(iterator, count):
+            count -= 1
+            yield value if self.has_keys else (value, value)
+        self.is_exhausted = count > 0
+
+    def _encode(self, session: Session, pairs: Iterable[tuple[object, object]], name: str) -> Read:
+        rows: list[tuple[object, ...]] = []
+        size = 0
+        is_plain = True
+        deadline = time.monotonic() + READ_S
+        for index, (shown, value) in enumerate(pairs, self.count):
+            what = f"element {index} of {name}"
+            item = value if type(value) is ObjectRef else self.repeats.check(encode, value, what)
+            key = self.describe and self.describe(value)
+            is_plain &= item is value and type(value) is not ObjectRef
+            if type(item) is dict and self._iterator is not None and not self.has_keys:
+                shown = decode(item)
+            elif type(item) is Item:
+                size += item.size
+                if self._iterator is not None and not self.has_keys:
+                    shown = label(value) if item.size > KEPT_BYTES else _kept(value, item)
+                if item.size >= INLINE_LIMIT and session.info.get("on_gateway"):
+                    item.buffers = [bytes(buffer) for buffer in item.buffers]  # the gateway may be away later
+                elif item.size >= INLINE_LIMIT:
+                    item = session.writer.put_pickled(
+                        Packed(item.pickle, [memoryview(one) for one in item.buffers], item.refs)
+                    )
+            is_described = self.has_keys or type(shown) is str and shown is not value
+            rows.append((value, shown, item, encode(shown, what) if is_described else item, key))
+            if (size > CHUNK_BYTES or time.monotonic() > deadline) and not len(rows) % self.group:
+                break
+        values, shown_values, items, labels, keys = list(map(list, zip(*rows, strict=True))) or [[]] * 5
+        return Read(
+            values,
+            shown=shown_values,
+            items=items,
+            labels=labels,
+            keys=keys if self.describe else None,
+            is_plain=is_plain,
+            size=size,
+        )
+
+
+def _kept(value: object, item: Item) -> object:
+    """Return a copy of an input for the results. Its iterator may change the original."""
+    try:
+        return decode(item)
+    except RustRayError:  # its element fails with this error
+        return label(value)
+
+
+class Arguments(NamedTuple):
+    """The inputs of a function, and the names of their columns. With `spreads`, an input is a tuple of arguments."""
+
+    inputs: Inputs
+    names: tuple[str, ...]
+    spreads: bool
+
+
+def arguments_of(iterables: Sequence[Any], parameters: Sequence[str]) -> Arguments:
+    """Combine the iterables of `rustray.map`. `parameters` are the names of the function's first parameters."""
+    for one in iterables:
+        if isinstance(one, str | bytes) or not (isinstance(one, Iterable) or hasattr(one, "__getitem__")):
+            raise OptionError(
+                f"map() needs lists or other iterables after the function, not {type_text(one)}."
+            )
+        if any(kind.__name__ == "DataFrame" for kind in type(one).__mro__):
+            raise OptionError(
+                "map() got a DataFrame, and a loop over a DataFrame gives its columns. To map over rows, pass "
+                'frame.itertuples(), frame.to_dict("records") or frame.to_numpy(). You can also pass one column, '
+                "frame.groupby(...) or frame.columns."
+            )
+    keyed = [_keyed(one) for one in iterables]
+    names = tuple(parameters[at] if at < len(parameters) else f"input_{at}" for at in range(len(iterables)))
+    if len(iterables) == 1:
+        pairs, key_names = keyed[0] or (iterables[0], names)
+        return Arguments(Inputs(pairs, keyed[0] is not None), key_names, False)
+    finite = [one for one in iterables if not isinstance(one, itertools.repeat | itertools.count)]
+    lengths = {length for one in finite if (length := _length(one)) is not None}
+    if len(lengths) > 1:
+        raise OptionError(
+            f"map() got iterables with different lengths: {', '.join(map(str, sorted(lengths)))}. For an argument that "
+            "is the same in all calls, use functools.partial or itertools.repeat."
+        )
+    rows: Iterable[Any] = zip(
+        *(pair[0] if pair else one for pair, one in zip(keyed, iterables, strict=True)), strict=False
+    )
+    if positions := [at for at, pair in enumerate(keyed) if pair]:
+        rows = (_split_keys(row, positions) for row in rows)
+        names = next(pair[1] for pair in keyed if pair)
+    if finite and all(map(_is_stored, finite)):
+        rows = list(rows)
+    has_length = all(_length(one) is not None for one in finite)
+    expected = min(lengths, default=None) if has_length else None
+    inputs = Inputs(rows, bool(positions), expected)
+    inputs.index = next((index for index in map(_index_of, iterables) if index is not None), None)
+    return Arguments(inputs, names, spreads=True)
+
+
+def _split_keys(row: tuple[Any, ...], positions: list[int]) -> tuple[object, tuple[object, ...]]:
+    key = row[positions[0]][0]
+    # NaN is not equal to NaN.
+    if any(row[at][0] != key and repr(row[at][0]) != repr(key) for at in positions[1:]):
+        raise OptionError(
+            "map() got dicts or groups with different keys. Give them the same keys in the same order."
+        )
+    return key, tuple(part[1] if at in positions else part for at, part in enumerate(row))
+
+
+def _keyed(iterable: Any) -> tuple[Iterable[tuple[object, object]], tuple[str, ...]] | None:
+    """Return the pairs of key and input and the names of the keys, if the iterable has keys."""
+    if isinstance(iterable, Mapping):
+        return iterable.items(), ("key",)
+    if isinstance(iterable, itertools.groupby):  # a group is only valid until the next one is read
+        return ((key, list(group)) for key, group in iterable), ("key",)
+    if type(iterable).__name__.endswith("GroupBy") and isinstance(iterable, Iterable):
+        keys = vars(iterable).get("keys", vars(iterable).get("by"))  # of pandas, and of Polars
+        names = [keys] if isinstance(keys, str) else keys
+        is_named = isinstance(names, list | tuple) and all(isinstance(name, str) for name in names)
+        # With a list of one name, each key is a tuple of one part.
+        pairs = [(key[0] if type(key) is tuple and len(key) == 1 else key, group) for key, group in iterable]
+        if type(iterable).__module__.startswith("pandas."):
+            pairs = _Groups((key, integration("pandas").Group(key, group)) for key, group in pairs)
+        return pairs, tuple(names) if is_named and names else ("key",)
+    return None

@@ -1,0 +1,91 @@
+"""The program's random generators during a map. Each element gets its own stream, which depends only on its index."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from rustray._pickling.integrations.random_numbers import Seed, restorer, state_of, take_seed
+from rustray._pickling.serialization import Packed
+from rustray._pickling.serialization.random_generators import on_generator
+from rustray._pickling.serialization.snapshot import Taken
+
+
+class Seeded(NamedTuple):
+    """A snapshot for a worker. `seeds` has the number and the seed of each of its generators."""
+
+    packed: Packed
+    seeds: Sequence[tuple[int, Seed]]
+
+
+class _Split(NamedTuple):
+    number: int
+    generator: object
+    seed: Seed
+    restore: Callable[[], None]
+    state: object
+
+
+class Splitter:
+    """Moves the generators of one map on, so that the next map gets other numbers.
+
+    It does so at once, because another map may start before this one ends. `end` undoes it if no element has drawn.
+
+    Parameters
+    ----------
+    total: the number of elements, or None for an iterator.
+    block: whether the program waits for the end. Otherwise its later numbers would depend on the time of the end.
+    """
+
+    def __init__(self, total: int | None, block: bool) -> None:
+        self._total = total
+        self._block = block
+        self._splits: dict[int, _Split] = {}
+        self.drawn: set[int] = set()
+        """The numbers of the generators from which elements have drawn."""
+        self.seeds: dict[int, Seed] = {}
+        """The seed of each generator, by its id."""
+
+    def split(self, taken: Taken) -> Seeded:
+        count = 0 if self._total is None and self._block else self._total
+        for generator in taken.generators:
+            if id(generator) not in self._splits:
+                restore = restorer(generator)
+                seed = take_seed(generator, count)
+                self.seeds[id(generator)] = seed
+                self._splits[id(generator)] = _Split(
+                    len(self._splits), generator, seed, restore, state_of(generator)
+                )
+        splits = (self._splits[id(one)] for one in taken.generators)
+        return Seeded(taken.packed, [(one.number, one.seed) for one in splits])
+
+    def end(self, count: int) -> None:
+        """The map has ended after `count` inputs."""
+        for number, generator, seed, restore, state in self._splits.values() if self._block else ():
+            if number not in self.drawn:
+                if state_of(generator) == state:
+                    restore()
+            elif self._total is None and isinstance(seed, dict):
+                take_seed(generator, count)
+        self._splits = {}
+
+
+class Repeats:
+    """Finds a generator that is in the pickles of two consecutive inputs. Their elements get equal copies of it."""
+
+    def __init__(self) -> None:
+        self.found = False
+        self._present: list[object] = []
+
+    def check(self, encode: Callable[[object, str], object], value: object, name: str) -> object:
+        """Return `encode(value, name)`."""
+        previous = self._present
+        self._present = []
+        token = on_generator.set(self._present.append)
+        try:
+            return encode(value, name)
+        finally:
+            on_generator.reset(token)
+            self.found = (
+                self.found or bool(previous) and not {*map(id, previous)}.isdisjoint(map(id, self._present))
+            )

@@ -1,0 +1,368 @@
+"""What the program, the owner of the tasks and the workers of a map send each other."""
+
+from __future__ import annotations
+
+import functools
+import importlib
+from array import array
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from enum import Enum
+from pickle import PickleBuffer
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from rustray._base.errors.short_values import short
+from rustray._pickling import serialization
+from rustray._pickling.integrations import class_name
+from rustray._pickling.serialization.hooks import reducers
+from rustray._runtime.client.inputs import outline
+from rustray._runtime.client.objects import ObjectRef, value_of
+from rustray._runtime.client.records import INLINE_LIMIT, NUMBERS
+
+if TYPE_CHECKING:
+    from rustray._base.model.options import TaskOptions
+    from rustray._runtime.cache.fingerprints import Key
+    from rustray._runtime.cache.observer import Reads
+    from rustray._runtime.client.cancellation import Stopped
+    from rustray._runtime.client.scheduling_classes import ClassEnvironment
+    from rustray._runtime.client.surroundings import Changes
+    from rustray._runtime.maps.random_numbers import Seeded
+    from rustray._runtime.maps.saved import Recorder
+    from rustray._runtime.workspaces.job import Ranks
+
+MAX_TEXT = 1000
+"""Longer texts are pickled, so that their size counts."""
+MAX_PARTS = 100
+"""A longer tuple or dict is pickled."""
+COPIED_BYTES = 1 << 20
+"""The buffers of a smaller value are copied, so that the code that runs next cannot change them."""
+_SCALARS = {"numpy.bool": bool, "numpy.float32": float, "numpy.float64": float, "numpy.int64": int}
+"""These scalars of NumPy keep their value on the way through a number of Python."""
+
+
+class _Scalar(NamedTuple):
+    name: str
+    to_python: type
+
+
+_scalars: dict[type, _Scalar] = {}
+"""The types of `_SCALARS` that have occurred. Reading the name of a compiled class is slow."""
+
+
+class Item:
+    """A pickled input or value. Simple values travel in other forms: see `encode`."""
+
+    __slots__ = ("buffers", "pickle", "refs")
+
+    def __init__(self, pickle: bytes, buffers: Sequence[Any], refs: Sequence[Any]) -> None:
+        self.pickle = pickle
+        self.buffers = buffers
+        self.refs = refs
+
+    @property
+    def size(self) -> int:
+        return len(self.pickle) + sum(map(len, self.buffers))
+
+    def __reduce__(self) -> tuple[object, ...]:
+        # A reader of the object store does not copy a `PickleBuffer`.
+        data = PickleBuffer(self.pickle) if len(self.pickle) >= INLINE_LIMIT else self.pickle
+        buffers = [one if type(one) is bytes else PickleBuffer(one) for one in self.buffers]
+        return Item, (data, buffers, self.refs)
+
+
+@dataclass(frozen=True, slots=True)
+class StoredValue:
+    """A large value that stays in the object store until it is used. It is at `position` of an outcome."""
+
+    outcome: ObjectRef[Outcome]
+    position: int
+
+    def load(self) -> Any:
+        return decode(decode(self.outcome).values[self.position])
+
+
+@dataclass(frozen=True)
+class Rows:
+    """The `count` rows of an encoded array, as `Chunk.labels`. Only a loop over them unpickles the array."""
+
+    array: object
+    count: int
+
+    def __len__(self) -> int:
+        return self.count
+
+    def __iter__(self) -> Iterator[object]:
+        return iter(decode(self.array))
+
+
+def are_plain(values: Sequence[Any]) -> bool:
+    """Return whether `encode` would return all these values as they are. This check is much faster."""
+    kinds = {int} if type(values) is range else set(map(type, values))
+    return kinds <= NUMBERS or kinds == {str} and max(map(len, values)) <= MAX_TEXT
+
+
+def encode(value: Any, name: str) -> object:
+    """Return a value as it travels. `name` is for errors.
+
+    One pickle for each tiny value would take longer than its element. So numbers, short texts, and small tuples and
+    dicts of them travel as they are. A scalar of NumPy is the list of its type's name and its number. All other values
+    are items. Only an item with more than `COPIED_BYTES` still shares memory with the value.
+    """
+    kind = type(value)
+    if kind is dict and len(value) < MAX_PARTS and _is_flat((*value, *value.values())):
+        return value.copy()
+    if (scalar := _scalars.get(kind)) and kind not in reducers:
+        return [scalar.name, scalar.to_python(value)]
+    if kind in NUMBERS or kind is Item or kind is str and len(value) <= MAX_TEXT:
+        return value
+    if kind is tuple and len(value) < MAX_PARTS and _is_flat(value):
+        return value
+    if kind not in _scalars and (to_python := _SCALARS.get(class_name(kind))):
+        _scalars[kind] = _Scalar(kind.__name__, to_python)
+        return encode(value, name)
+    item = Item(*serialization.serialize(value, name))
+    if item.buffers and item.size < COPIED_BYTES:
+        # Bytes become a part of the outer pickle. The reader of a larger value maps it from the object store.
+        copy = bytes if item.size < INLINE_LIMIT else bytearray
+        item.buffers = list(map(copy, item.buffers))
+    return item
+
+
+def _is_flat(parts: tuple[Any, ...]) -> bool:
+    for part in parts:
+        if type(part) not in NUMBERS and (type(part) is not str or len(part) > MAX_TEXT // 10):
+            return False
+    return True
+
+
+def decode(item: Any) -> Any:
+    """Return a new copy of the value from `encode`. A ref stands for a large value in the object store."""
+    kind = type(item)
+    if kind is dict:
+        return item.copy()
+    if kind is list:
+        return _scalar_type(item[0])(item[1])
+    if kind is Item:
+        return serialization.deserialize(item.pickle, item.buffers)
+    return value_of(item) if kind is ObjectRef else item
+
+
+@functools.cache
+def _scalar_type(name: str) -> Any:
+    return getattr(importlib.import_module("numpy"), name)
+
+
+def items_text(items: Sequence[object]) -> str:
+    """Return the encoded inputs of a batch as `Task.input`."""
+    first = items[0]
+    if isinstance(first, Item):
+        first = outline(first.pickle)
+    elif type(first) is list:
+        first = first[1]
+    return short(first) + (f" and {len(items) - 1:,} more" if len(items) > 1 else "")
+
+
+def refs_in(items: Sequence[Any] | Rows) -> list[ObjectRef]:
+    if isinstance(items, Rows):
+        items = [items.array]
+    if not {Item, ObjectRef} & set(map(type, items)):
+        return []
+    groups = (
+        item.refs if type(item) is Item else (item,) for item in items if type(item) in (Item, ObjectRef)
+    )
+    return [ref for group in groups for ref in group]
+
+
+class Point(dict[str, Any]):
+    """A point of `rustray.grid`. `rustray.map` passes its entries as keyword arguments."""
+
+
+class Layout(NamedTuple):
+    """How the results of a map are shown.
+
+    Attributes
+    ----------
+    total: the number of elements, or None for an iterator.
+    inputs: the names of the columns for an input. With several names, each input has as many parts.
+    outputs: only for a cell, "value" and the variables of `-o`. An element gives a tuple of these, or () to be skipped.
+    may_skip: whether the cell contains `continue`.
+    keeps_errors: the option errors="keep".
+    expected: see `Inputs.expected`.
+    is_plain_cell: whether it is a cell without `--map`. Then the outputs are further results of its only task.
+    batch_size: the option, or None.
+    """
+
+    name: str
+    total: int | None
+    inputs: tuple[str, ...] = ("input",)
+    outputs: tuple[str, ...] = ()
+    may_skip: bool = False
+    keeps_errors: bool = False
+    expected: int | None = None
+    is_plain_cell: bool = False
+    batch_size: int | None = None
+
+
+@dataclass(frozen=True)
+class MapRequest:
+    """A request to run a map. The inputs follow in chunks.
+
+    Attributes
+    ----------
+    code: the pickled `batch.BatchRunner`.
+    content: the key of its run times. environment, surroundings, recipes: see `scheduling_class`.
+    cache, host: where a cell server saves results while its kernel is away, and the machine of this cache.
+    cell_names: see `text.file_names`. A cell server names the lines of errors, but does not unpickle their functions.
+    """
+
+    id: str
+    layout: Layout
+    code: serialization.Packed
+    options: TaskOptions
+    content: bytes | None
+    environment: ClassEnvironment
+    surroundings: Changes
+    cache: Recorder | None
+    host: str
+    cell_names: dict[str, str]
+    observer: int = 0
+    recipes: Sequence[bytes] = ()
+    ranks: Ranks | None = None  # only for a run in a workspace
+
+
+@dataclass
+class Outcome:
+    """What a worker returns for the first elements of a batch. The other elements have not started.
+
+    Attributes
+    ----------
+    values: the encoded value of each element, or None if it has failed.
+    errors: the packed errors, by position.
+    has_raised: whether the last element has ended the task with its error, such as a time limit or an interrupt.
+    changed: the name of a shared variable that the elements have changed, or "".
+    drawn: the numbers of the generators from which an element has drawn, by its index.
+    reads: the files of the elements, or None if they were not observed.
+    is_plain: whether it is known that no value needs `decode`. size: the bytes of the values that are items.
+    has_failed_to_load: whether the error of `has_raised` comes from the factory of `rustray.per_worker`.
+    failed_group: if this error belongs to a group that must be divided, its number of inputs. Otherwise 0.
+    """
+
+    values: list[object] = field(default_factory=list)
+    seconds: array[float] = field(default_factory=lambda: array("d"))
+    errors: dict[int, bytes] = field(default_factory=dict)
+    has_raised: bool = False
+    changed: str = ""
+    drawn: dict[int, Sequence[int]] = field(default_factory=dict)
+    reads: Reads | None = None
+    is_plain: bool = False
+    size: int = 0
+    has_failed_to_load: bool = False
+    failed_group: int = 0
+
+
+class Elements(NamedTuple):
+    """The argument of a batch's task. The attributes without a description are as in `Chunk`.
+
+    Attributes
+    ----------
+    map: the id of the map. seconds: after this time, no further element starts.
+    is_trial: whether the batch ends with its first error, because no element of the map has a value yet.
+    batch_size: see `Layout`.
+    """
+
+    map: str
+    indices: Sequence[int]
+    items: Sequence[Any]
+    is_plain: bool
+    added: Seeded | None
+    seconds: float
+    is_trial: bool
+    batch_size: int | None = None
+
+
+class Origin(Enum):
+    COMPUTED = "computed"
+    CACHE = "from the cache"
+    EARLIER = "from earlier code"
+
+
+class Piece(NamedTuple):
+    """Finished elements. Their values begin at `offset` in the outcome. `errors` has the packed errors by index."""
+
+    indices: Sequence[int]
+    outcome: Outcome | ObjectRef[Outcome]
+    offset: int
+    errors: dict[int, bytes]
+    origin: Origin = Origin.COMPUTED
+
+
+@dataclass(eq=False)
+class Chunk:
+    """Consecutive inputs.
+
+    Attributes
+    ----------
+    labels: for each of these inputs, what a new kernel shows for it, encoded.
+    known: the elements that have a value already.
+    indices, items: the other elements, and their encoded inputs.
+    keys, addresses: only with the cache, see `saved.Recorder`.
+    is_plain: whether no item needs `decode`.
+    source: None, or an encoded array or `Groups` with all inputs. Then each item is a position in it.
+    added: the variables for the code of own modules in the items.
+    is_last: whether the map has no further inputs.
+    """
+
+    labels: Sequence[object] | Rows
+    known: list[Piece]
+    indices: Sequence[int]
+    items: Sequence[object]
+    is_plain: bool
+    source: object = None
+    added: Seeded | None = None
+    is_last: bool = False
+    keys: Sequence[Key] = ()
+    addresses: dict[int, bytes] = field(default_factory=dict)
+
+
+class Status(Enum):
+    RUNNING = "running"
+    DONE = "done"
+    """All elements have ended, with a value or an error."""
+    STOPPED = "stopped"
+    GAVE_UP = "stopped early"
+    NOT_LOADED = "stopped because per_worker could not load its value,"
+    TIMED_OUT = "timed out"
+    LEFT = "left running"
+    """The kernel restarts."""
+
+
+class RunningElement(NamedTuple):
+    element: int
+    seconds: float
+    line: str
+
+
+@dataclass(frozen=True)
+class Report:
+    """The state of a map, and its newly finished elements.
+
+    Attributes
+    ----------
+    running: the elements that run, or that ran at the stop.
+    tasks: the ids of the oldest tasks, each with its long element or None.
+    batches: the number of running tasks. window: the number of tasks that should exist.
+    room: how many more inputs keep the workers busy.
+    notes: sentences for the user.
+    expected_s: the run time of earlier runs of a cell without `--map`.
+    """
+
+    status: Status = Status.RUNNING
+    pieces: Sequence[Piece] = ()
+    running: Sequence[RunningElement] = ()
+    tasks: Sequence[tuple[str, int | None]] = ()
+    batches: int = 0
+    window: int = 1
+    room: int = 1
+    notes: Sequence[str] = ()
+    stopped: Stopped | None = None
+    expected_s: float | None = None

@@ -1,0 +1,443 @@
+"""Runs a map for the program: sends the inputs that have no value yet, and collects the results."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import math
+import os
+import signal
+import sys
+import threading
+import time
+import uuid
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from types import CodeType
+from typing import Protocol
+from weakref import WeakSet
+
+from rustray._base.errors import RustRayError
+from rustray._base.model.options import TaskOptions
+from rustray._base.system.signals import signal_handlers
+from rustray._base.text import counted
+from rustray._base.text.file_names import cell_names
+from rustray._base.wire.messages.tasks import Notice, Printed
+from rustray._pickling.integrations.ipykernel import is_restart, kernel_shell
+from rustray._pickling.serialization import serialize_code
+from rustray._pickling.serialization.hooks import noted_code
+from rustray._runtime.cache.fingerprints import Subject
+from rustray._runtime.client.cancellation import Stopped
+from rustray._runtime.client.functions import LimitedCalls
+from rustray._runtime.client.objects import definitions_of
+from rustray._runtime.client.records import Task
+from rustray._runtime.client.repeated_parts import Keep
+from rustray._runtime.client.scheduling_classes import changed_surroundings, class_environment
+from rustray._runtime.client.session import Session, current_or_none
+from rustray._runtime.console.output import output_of
+from rustray._runtime.maps.batch import BatchRunner
+from rustray._runtime.maps.card import MapBar, MapCard
+from rustray._runtime.maps.inputs import MAX_CHUNK, Inputs, Read
+from rustray._runtime.maps.job import MapJob
+from rustray._runtime.maps.random_numbers import Seeded, Splitter
+from rustray._runtime.maps.records import (
+    Chunk,
+    Layout,
+    MapRequest,
+    Origin,
+    Report,
+    Status,
+    decode,
+    refs_in,
+)
+from rustray._runtime.maps.results import MapResults
+from rustray._runtime.maps.reuse import Reuse, works_in_copy
+from rustray._runtime.maps.shared import Build
+from rustray._runtime.maps.state import MapState
+
+REPORT_S = 0.25
+AHEAD_BYTES = 256 << 20
+"""How far an iterator is read ahead, unless workers would have nothing to do."""
+NO_INPUTS = "The map has no inputs. If they are files of another machine, list them in a task."
+HIDDEN_COLUMN = 'As in `apply`, `group.name` is the key of the group. For the column, write group["name"].'
+TERMINATE_S = 10.0
+"""After SIGTERM, a map has this long to save its run."""
+SAME_NUMBERS = (
+    "Several inputs, or the methods of their class, use the same random generator. So elements may draw the same "
+    "numbers. Use the generator in the mapped function, or give each input its own one, such as rng.spawn(n)."
+)
+_running: WeakSet[MapRun] = WeakSet()
+
+
+class Owner(Protocol):
+    """Owns the tasks of a map: a `MapJob`, or its proxy in a kernel."""
+
+    def add(self, chunk: Chunk) -> None: ...
+    def report(self, received: int, timeout: float) -> Report: ...
+    def stop(self) -> Stopped: ...
+    def drop_results(self) -> None: ...
+
+
+def _is_main_thread() -> bool:
+    return threading.current_thread() is threading.main_thread()
+
+
+def own_job(session: Session, request: MapRequest, state: MapState) -> Owner:
+    def show(notice: Notice, name: str, task: Task | None) -> None:
+        if (sink := output_of(session).sink) is not None:
+            if isinstance(notice, Printed) and notice.element is not None:
+                name = state.add_output(notice)
+            sink(notice, name, task)
+
+    return MapJob(session, request, show, lambda: None, keeps=False)
+
+
+@dataclass(frozen=True)
+class Work:
+    """What each element does.
+
+    Attributes
+    ----------
+    shared, cell: the function, or the variables and the code of a cell. `build` gets a copy of `shared`.
+    content: the key of its run times.
+    """
+
+    subject: Subject
+    shared: object
+    build: Build
+    content: bytes | None
+    cell: CodeType | None = None
+
+
+class MapReader:
+    """Collects the results of a map that its owner runs, and shows the progress. A new kernel uses this class alone."""
+
+    def __init__(self, state: MapState, owner: Owner, card: MapCard | MapBar) -> None:
+        self.state = state
+        self._owner = owner
+        self._card = card
+        state.cancel = owner.stop
+
+    def _show(self) -> None:
+        self._card.update()
+
+    def follow_in_thread(self) -> None:
+        def follow() -> None:
+            try:
+                self._follow()
+            except Exception as error:  # `MapResults.wait` raises it
+                self.state.problem = error
+                self.state.notes[f"{type(error).__name__}: {error}"] = None
+                self._stop()
+            finally:
+                self._end()
+
+        threading.Thread(target=follow, name="rustray-map-results", daemon=True).start()
+
+    def _follow(self) -> None:
+        while self.state.report.status is Status.RUNNING:
+            self.receive(0.0 if self._feed() else REPORT_S)
+
+    def _feed(self) -> bool:
+        """Send more inputs if they are needed. Return whether there may be more at once."""
+        return False
+
+    def receive(self, timeout: float) -> None:
+        report = self._owner.report(len(self.state.order), timeout)
+        if (session := current_or_none()) is not None:
+            session.project.wait()
+        self._take(report)
+        self.state.report = dataclasses.replace(report, pieces=())
+        if report.status is Status.RUNNING:
+            self._show()
+
+    def _take(self, report: Report) -> None:
+        for piece in report.pieces:
+            self.state.add_piece(piece, decode(piece.outcome))
+
+    def _stop(self) -> str:
+        """Stop the map, and get the finished elements. Return a description."""
+        try:
+            stopped = self._owner.stop()
+            self.receive(0.0)
+        except RustRayError as error:
+            return f"{self.state.layout.name} could not be stopped: {error}"
+        name = self.state.layout.name
+        if self.state.layout.is_plain_cell:
+            return f"{name}: {stopped}"
+        return f"The map {name} was stopped. Unfinished elements: {', '.join(stopped.counts()) or 'none'}."
+
+    def _end(self) -> None:
+        state = self.state
+        if state.report.status is Status.RUNNING:
+            state.report = dataclasses.replace(state.report, status=Status.STOPPED, batches=0)
+        if not state.errors:
+            state.repeat = None
+        elif kernel_shell() is not None and (session := current_or_none()):
+            session.unraised = MapResults(state)._first_error()
+        with state.changed:  # the last line appears before a waiting thread continues
+            state.end()
+            self._show()
+
+
+class MapRun(MapReader):
+    """Starts a map. `start_owner` creates the owner of its tasks. `keep` stores its large variables.
+
+    A cell without `--map` brings its own `card`, with the state. Any other card appears after `quiet_s` seconds, or
+    when the map has something to say.
+
+    Raises SerializationError if the shared variables cannot be pickled.
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        start_owner: Callable[[Session, MapRequest, MapState], Owner],
+        work: Work,
+        inputs: Inputs,
+        layout: Layout,
+        options: TaskOptions,
+        *,
+        resume: bool | MapState,
+        seed: int | None,
+        block: bool,
+        keep: Keep | None,
+        card: MapCard | None = None,
+        quiet_s: float = 0.0,
+    ) -> None:
+        self._quiet_s: float | None = quiet_s
+        self._session = session
+        self._block = block
+        self._is_terminated = False
+        self._inputs: Inputs | None = inputs
+        state = self.state = card.state if card else MapState(layout, time.time())
+        state.keeps_stored = not block
+        state.index = inputs.index
+        if inputs.hides_column:
+            state.notes[HIDDEN_COLUMN] = None
+        state.add_inputs(inputs.shown)
+        # The unfinished inputs for which the results have only a description.
+        self._large: dict[int, object] = {}
+        self._input_bytes = 0.0
+        environment = class_environment(session, options.runtime_env, start_owner is not own_job)
+        what = "variables of the cell" if work.cell else f"function {layout.name}"
+        taken = session.code.take(work.shared, what, cell=work.cell, keep=keep)
+        self._splitter = Splitter(inputs.total, block)
+        self._keep = keep
+        self._definitions: set[object] = set(taken.classes)
+        self._added: Seeded | None = None
+        id = card.id if card else uuid.uuid4().hex
+        shared = self._splitter.split(taken)
+        is_copy = works_in_copy(session, options)
+        self._reuse: Reuse | None = None
+        if not layout.is_plain_cell:
+            # Otherwise the code of an iterator, or the main thread, runs during the map.
+            is_lazy = block and inputs.total is not None and _is_main_thread()
+            self._reuse = Reuse(
+                work.subject, options, state, self._splitter, resume=resume, is_copy=is_copy, is_lazy=is_lazy
+            )
+            inputs.describe = self._reuse.describe
+        runner = BatchRunner(
+            id=id if _running else "",
+            name=layout.name,
+            shared=shared,
+            build=work.build,
+            cell=work.cell,
+            settings=dict(work.subject.settings),
+            seed=seed,
+            with_torch="torch" in sys.modules,
+            is_plain_cell=layout.is_plain_cell,
+            is_cached=options.cache,
+            is_copy=is_copy,
+        )
+        code = serialize_code(LimitedCalls(runner, options.max_calls) if options.max_calls else runner, what)
+        cache = self._reuse.cache if self._reuse and not is_copy else None
+        surroundings = changed_surroundings(session)
+        request = MapRequest(
+            id,
+            layout,
+            code,
+            options,
+            work.content,
+            environment,
+            surroundings=surroundings,
+            cache=cache,
+            host=os.uname().nodename,
+            cell_names=dict(cell_names),
+            observer=session.tasks.observer,
+            recipes=taken.recipes,
+        )
+        if card is None and kernel_shell() is not None and not session.is_worker:
+            card = MapCard(state, id)
+        _running.add(self)
+        super().__init__(state, start_owner(session, request, state), card or MapBar(state, session, block))
+
+    def run(self) -> None:
+        """Run the map, or only start it. Errors of the program, such as an interrupt, get the attribute `results`."""
+        state = self.state
+        try:
+            self._show()
+            if not self._block:
+                # The program may change its inputs later.
+                while state.layout.expected is not None and self._feed():
+                    pass
+                return self.follow_in_thread()
+            with self._saving_at_sigterm():
+                self._follow()
+        except BaseException as error:
+            try:
+                if isinstance(error, KeyboardInterrupt) and self._session.backend.is_native and is_restart():
+                    state.report = dataclasses.replace(state.report, status=Status.LEFT)
+                    error.add_note(
+                        f"{state.layout.name} continues; %rustray attach shows it in the next kernel"
+                    )
+                else:
+                    error.add_note(self._stop())
+            finally:
+                self._end()
+                if not state.layout.is_plain_cell:
+                    if lines := [*state.error_details(), *filter(None, [state.resume_hint])]:
+                        error.add_note("\n".join(lines))
+                    error.results = MapResults(state)._as_list()  # type: ignore[attr-defined]
+            raise
+        self._end()
+
+    def _show(self) -> None:
+        state = self.state
+        if self._quiet_s is None:
+            self._card.update()
+            return
+        has_reused = state.done > state.counts[Origin.COMPUTED] and self._quiet_s < math.inf
+        is_unsuccessful = state.errors or state.has_ended and not state.is_success
+        if state.elapsed_s >= self._quiet_s or has_reused or is_unsuccessful or state.sentences():
+            self._quiet_s = None
+            self._card.display()
+
+    @contextlib.contextmanager
+    def _saving_at_sigterm(self) -> Iterator[None]:
+        """Let SIGTERM end the program only after `_take` has saved the run. Slurm ends a job in this way."""
+
+        def on_signal(_number: int, _frame: object) -> None:
+            # The handler may have interrupted a save, so it cannot save itself.
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            self._is_terminated = True
+            threading.Timer(TERMINATE_S, os.kill, (os.getpid(), signal.SIGTERM)).start()
+
+        is_ours = self._reuse and not self._session.is_worker and _is_main_thread()
+        is_free = signal.getsignal(signal.SIGTERM) == signal.SIG_DFL
+        try:
+            with signal_handlers({signal.SIGTERM: on_signal} if is_ours and is_free else {}):
+                yield
+        finally:
+            self._end_if_terminated()
+
+    def _end_if_terminated(self) -> None:
+        if self._is_terminated and self._reuse is not None:
+            self._reuse.save()
+            signal.raise_signal(signal.SIGTERM)
+
+    def _feed(self) -> bool:
+        inputs = self._inputs
+        state = self.state
+        if inputs is None:
+            return False
+        count = self._reuse.chunk_size if self._reuse else MAX_CHUNK
+        if inputs.expected is None or inputs.total is None and self._block:
+            report = state.report
+            unfinished = inputs.count - state.done - len(state.errors)
+            # Inputs with a length are sent early, so that the map survives a restart of the kernel.
+            room = report.room if inputs.expected is None else max(report.room, inputs.expected + 1)
+            most = max(
+                (report.window + 1) * inputs.group, min(room, int(AHEAD_BYTES / (self._input_bytes + 1)))
+            )
+            count = min(count, most - unfinished)
+            if count <= 0:
+                return False
+        first = inputs.count
+        with noted_code as definitions:
+            read = inputs.read(self._session, count, state.layout.name, self._keep)
+        if inputs.repeats.found:
+            state.notes[SAME_NUMBERS] = None
+        if inputs.total is None:
+            state.add_inputs(read.shown)
+            self._input_bytes = read.size / max(1, len(read.values))
+            if not inputs.has_keys:
+                rows = enumerate(zip(read.values, read.shown, read.items, strict=True), first)
+                self._large |= {
+                    index: item
+                    for index, (value, shown, item) in rows
+                    if type(shown) is str and shown is not value
+                }
+        # This may add random generators, on which the look-up depends.
+        added = self._addition(definitions, read)
+        indices = range(first, inputs.count)
+        if self._reuse is None:
+            chunk = Chunk(read.labels, [], indices, read.items, read.is_plain)
+        else:
+            chunk = self._reuse.chunk(indices, read)
+        chunk.added = added
+        chunk.source = read.source
+        chunk.is_last = inputs.is_exhausted
+        if chunk.is_last:
+            self._inputs = None
+            if not inputs.count:
+                state.notes[NO_INPUTS] = None
+        self._owner.add(chunk)
+        return not chunk.is_last
+
+    def _addition(self, definitions: set[object], read: Read) -> Seeded | None:
+        """Return the snapshot for the code of own modules in the inputs so far."""
+        for ref in () if read.is_plain else refs_in(read.items):
+            definitions.update(definitions_of(ref))
+        if not definitions <= self._definitions:
+            self._definitions |= definitions
+            taken = self._session.code.take(
+                list(self._definitions), "the code in the inputs", keep=self._keep
+            )
+            self._added = self._splitter.split(taken)
+        return self._added
+
+    def _take(self, report: Report) -> None:
+        state = self.state
+        pieces = [(piece, decode(piece.outcome)) for piece in report.pieces]
+        if self._reuse is not None:
+            self._reuse.add([pair for pair in pieces if pair[0].origin is Origin.COMPUTED])
+        for piece, outcome in pieces:
+            state.add_piece(piece, outcome)
+            self._splitter.drawn.update(*outcome.drawn.values())
+            for index in piece.indices if self._large else ():
+                item = self._large.pop(index, None)
+                if item is not None and index in state.errors and isinstance(state.inputs, list):
+                    with contextlib.suppress(RustRayError):  # the element has failed with this error
+                        state.inputs[index] = decode(item)
+        self._end_if_terminated()
+
+    def _end(self) -> None:
+        state = self.state
+        try:
+            if self._reuse is not None:
+                can_resume = self._reuse.end(state.is_success)
+                if state.done and not state.is_success and state.report.status is not Status.LEFT:
+                    self._add_resume_hint(can_resume)
+            if self._block and state.report.status is not Status.LEFT:
+                self._owner.drop_results()
+        finally:
+            _running.discard(self)
+            # A traceback keeps this object.
+            self._inputs = self._added = self._reuse = None
+            self._large = {}
+            self._splitter.end(len(state.values))
+            super()._end()
+
+    def _add_resume_hint(self, can_resume: bool) -> None:
+        state = self.state
+        where = "The attribute `results` of this error has"
+        if names := state.layout.outputs[1:]:
+            where = f"{', '.join(names)} {'have' if len(names) > 1 else 'has'}"
+        elif state.layout.outputs:
+            where = f"rustray_cells[{state.layout.name!r}] has"
+        option = "--resume" if state.layout.outputs else "resume=True"
+        state.resume_hint = f"{where} the {counted(state.done, 'finished value')}."
+        if can_resume:
+            state.resume_hint += " To compute only the others, also after you have changed the code, "
+            state.resume_hint += f"run it again with {option}."

@@ -1,0 +1,135 @@
+"""A worker's copy of the snapshot of a map. All elements in this worker share it, as in a `Pool`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from time import perf_counter, thread_time
+from types import CodeType
+from typing import Any
+
+from rustray._pickling.integrations import class_name
+from rustray._pickling.integrations.random_numbers import Seed, start_stream, state_of
+from rustray._pickling.serialization.changes import Watch
+from rustray._pickling.serialization.snapshot import Copy
+from rustray._runtime.maps.random_numbers import Seeded
+
+Build = Callable[[Any], Callable[[Any], object]]
+"""Creates the function that runs an element, from the value of the snapshot."""
+QUICK_S = 0.005
+SLOW_SHARE = 20
+"""A quick search for changes follows each batch. A slower one takes at most one part in `SLOW_SHARE` of the time."""
+
+
+class SharedCopy:
+    """Loads a snapshot. `cell` is the code of the cell, or None for a function. `is_watched`: see `change`.
+
+    Attributes
+    ----------
+    call: runs an element.
+    streams: the number, the copy and the seed of each random generator.
+    drawn: see `Outcome.drawn`. Each batch replaces it.
+    """
+
+    def __init__(self, shared: Seeded, build: Build, cell: CodeType | None, is_watched: bool) -> None:
+        self.copy = Copy(shared.packed.pickle)
+        self.call = build(self.copy.value)
+        self.streams = self._own_streams = _streams(self.copy, shared)
+        self.drawn: dict[int, Sequence[int]] = {}
+        self._additions: dict[bytes, Copy] = {}
+        self._watch: Watch | None = None
+        if is_watched:
+            self._watch = Watch(
+                self.copy.value, self.copy.generators, cell=cell, is_plain=True, in_worker=True
+            )
+        self._next_search = 0.0
+
+    @property
+    def values(self) -> list[object]:
+        return [copy.value for copy in self._additions.values()]
+
+    def add(self, added: Seeded | None) -> None:
+        """Use the variables for the code in the inputs of the next batch."""
+        self.streams = self._own_streams
+        if added is not None:
+            code = added.packed.pickle
+            if code not in self._additions or not self._additions[code].enter():
+                self._additions[code] = Copy(code, is_addition=True)
+            self.streams = self.streams + _streams(self._additions[code], added)
+
+    def run_with_streams(self, index: int, call: Callable[..., object], *args: object) -> object:
+        before = []
+        for number, generator, seed in self.streams:
+            start_stream(generator, seed, index)
+            before.append((number, generator, state_of(generator)))
+        try:
+            return call(*args)
+        finally:
+            if drawn := [number for number, generator, state in before if state_of(generator) != state]:
+                self.drawn[index] = drawn
+
+    def change(self) -> str:
+        """Return the name of a variable that the elements have changed, or "". It is only for a note."""
+        if self._watch is None or perf_counter() < self._next_search:
+            return ""
+        used = thread_time()
+        if name := self._watch.change():
+            self._watch = None
+        elif (seconds := thread_time() - used) > QUICK_S:
+            self._next_search = perf_counter() + SLOW_SHARE * seconds
+        return name or ""
+
+
+class Loads:
+    """Finds out whether elements may have loaded a file into a copy. Unlike `SharedCopy.change`, it must miss nothing.
+
+    Without `is_eager`, the variables are first hashed when a file was read, and that file counts as loaded.
+    """
+
+    def __init__(self, copy: SharedCopy, cell: CodeType | None, is_eager: bool) -> None:
+        self._copy = copy
+        self._cell = cell
+        self._watches: list[Watch] = []
+        self._next_search = 0.0
+        if is_eager:
+            self._start()
+
+    def _start(self) -> None:
+        copy = self._copy
+        generators = [generator for _number, generator, _seed in copy.streams]
+        self._watches = [Watch(copy.copy.value, generators, cell=self._cell)]
+        self._watches += [Watch(value, generators) for value in copy.values]
+        self._misses = self._count_misses()
+
+    def _count_misses(self) -> int:
+        """The results in a `functools.lru_cache` are not in any pickle."""
+        values = [
+            self._copy.copy.value,
+            *(one.value for watch in self._watches for one in watch.bindings.variables),
+        ]
+        return sum(
+            value.cache_info().misses
+            for value in values
+            if class_name(type(value)) == "functools._lru_cache_wrapper"
+        )
+
+    def has_changed(self) -> bool | None:
+        """Return whether the copy has changed since the last answer, or None if another search would be too slow."""
+        if perf_counter() < self._next_search:
+            return None
+        began = thread_time()
+        is_complete = len(self._watches) > len(self._copy.values)
+        changed = (
+            not is_complete
+            or self._misses != self._count_misses()
+            or any(one.change() for one in self._watches)
+        )
+        if changed:
+            self._start()
+        if (seconds := thread_time() - began) > 10 * QUICK_S:
+            self._next_search = perf_counter() + SLOW_SHARE * seconds
+        return changed
+
+
+def _streams(copy: Copy, seeded: Seeded) -> list[tuple[int, object, Seed]]:
+    pairs = zip(copy.generators, seeded.seeds, strict=True)
+    return [(number, generator, seed) for generator, (number, seed) in pairs]

@@ -1,0 +1,294 @@
+"""What a program knows about one map: its inputs, its values and its progress. One thread writes it."""
+
+from __future__ import annotations
+
+import contextlib
+import statistics
+import threading
+import time
+from array import array
+from collections import Counter, deque
+from collections.abc import Callable, Sequence
+from numbers import Number
+from typing import Any
+
+from rustray._base.errors import RustRayError
+from rustray._base.errors.error_packing import pack_system_error
+from rustray._base.text import counted, duration, pace_left, rate_text, short_duration, time_left
+from rustray._base.wire.messages.tasks import Printed
+from rustray._runtime.api.progress import SLOW_FACTOR, SLOW_S
+from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.records import INLINE_LIMIT
+from rustray._runtime.console.bars import task_counts
+from rustray._runtime.console.cells import running_cell
+from rustray._runtime.console.output import plain_text
+from rustray._runtime.maps.failures import MAX_NAMED, FailureGroups, Row, label
+from rustray._runtime.maps.records import (
+    Item,
+    Layout,
+    Origin,
+    Outcome,
+    Piece,
+    Point,
+    Report,
+    Status,
+    StoredValue,
+    decode,
+)
+
+MISSING: Any = object()
+"""Stands for the value of an element that has failed or has not ended."""
+MAX_NOTES = 5
+MAX_OUTPUTS = 500
+"""The output of at least this many recent elements is kept, and of this many early failures."""
+OUTPUT_CHARS = 2000
+
+
+class MapState:
+    """The state of a map.
+
+    Attributes
+    ----------
+    inputs: the inputs that were read so far. For a dict or a groupby, their keys. index: see `Inputs`.
+    values, seconds: for each of these inputs. errors: the packed errors, by index.
+    keeps_stored: whether a large value stays in the object store. has_stored: whether `values` has a `StoredValue`.
+    order: the indices of each piece, in the order of arrival.
+    report: the last report of the owner, without pieces.
+    problem: an error of the map as a whole, such as an error of the iterator.
+    has_ended: whether nothing changes any more. `changed` is notified for this and for each piece.
+    watched: the number of files on which saved values depend.
+    cancel: stops the map. repeat: runs it again for one input, for a debugger.
+    outputs: the end of the text that some elements have printed, by index. The thread that shows output writes it.
+    card_cell: the id of the notebook cell that shows the card, or None.
+    """
+
+    def __init__(self, layout: Layout, started: float, ended: float | None = None) -> None:
+        self.layout = layout
+        self.inputs: Sequence[Any] = []
+        self.index: Any = None
+        self.values: list[Any] = []
+        self.seconds = array("d")
+        self.errors: dict[int, bytes] = {}
+        self.keeps_stored = False
+        self.has_stored = False
+        self.order: list[Sequence[int]] = []
+        self.report = Report()
+        self.notes: dict[str, None] = {}
+        self.problem: BaseException | None = None
+        self.has_ended = False
+        self.changed = threading.Condition()
+        self.cancel: Callable[[], object] = lambda: None
+        self.repeat: Callable[[Any], object] | None = None
+        self.counts: Counter[Origin] = Counter()
+        self.resume_hint = ""
+        self.watched = 0
+        self.started = started
+        self._ended = ended
+        self._saved_s = 0.0
+        self._last_piece = time.monotonic()
+        self._recent: deque[float] = deque(maxlen=200)
+        self.failures = FailureGroups()
+        self.outputs: dict[int, str] = {}
+        self.card_cell: str | None = None
+
+    def add_inputs(self, inputs: Sequence[object]) -> None:
+        self.values += [MISSING] * len(inputs)
+        self.seconds += array("d", [float("nan")]) * len(inputs)
+        if type(inputs) is range and len(inputs) == self.layout.total:
+            self.inputs = inputs  # a list of its numbers would take as long as tiny calls
+        elif inputs:
+            assert isinstance(self.inputs, list)
+            self.inputs += inputs
+
+    def add_piece(self, piece: Piece, outcome: Outcome) -> None:
+        """Take finished elements. If an interrupt comes before `order` has grown, the call can be repeated."""
+        indices = piece.indices
+        errors = dict(piece.errors)
+        part = slice(piece.offset, piece.offset + len(indices))
+        values = outcome.values[part]
+        seconds = outcome.seconds[part]
+        ref = piece.outcome if self.keeps_stored and isinstance(piece.outcome, ObjectRef) else None
+        if not (errors or outcome.size or outcome.is_plain):
+            values = list(map(decode, values))
+        for at, item in enumerate(values) if errors or outcome.size else ():
+            try:
+                if errors and indices[at] in errors:
+                    values[at] = MISSING
+                elif ref is not None and type(item) is Item and item.size >= INLINE_LIMIT:
+                    values[at] = StoredValue(ref, piece.offset + at)
+                    self.has_stored = True
+                else:
+                    values[at] = decode(item)
+            except RustRayError as error:
+                values[at] = MISSING
+                errors[indices[at]] = pack_system_error(error)
+        if type(indices) is range:
+            self.values[indices.start : indices.stop] = values
+            self.seconds[indices.start : indices.stop] = seconds
+        else:
+            for index, value, spent in zip(indices, values, seconds, strict=True):
+                self.values[index] = value
+                self.seconds[index] = spent
+        self._last_piece = time.monotonic()
+        self.errors |= errors
+        self.failures.add(errors)
+        with self.changed:
+            self.order.append(indices)
+            self.counts[piece.origin] += len(indices) - len(errors)
+            self.changed.notify_all()
+        if piece.origin is not Origin.COMPUTED:
+            self._saved_s += sum(seconds)
+        elif not errors:
+            self._recent += seconds[-50:]
+
+    def add_output(self, printed: Printed) -> str:
+        """Keep the output of an element, because it may fail. Return the name of its source, such as "fit i=5"."""
+        index = printed.element
+        if index is None:
+            return self.layout.name
+        outputs = self.outputs
+        outputs[index] = (outputs.get(index, "") + plain_text(printed.kind, printed.text))[-OUTPUT_CHARS:]
+        if len(outputs) > 3 * MAX_OUTPUTS:
+            failed = sorted(one for one in outputs if one in self.errors)
+            self.outputs = {one: outputs[one] for one in failed[:MAX_OUTPUTS] + list(outputs)[-MAX_OUTPUTS:]}
+        # The name of an input runs code of its class, which must not end the thread that receives all messages.
+        with contextlib.suppress(Exception):
+            return f"{self.layout.name} {self.name_of(index)}"
+        return f"{self.layout.name} element {index}"
+
+    def value(self, index: int) -> Any:
+        """Return the value of an element, or `MISSING`. Each call unpickles a `StoredValue` again."""
+        value = self.values[index]
+        return value.load() if type(value) is StoredValue else value
+
+    def end(self) -> None:
+        with self.changed:
+            self._ended = self._ended or time.time()
+            self.has_ended = True
+            self.cancel = lambda: None
+            self.changed.notify_all()
+
+    # -- descriptions ----------------------------------------------------------------------------------
+
+    @property
+    def elapsed_s(self) -> float:
+        return max(1e-6, (self._ended or time.time()) - self.started)
+
+    @property
+    def done(self) -> int:
+        return self.counts.total()
+
+    @property
+    def total(self) -> int | None:
+        layout = self.layout
+        if layout.total is not None:
+            return layout.total
+        if layout.expected is not None and self.report.status is not Status.DONE:
+            return max(layout.expected, len(self.inputs))
+        return len(self.inputs) if self.has_ended else None
+
+    @property
+    def stopped(self) -> int:
+        is_over = self.has_ended and self.report.status is not Status.LEFT
+        return (self.total or 0) - self.done - len(self.errors) if is_over else 0
+
+    @property
+    def is_success(self) -> bool:
+        return self.report.status is Status.DONE and not self.errors and self.problem is None
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the map raises an error."""
+        return not (self.is_success or self.layout.keeps_errors) or self.report.status is Status.NOT_LOADED
+
+    def summary(self) -> str:
+        """Return a line such as "40 of 100 done, 2 failed, 4 running, 6/s, for 7.0 s, about 10 s left"."""
+        report = self.report
+        computed = self.counts[Origin.COMPUTED]
+        seconds = self.elapsed_s
+        parts = task_counts(self.total, self.done, len(self.errors), self.stopped, report.batches)
+        reused = [
+            f"{self.counts[one]:,} {one.value}" for one in (Origin.CACHE, Origin.EARLIER) if self.counts[one]
+        ]
+        if self.total is None:
+            parts[0] += " done"
+        if self.watched:
+            parts.append(f"{counted(self.watched, 'file')} watched")
+        if self.has_ended and reused:
+            saved = [f"saved {short_duration(self._saved_s)}"] if self._saved_s >= 0.1 else []
+            return ", ".join([*reused, f"{computed:,} computed", *parts[1:], *saved])
+        parts += reused + ([rate_text(computed / seconds)] if computed else [])
+        if not self.has_ended:
+            return ", ".join(
+                filter(None, [*parts, f"for {short_duration(seconds)}", self._time_left(seconds)])
+            )
+        ending = {Status.DONE: "" if self.errors else "done ", Status.STOPPED: ""}.get(report.status)
+        parts.append(
+            f"{f'{report.status.value} ' if ending is None else ending}after {short_duration(seconds)}"
+        )
+        return ", ".join(parts + ["%rustray attach shows it"] * (report.status is Status.LEFT))
+
+    def _time_left(self, seconds: float) -> str:
+        ended = self.counts[Origin.COMPUTED] + len(self.errors)
+        left = (self.total or 0) - self.done - len(self.errors)
+        if ended < 3 or left <= 0:
+            return ""
+        estimate = pace_left(left, ended / seconds, time.monotonic() - self._last_piece)
+        # The pace says nothing about an element that already takes much longer than the others.
+        limit = max(estimate or 0.0, self._slow_s())
+        return "" if any(one.seconds > limit for one in self.report.running) else time_left(estimate)
+
+    def _slow_s(self) -> float:
+        return SLOW_FACTOR * statistics.median(self._recent) if self._recent else float("inf")
+
+    def rows(self) -> list[Row]:
+        """Return the failed inputs and the slow inputs, each with a description."""
+        rows = self.failures.rows(self.name_of)
+        running = sorted(self.report.running, key=lambda one: -one.seconds)
+        if self.report.status is Status.STOPPED:
+            text = "was stopped after {}"
+        elif self.report.status is Status.RUNNING and self._recent:
+            running = [one for one in running if one.seconds > max(SLOW_S, self._slow_s())]
+            text = f"has run for {{}} (median {duration(statistics.median(self._recent))})"
+        else:
+            return rows
+        for index, seconds, line in running[:MAX_NAMED]:
+            rows.append(
+                Row(self.name_of(index), text.format(short_duration(seconds)) + (line and f", at {line}"))
+            )
+        return rows
+
+    def arguments(self, index: int) -> dict[str, object]:
+        """Return the parts of an input by their names."""
+        names = self.layout.inputs
+        given = self.inputs[index]
+        is_split = len(names) > 1 and isinstance(given, tuple | list) and len(given) == len(names)
+        row: dict[str, object] = {}
+        for name, part in zip(names, given, strict=True) if is_split else [(", ".join(names), given)]:
+            row.update(part.items() if type(part) is Point else [(name, part)])
+        return row
+
+    def name_of(self, index: int) -> str:
+        """Return a text such as "run_7.csv", "i=5" or "a=1 b=2". A number alone would look like a count."""
+        value = self.inputs[index]
+        parts = self.arguments(index)
+        if len(parts) > 1 or isinstance(value, Number | Point):
+            return " ".join(f"{name}={label(part)}" for name, part in parts.items())
+        is_opaque = bool(getattr(value, "shape", None))  # many arrays have the same label
+        return f"{self.layout.inputs[0]} {index} ({label(value)})" if is_opaque else label(value)
+
+    def sentences(self) -> list[str]:
+        return [*self.notes, *self.report.notes][:MAX_NOTES]
+
+    def details(self) -> list[str]:
+        """Return `rows` and `sentences` as indented lines."""
+        rows = self.rows()
+        width = min(40, max((len(row.inputs) for row in rows), default=0))
+        return [
+            f"  {line}"
+            for line in (*(f"{row.inputs:{width}}   {row.text}" for row in rows), *self.sentences())
+        ]
+
+    def error_details(self) -> list[str]:
+        """Return the `details` for an error, unless the card shows them in the cell that raises it."""
+        return [] if self.card_cell and self.card_cell == running_cell() else self.details()

@@ -1,0 +1,271 @@
+"""The file server: a detached actor with a project's newest files, and the written files that its program lacks."""
+
+from __future__ import annotations
+
+import contextlib
+import contextvars
+import fcntl
+import itertools
+import os
+import pickle
+import socket
+import threading
+import time
+import warnings
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Concatenate, NamedTuple, ParamSpec, TypeVar, cast
+
+from rustray._base.errors import ActorError, SessionError
+from rustray._base.model.ids import FILE_SERVER_PREFIX
+from rustray._base.model.options import ActorOptions
+from rustray._base.model.strategies import NodeAffinitySchedulingStrategy
+from rustray._base.system.files import write_private
+from rustray._base.wire.messages.queries import ListJobs
+from rustray._pickling.serialization import serialize_code
+from rustray._runtime.api.actors import ActorClass, ActorHandle, create_actor
+from rustray._runtime.client.session import Session, current
+from rustray._runtime.project.files import BATCH_BYTES, FOLDER, File, Written, projects_folder, same
+from rustray.actor import exit_actor
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+WAIT_S = 5.0
+IDLE_S = 60.0
+"""Seconds without a call after which the file server ends, if its programs and their detached actors have ended."""
+UNDELIVERED_S = 3600.0
+"""The same time while written files wait. Afterwards they wait on the disk, for the next server on this machine."""
+
+Contents = dict[str, bytes]
+"""The contents of files, by their digests."""
+
+
+class Version(NamedTuple):
+    """A state of a file server. A file server that has lost its files gets a new `id`."""
+
+    id: str = ""
+    number: int = 0
+
+
+class Collected(NamedTuple):
+    """Written files, whether more of them wait, and the result of `ProjectFileServer.changes`."""
+
+    writes: list[Written]
+    contents: Contents
+    has_more: bool
+    version: Version
+    changed: dict[str, File | None]
+
+
+@dataclass
+class _Index:
+    id: str = field(default_factory=lambda: os.urandom(8).hex())
+    number: int = 0
+    files: dict[str, File] = field(default_factory=dict)
+    changed: dict[str, int] = field(default_factory=dict)  # the `number` of each path's last change
+    undelivered: list[Written] = field(default_factory=list)
+    sessions: dict[str, int] = field(default_factory=dict)  # the last `ProjectState.number` that has arrived
+
+
+def _take_index(folder: Path) -> _Index | None:
+    """Read and remove the index of the last file server. Return None if it is damaged. Its folder must then stay."""
+    try:
+        index: _Index = pickle.loads((folder / "index").read_bytes())
+    except FileNotFoundError:
+        return _Index()
+    except Exception as error:  # pickle raises many kinds of errors for damaged data
+        warnings.warn(
+            f"Cannot read {folder / 'index'} on {socket.gethostname()}: {error!r}. Files that earlier tasks "
+            f"have written may not have reached you. Copy what you need from {folder}, and then remove this folder.",
+            stacklevel=1,
+        )
+        return None
+    (folder / "index").unlink()
+    return index
+
+
+class ProjectFileServer:
+    """The contents are on the disk. The index is there only after a normal end, so a crash cannot leave an old one."""
+
+    def __init__(self, project: str) -> None:
+        os.makedirs(projects_folder(), 0o700, exist_ok=True)
+        for slot in itertools.count():  # another cluster may have a file server for this project
+            self._folder = Path(projects_folder(), f"{project}-{slot}")
+            self._folder.mkdir(0o700, exist_ok=True)
+            self._claim = open(self._folder / "keeper.lock", "w")
+            with contextlib.suppress(BlockingIOError):
+                fcntl.flock(self._claim, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                if (index := _take_index(self._folder)) is not None:
+                    self._index = index
+                    break
+            self._claim.close()
+        self._contents = self._folder / "contents"
+        self._contents.mkdir(exist_ok=True)
+        self._remove_unused(os.listdir(self._contents))
+        self._lock = threading.Condition()
+        self._jobs: set[int] = set()
+        self._called = time.monotonic()
+        threading.Thread(target=self._end_when_idle, name="rustray-file-server", daemon=True).start()
+
+    def wait_for(self, session: str, number: int) -> str | None:
+        """Return the name of the folder for copies when this state has arrived, or None after `WAIT_S`."""
+        with self._lock:
+            has_arrived = self._lock.wait_for(lambda: self._index.sessions.get(session, 0) >= number, WAIT_S)
+        return self._folder.name if has_arrived else None
+
+    def changes(self, since: Version) -> tuple[Version, dict[str, File | None]]:
+        """Return the present version, and the paths that have changed. For another `id`, return all files."""
+        with self._lock:
+            index = self._index
+            self._called = time.monotonic()
+            paths = (path for path, number in index.changed.items() if number > since.number)
+            changed = {
+                path: index.files.get(path) for path in (paths if since.id == index.id else index.files)
+            }
+            return Version(index.id, index.number), changed
+
+    def contents(self, digests: Iterable[str]) -> Contents:
+        """Return the first of these contents. Those of replaced files are missing."""
+        contents = {}
+        size = 0
+        with self._lock:
+            for digest in digests:
+                if size < BATCH_BYTES and digest and digest not in contents:
+                    with contextlib.suppress(FileNotFoundError):
+                        contents[digest] = b"" if digest == FOLDER else (self._contents / digest).read_bytes()
+                        size += len(contents[digest])
+        return contents
+
+    def update(
+        self,
+        id: str,
+        delivered: list[Written],
+        files: dict[str, File | None],
+        contents: Contents,
+        done: dict[str, int],
+    ) -> bool:
+        """Take files of the program. Return False if it must first `collect` again. `done` is for `wait_for`."""
+        with self._lock:
+            self._forget(delivered)
+            index = self._index
+            waiting = files.keys() & {written.path for written in index.undelivered}
+            if id != index.id:
+                return False
+            self._store(contents)
+            replaced = [self._set(path, file) for path, file in files.items() if path not in waiting]
+            self._remove_unused([*contents, *(file.digest for file in replaced if file)])
+            index.sessions |= {} if waiting else done
+            self._lock.notify_all()
+            return not waiting
+
+    def add_written(self, writes: list[Written], contents: Contents) -> int:
+        """Take the changes of tasks. Return the time for `ProjectState.written`."""
+        with self._lock:
+            index = self._index
+            replaced = list[File | None]()
+            self._store(contents)
+            last = {written.path: written for written in index.undelivered}
+            for written in writes:
+                present = index.files.get(written.path)
+                earlier = last.get(written.path)
+                if same(present, written.file):
+                    continue
+                # After a conflict, the copy of the writer gets the present file back. The program keeps both.
+                self._set(written.path, written.file if same(present, written.before[0]) else present)
+                if earlier is not None and same(earlier.file, written.before[0]):
+                    index.undelivered.remove(earlier)
+                    written = written._replace(before=written.before + earlier.before)
+                index.undelivered.append(written)
+                replaced += [present, earlier and earlier.file]
+            self._remove_unused([*contents, *(file.digest for file in replaced if file)])
+            self._called = time.monotonic()
+            return time.time_ns()
+
+    def collect(self, job: int, delivered: list[Written], since: Version) -> Collected:
+        """Forget the writes that the program has, and return the next ones."""
+        with self._lock:
+            self._jobs.add(job)
+            self._forget(delivered)
+            waiting = self._index.undelivered
+            contents = self.contents(written.file.digest for written in waiting if written.file)
+            has_content = (
+                not (one.file and one.file.digest) or one.file.digest in contents for one in waiting
+            )
+            writes = waiting[: sum(itertools.takewhile(bool, has_content))]
+            return Collected(writes, contents, len(writes) < len(waiting), *self.changes(since))
+
+    def _forget(self, delivered: list[Written]) -> None:
+        known = set(delivered)
+        self._index.undelivered = [written for written in self._index.undelivered if written not in known]
+        self._remove_unused(written.file.digest for written in delivered if written.file)
+
+    def _set(self, path: str, file: File | None) -> File | None:
+        index = self._index
+        index.changed[path] = index.number = index.number + 1
+        old = index.files.pop(path, None)
+        if file is not None:
+            index.files[path] = file
+        return old
+
+    def _store(self, contents: Contents) -> None:
+        for digest, content in contents.items():
+            (self._contents / "new").write_bytes(content)
+            (self._contents / "new").replace(self._contents / digest)
+
+    def _remove_unused(self, digests: Iterable[str]) -> None:
+        files = (*self._index.files.values(), *(written.file for written in self._index.undelivered))
+        for digest in set(digests) - {"", *(file.digest for file in files if file)}:
+            (self._contents / digest).unlink(missing_ok=True)
+
+    def _end_when_idle(self) -> None:
+        session = current()
+        while True:
+            time.sleep(IDLE_S / 2)
+            if time.monotonic() - self._called > (UNDELIVERED_S if self._index.undelivered else IDLE_S):
+                with contextlib.suppress(SessionError):  # no head answers now
+                    jobs = [row for row in session.requests.query(ListJobs()) if row["id"] in self._jobs]
+                    # The file server itself is a detached actor of its job.
+                    own = session.info["job"]
+                    if not any(row["end"] is None or row["detached"] > (row["id"] == own) for row in jobs):
+                        exit_actor()
+
+    def __ray_shutdown__(self) -> None:
+        self._lock.acquire()  # no later call changes the index
+        write_private(str(self._folder / "index"), pickle.dumps(self._index))
+
+
+class FileServerClient:
+    """Calls the file server of a project, and creates it if there is none."""
+
+    def __init__(self, session: Session, project: str) -> None:
+        self._session = session
+        self._project = project
+        self._handle: ActorHandle | None = None
+
+    def call(self, method: Callable[Concatenate[ProjectFileServer, P], T], *args: P.args, **_: P.kwargs) -> T:
+        # A new context has no running task, so the call is not cancelled with it.
+        for _attempt in range(3):
+            try:
+                return cast(T, contextvars.Context().run(self._call, method.__name__, args))
+            except ActorError:  # it has just ended, or its node has left
+                self._handle = None
+        return cast(T, self._call(method.__name__, args))
+
+    def _call(self, method: str, args: tuple[object, ...]) -> object:
+        session = self._session
+        if self._handle is None:
+            options = ActorOptions(
+                name=FILE_SERVER_PREFIX + self._project,
+                namespace=FILE_SERVER_PREFIX,
+                get_if_exists=True,
+                lifetime="detached",
+                num_cpus=0,
+                max_concurrency=10_000,  # each worker may wait in a call
+                scheduling_strategy=NodeAffinitySchedulingStrategy(session.info["node"], soft=True),
+            )
+            facts = ActorClass(ProjectFileServer, options).facts()
+            code = serialize_code(ProjectFileServer, "the file server")
+            self._handle = create_actor(session, facts, code, options, (self._project,), {})
+        return session.reader.get([getattr(self._handle, method).remote(*args)], None)[0]

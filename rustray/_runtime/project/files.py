@@ -1,0 +1,118 @@
+"""Describes, reads and writes the files of a project."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import hashlib
+import itertools
+import os
+import stat
+import tempfile
+import time
+from typing import NamedTuple
+
+from rustray._base.system.files import is_open_for_writing
+from rustray._storage.durable import store_folder
+
+BATCH_BYTES = 32 << 20
+"""A call of the file server carries about this much content, or one larger file."""
+FOLDER = "folder"
+"""The digest of a folder. Its path ends with "/"."""
+
+Stamp = tuple[int, int, int, int]
+
+
+class File(NamedTuple):
+    """A version of a file. Without a `digest`, its content does not travel, and `note` has the reason."""
+
+    digest: str
+    size: int = 0
+    is_executable: bool = False
+    note: str = ""
+    is_written: bool = False  # by a task
+
+
+class Written(NamedTuple):
+    """A task on `host` has changed a path. None means no file. `before` has the versions that it may replace."""
+
+    path: str
+    file: File | None
+    before: tuple[File | None, ...]
+    host: str
+
+
+def same(one: File | None, other: File | None) -> bool:
+    """Return whether two versions are equal, regardless of their authors."""
+    return one is other or (one is not None and other is not None and one[:-1] == other[:-1])
+
+
+def stamp_of(status: os.stat_result) -> Stamp:
+    """Return a value that changes with a file. A new file gets a unique one, because clocks of files are coarse."""
+    now = time.time_ns()
+    tick = 20_000_000 if status.st_ctime_ns % 10**9 else 2 * 10**9
+    changed = -now if abs(now - status.st_ctime_ns) < tick else status.st_ctime_ns
+    return status.st_size, status.st_mtime_ns, changed, status.st_ino
+
+
+def read(path: str) -> tuple[File, bytes]:
+    if path.endswith("/"):
+        return File(FOLDER), b""
+    with open(path, "rb") as source:
+        content = source.read()
+        mode = os.fstat(source.fileno()).st_mode
+    return File(hashlib.sha256(content).hexdigest(), len(content), bool(mode & stat.S_IXUSR)), content
+
+
+def write(path: str, file: File, content: bytes) -> None:
+    """Create or replace a file. Readers never see a part of it."""
+    folder = os.path.dirname(path)
+    os.makedirs(folder, exist_ok=True)
+    if file.digest == FOLDER:
+        return
+    new = os.path.join(folder, f".rustray-{os.urandom(8).hex()}")
+    try:
+        with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o666), "wb") as target:
+            target.write(content)
+        mode = stat.S_IMODE(os.stat(path if os.path.isfile(path) else new).st_mode) & 0o666
+        os.chmod(new, mode | (mode & 0o444) >> 2 if file.is_executable else mode)
+        os.replace(new, path)
+    finally:
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(new)
+
+
+def write_for_task(path: str, file: File, content: bytes) -> None:
+    """Write a file of the program as if the task had run here. Raises PermissionError if the file is read-only."""
+    if os.path.exists(path) and not (os.stat(path).st_mode & 0o222 and os.access(path, os.W_OK)):
+        raise PermissionError(errno.EACCES, "your file is read-only")
+    if not is_open_for_writing(path):
+        return write(path, file, content)
+    # A log or a database. After a replacement, the program would read and write a file that no longer has a name.
+    with open(path, "r+b") as target:
+        target.write(content)
+        target.truncate()
+
+
+def write_other_version(folders: list[str], written: Written, content: bytes) -> str:
+    """Write a task's file under a new name, into the first folder that accepts it. Return its path."""
+    assert written.file is not None
+    stem, ending = os.path.splitext(name := os.path.basename(written.path))
+    for folder in folders:
+        with contextlib.suppress(OSError):  # the folder is read-only, or the name is too long
+            for number in itertools.count(1):
+                path = os.path.join(folder, f"{stem}.from-{os.path.basename(written.host)}-{number}{ending}")
+                if not os.path.lexists(path) or os.path.isfile(path) and same(read(path)[0], written.file):
+                    write(path, written.file, content)
+                    return path
+    write(path := os.path.join(tempfile.mkdtemp(), name), written.file, content)
+    return path
+
+
+def is_inside(path: str, folder: str) -> bool:
+    return f"{path}/".startswith(os.path.join(folder, ""))
+
+
+def projects_folder() -> str:
+    """Return the folder of this machine for file servers and copies."""
+    return os.path.realpath(os.path.join(os.path.dirname(store_folder()), "projects"))

@@ -1,0 +1,254 @@
+"""Decides which files of a program follow it, and whether another machine shares a folder."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import importlib.util
+import os
+import re
+import stat
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from fnmatch import fnmatch
+from itertools import takewhile
+from pathlib import Path
+from typing import NamedTuple
+
+import cloudpickle
+
+from rustray._base.runtime_env import PreparedEnv, versions
+from rustray._base.runtime_env.files import MAX_BYTES
+from rustray._base.runtime_env.listing import CODE, IGNORE_FILE, included_names, walk
+from rustray._base.system.files import module_path
+from rustray._base.wire.builds import FOLDER as RUSTRAY
+from rustray._pickling.serialization.modules import is_installed, root_of
+from rustray._runtime.client.surroundings import working_directory
+from rustray._runtime.project.files import Stamp, is_inside, projects_folder, stamp_of
+
+MAX_FILE_BYTES = 25 << 20
+MAX_FOLDER_BYTES = 100 << 20
+MAX_ENTRIES = 10_000
+"""The limits for a folder that no `runtime_env` names."""
+PRIVATE = (".*", "*.ipynb")
+"""These files stay at home unless a `runtime_env` names their folder."""
+_CREDENTIALS = re.compile(
+    r"""\.env(\..*)? | .*\.(env|pem|key|p12|pfx|ppk|jks|keystore|keytab|kdbx?|ovpn|tfstate|tfvars)
+    | id_(rsa|dsa|ecdsa|ed25519).* | (kaggle|auth)\.json | kubeconfig | rclone\.conf | cookies\.txt
+    | (.*[^a-z])?(credentials?|secrets?|passwords?|(api|access|private)[ _-]?keys?|service[ _-]?account)([^a-z].*)?
+    | (.*[^a-z])?(token|key)(\.(txt|json|pickle|ya?ml))?""",
+    re.VERBOSE | re.IGNORECASE,
+)
+"""The same for files and folders with these names. `.rustrayignore` must name them, and not just their folder."""
+_COPY = re.compile(r" ?\(\d+\)|[ _-]+copy ?\d*|(\.bak|\.backup|\.old|\.orig|~)$", re.IGNORECASE)
+"""What browsers, file managers and editors add to the name of a copy, as in "kaggle (1).json"."""
+_MODULES = (".py", ".so")
+
+_INCLUDE = f"add a line with '!' and its name to {IGNORE_FILE}"
+IGNORED = f"is ignored, so it was not sent. To send it, {_INCLUDE}"
+SECRET = f"is named like a credential, so it was not sent. To send it, {_INCLUDE}"
+AT_HOME = (
+    "was not sent: only Python modules leave a home folder. Work in a folder for the project. Or, for each file or "
+    f"folder that tasks need, {_INCLUDE} in your home folder"
+)
+_WAY_OUT = (
+    "Keep large data on the other machine and use its absolute path there, or pass it with rustray.put()"
+)
+TOO_LARGE = (
+    f"was not sent: the limits are {MAX_FILE_BYTES >> 20} MiB for a file and {MAX_FOLDER_BYTES >> 20} MiB in all, or "
+    f"{MAX_BYTES >> 20} MiB with runtime_env={{'working_dir': '.'}}. {_WAY_OUT}"
+)
+TOO_MANY = (
+    f"was not sent: the limit is {MAX_ENTRIES:,} files in all, or {10 * MAX_ENTRIES:,} with "
+    f"runtime_env={{'working_dir': '.'}}. {_WAY_OUT}"
+)
+
+Listing = dict[str, tuple[Stamp | None, str]]
+"""For each path, its stamp and the note for `File`. Folders have no stamp. A folder with a note is incomplete."""
+
+
+class Root(NamedTuple):
+    """The entry `name` of `folder` follows the program. "" means all entries, and "*" all modules."""
+
+    folder: str
+    name: str
+    patterns: tuple[str, ...] = PRIVATE
+    is_named: bool = False  # by a `runtime_env`
+
+
+def data_roots(folder: str) -> list[Root]:
+    """Return the roots for a working directory. A home folder is not a project, so its files stay."""
+    return [Root(folder, "", ("*",) if _is_home(folder) else PRIVATE)]
+
+
+def _is_home(folder: str) -> bool:
+    return is_inside(os.path.realpath(os.path.expanduser("~")), os.path.realpath(folder))
+
+
+def named_roots(env: PreparedEnv | None) -> list[Root]:
+    origins = (env or {}).get("origins", {}).values()
+    return [Root(folder, name, tuple(patterns), True) for folder, name, patterns in origins]
+
+
+def module_roots() -> list[Root]:
+    """Return the roots for the program's own modules, in the order in which `import` finds their folders."""
+    entries = [os.path.join(working_directory(), entry, "") for entry in module_path()]
+    roots = [Root(os.path.normpath(entry), "*") for entry in entries if not is_installed("", entry)]
+    by_value = cloudpickle.list_registry_pickle_by_value()
+    for name, module in sys.modules.copy().items():
+        spec = getattr(module, "__dict__", {}).get("__spec__")
+        file = getattr(spec, "name", None) == name and getattr(spec, "origin", None) or ""  # not an alias
+        if os.path.isabs(file) and not (is_installed(name, file) or name in by_value or name == "__main__"):
+            folder = os.path.normpath(root_of(name, file))
+            roots.append(Root(folder, os.path.relpath(file, folder)))  # even if it is ignored
+            roots.append(Root(folder, roots[-1].name.partition("/")[0], (*CODE, *PRIVATE)))
+    for package in (package for name, package in versions.packages().items() if name != "rustray"):
+        if not versions.is_local(package):
+            continue
+        for name in sorted(versions.modules_of(package)):
+            with contextlib.suppress(ValueError):  # the module has no specification
+                spec = importlib.util.find_spec(name)
+                paths = spec and (spec.submodule_search_locations or [spec.origin or ""])
+                roots += [
+                    Root(*os.path.split(path), (*CODE, *PRIVATE))
+                    for path in filter(os.path.isabs, paths or ())
+                ]
+        # Many packages ask `importlib.metadata` for their own version.
+        roots.append(Root(*os.path.split(package.metadata)))
+    return roots
+
+
+def scan(roots: Iterable[Root], watch: Callable[[str], object]) -> Listing:
+    """List the files of the roots. `watch` is called with each folder before it is listed."""
+    listing: Listing = {}
+    for root in roots:
+        for path, entry in _entries(root, watch):
+            if path not in listing or listing[path][1] and not entry[1]:
+                listing[path] = entry
+    return listing
+
+
+def _entries(root: Root, watch: Callable[[str], object]) -> Iterator[tuple[str, tuple[Stamp | None, str]]]:
+    top = os.path.normpath(os.path.join(root.folder, root.name))
+    if root.name:
+        watch(os.path.dirname(top))
+    if root.name == "*":
+        for path, _ in takewhile(
+            lambda found: os.path.dirname(found[0].rstrip("/")) == root.folder,
+            walk(root.folder, [".*"], limit=10 * MAX_ENTRIES),
+        ):
+            is_module = path.endswith(_MODULES) or os.path.isfile(f"{path}__init__.py")
+            if is_module and (path := path.rstrip("/")) != RUSTRAY:
+                yield from _entries(Root(root.folder, os.path.basename(path), (*CODE, *PRIVATE)), watch)
+        return
+    # A folder in the home folder can have a module without being a package, such as ~/Documents/plots.py.
+    is_package = root.name and os.path.isfile(f"{top}/__init__.py")
+    is_home = not (root.is_named or is_package) and _is_home(root.folder)
+    # The rules of a project also apply to the packages in it.
+    project = top if root.is_named else root.folder
+    paths = [(top, False)]
+    if os.path.isdir(top):
+        incomplete = {os.path.join(top, ""): AT_HOME} if is_home else {}
+
+        def enter(folder: str) -> bool:
+            if folder.rstrip("/") != top and os.path.islink(folder.rstrip("/")) and _is_home(folder):
+                incomplete[folder] = AT_HOME
+                return False
+            watch(folder)
+            return True
+
+        found = walk(
+            top,
+            root.patterns,
+            # Ignored files are listed, so that tasks fail at them. In a home folder, even their names are private.
+            with_ignored=not (root.is_named or is_home),
+            limit=MAX_ENTRIES * (10 if root.is_named else 1),
+            enter=enter,
+            project=project,
+            on_too_many=lambda folder: incomplete.setdefault(folder, TOO_MANY),
+        )
+        paths = [(os.path.join(top, ""), False), *found]
+        if is_home and root.name:
+            paths = [one for one in paths if one[0].endswith(_MODULES)]
+            yield os.path.join(top, ""), (None, AT_HOME)
+    own = os.path.join(projects_folder(), "")
+    files = []
+    for path, is_ignored in paths:
+        if path.startswith(own):
+            continue
+        if path.endswith("/"):
+            yield path, (None, incomplete.get(path, ""))
+            continue
+        with contextlib.suppress(OSError):  # it was just deleted
+            names = path.removeprefix(top).split("/")
+            status = os.lstat(path)
+            if stat.S_ISLNK(status.st_mode):
+                status = os.stat(path)
+                folder, name = os.path.split(os.path.realpath(path))
+                watch(folder)
+                names.insert(0, name)  # a link does not hide a credential
+            files.append((stamp_of(status), path, is_ignored, names))
+    largest, room = (MAX_BYTES, MAX_BYTES) if root.is_named else (MAX_FILE_BYTES, MAX_FOLDER_BYTES)
+    included = included_names(project) + included_names(top)
+    for stamp, path, is_ignored, names in sorted(files):
+        is_module = path.endswith(_MODULES)
+        note = ""
+        if not (root.is_named or is_module) and _is_secret(names, included):
+            note = SECRET
+        elif is_ignored:
+            note = IGNORED
+        elif stamp[0] > min(largest, room) and not is_module:
+            note = TOO_LARGE
+        else:
+            room -= stamp[0]
+        yield path, (stamp, note)
+
+
+@functools.lru_cache(1 << 16)
+def _is_credential(name: str) -> bool:
+    return _CREDENTIALS.fullmatch(_COPY.sub("", name)) is not None
+
+
+def _is_secret(names: list[str], included: list[str]) -> bool:
+    """Return whether one of the names in a file's path is that of a credential, and the user has not included it."""
+    if names[-1] in included or not any(map(_is_credential, names)):
+        return False
+    # "!*.pem" is about credentials, but "!*.json" is not.
+    return any(
+        not any(fnmatch(name, pattern) for pattern in filter(_is_credential, included))
+        for name in filter(_is_credential, names)
+    )
+
+
+# A folder is shared if another machine sees what the program has just written there. Equal paths, times and contents
+# prove nothing: a copy has them too. A copy of the file with the proofs has another inode.
+
+_PROOFS = "__pycache__/rustray-sessions"
+
+
+def prove(folder: str, session: str) -> str:
+    """Return the text for `is_shared`. In a folder that must not or cannot be written, its own identity must do."""
+    if not is_installed("", f"{folder}/"):
+        with contextlib.suppress(OSError):
+            Path(folder, _PROOFS).parent.mkdir(exist_ok=True)
+            with open(Path(folder, _PROOFS), "a") as file:
+                print(proof := f"{session} {os.fstat(file.fileno()).st_ino}", file=file)
+            return proof
+    return _identity(folder)
+
+
+def is_shared(folder: str, proof: str) -> bool:
+    if is_installed("", f"{folder}/") and folder not in sys.path:
+        return False  # the packages of another Python
+    with contextlib.suppress(OSError), open(Path(folder, _PROOFS), errors="replace") as file:
+        if f"{proof}\n" in file and proof.endswith(f" {os.fstat(file.fileno()).st_ino}"):
+            return True
+    return proof == _identity(folder) != ""
+
+
+def _identity(folder: str) -> str:
+    try:
+        status = os.stat(folder)
+    except OSError:
+        return ""
+    return f"{status.st_ino}:{status.st_ctime_ns}"

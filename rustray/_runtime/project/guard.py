@@ -1,0 +1,149 @@
+"""Raises where a task would silently get another result in the copy than in the program's folder.
+
+1. A folder that was not sent completely cannot be listed. If only contents are missing, a listing prints a line.
+2. An absolute path into the program's folder names another folder on this machine, or none. A task cannot write there,
+   list a folder that is missing there, or read a file that differs. What exists only on this machine can be used.
+
+The errors are not OSErrors, because `glob` and `os.walk` would hide them. Compiled libraries cause no audit events.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import socket
+import sys
+import tempfile
+from collections.abc import Callable, Mapping
+from fnmatch import fnmatch
+from typing import Any
+
+from rustray._base.errors import RuntimeEnvSetupError
+from rustray._pickling.serialization.modules import is_installed
+from rustray._runtime.project import files
+from rustray._runtime.project.copies import Copy
+from rustray._runtime.project.files import is_inside
+from rustray._runtime.project.folders import PRIVATE
+
+_LISTINGS = ("os.listdir", "os.scandir")
+_GLOBS = ("pathlib.Path.glob", "pathlib.Path.rglob")
+_EVENTS = frozenset(("open", "os.mkdir", "os.rename", *_LISTINGS, *_GLOBS))
+_EXEMPT = re.compile(r"(_frozen_)?importlib|pkgutil|pkg_resources|rustray\.")
+"""These modules look for modules, which are always sent, or maintain the copy."""
+
+
+class Guard:
+    """`is_shared` has the program's folders. `own` is the folder of the session. `say` shows a line to the user."""
+
+    def __init__(
+        self, copy: Copy, is_shared: Mapping[str, bool], own: str, say: Callable[[str], None]
+    ) -> None:
+        self._copy = copy
+        self._is_shared = is_shared
+        self._say = say
+        self._host = socket.gethostname()
+        self._of_machine = (os.path.expanduser("~"), tempfile.gettempdir(), copy.top, own)
+        self._not_noted = (sys.prefix, sys.base_prefix, files.projects_folder(), own)
+        self._has_said = False
+        self._listed: set[str] = set()
+
+    def install(self) -> None:
+        # Each call of `id` is an event. Python calls a plain function faster than a method.
+        def hook(event: str, args: tuple[Any, ...]) -> None:
+            if event in _EVENTS:
+                caller = sys._getframe().f_back
+                if caller is not None and not _EXEMPT.match(str(caller.f_globals.get("__name__"))):
+                    self._check(event, args)
+
+        sys.addaudithook(hook)
+
+    def _check(self, event: str, args: tuple[Any, ...]) -> None:
+        given = args[1] if event == "os.rename" else args[0]
+        if isinstance(given, int):  # a file descriptor
+            return
+        path = os.fsdecode(given or ".")
+        if event in _GLOBS:
+            # The folder before the first wildcard. pathlib does not try to list it if it is missing.
+            path = os.path.join(path, os.path.dirname(re.split(r"[*?[]", str(args[1]))[0]))
+            if os.path.isdir(path):
+                return
+        if event in _LISTINGS or event in _GLOBS:
+            self._check_listing(os.path.abspath(path))
+        elif os.path.isabs(path):
+            if event != "open" or args[2] & (os.O_WRONLY | os.O_RDWR):
+                self._check_write(os.path.normpath(path))
+            else:
+                self._check_read(os.path.normpath(path))
+
+    def _check_listing(self, path: str) -> None:
+        top = self._copy.top
+        if is_inside(path, top):
+            if note := self.note_of_folder(path):
+                raise RuntimeEnvSetupError(
+                    f"A task on {self._host} cannot list {path.removeprefix(top)}. It {note}."
+                )
+            self._say_unsent(path)
+        elif self._folder_of(path) and not os.path.isdir(path) and os.path.isdir(top + path):
+            raise self._refusal(path, "does not exist")
+
+    def _say_unsent(self, folder: str) -> None:
+        """Name a listed file that was not sent. It is a broken link, so a filter with `is_file()` drops it silently."""
+        if folder in self._listed or not os.path.isdir(folder):
+            return
+        self._listed.add(folder)
+        for name in sorted(os.listdir(folder)):
+            path = os.path.join(folder, name).removeprefix(self._copy.top)
+            file = self._copy.file(path)
+            if file and not file.digest and not any(fnmatch(name, pattern) for pattern in PRIVATE):
+                return self._say(
+                    f"A task lists a folder that is incomplete on {self._host}: {path} {file.note}."
+                )
+
+    def note_of_folder(self, path: str) -> str:
+        """Return why a folder of the copy is incomplete, or "". For a missing path, the nearest folder decides."""
+        while not os.path.isdir(path):
+            path = os.path.dirname(path)
+        file = self._copy.file(f"{path.removeprefix(self._copy.top)}/")
+        return file.note if file else ""
+
+    def _check_read(self, path: str) -> None:
+        file = self._copy.file(path)
+        if file and file.digest and self._folder_of(path) and os.path.isfile(path):
+            if files.read(path)[0].digest != file.digest:
+                raise self._refusal(path, "differs from the program's file")
+
+    def _check_write(self, path: str) -> None:
+        folder = self._folder_of(path)
+        # Hidden files would not come back from the copy either.
+        if not folder or re.search(r"/(\.|__pycache__)", path.removeprefix(folder.rstrip("/"))):
+            return
+        if is_installed("", f"{folder}/"):  # this machine has its own packages there
+            return
+        if any(is_inside(path, other) and is_inside(other, folder) for other in self._not_noted):
+            return
+        place = path
+        while not os.path.isdir(place):
+            place = os.path.dirname(place)
+        is_only_here = is_inside(place, folder) and not os.path.isdir(self._copy.top + place)
+        # A program in /home/ann or /tmp does not take these folders away from the other machine.
+        if not is_only_here and not any(is_inside(other, folder) for other in self._of_machine):
+            raise self._refusal(
+                path, "is not in the program's folder, so nothing that is written there comes back"
+            )
+        if not self._has_said:
+            self._has_said = True
+            self._say(
+                f"A task writes {path} on {self._host}, and it stays there. Files with relative paths come back."
+            )
+
+    def _folder_of(self, path: str) -> str:
+        """Return the program's folder that has this path, if this machine uses a copy of it. Otherwise return ""."""
+        folder = max((one for one in list(self._is_shared) if is_inside(path, one)), key=len, default="")
+        return "" if self._is_shared.get(folder, True) else folder
+
+    def _refusal(self, path: str, problem: str) -> RuntimeEnvSetupError:
+        relative = os.path.relpath(self._copy.top + path)
+        return RuntimeEnvSetupError(
+            f"{path} on {self._host} {problem}. Tasks run in a copy there. Use the relative path {relative!r}, or call "
+            "Path.cwd() in the task."
+        )

@@ -1,0 +1,367 @@
+"""The program's side: sends changed files to the file server, and receives the files that tasks have written."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+import socket
+import sys
+import threading
+import time
+
+from rustray._base.errors import ActorNotFoundError
+from rustray._base.model.ids import FILE_SERVER_PREFIX
+from rustray._base.runtime_env import PreparedEnv
+from rustray._base.system.processes import this_machine
+from rustray._base.system.watch import FolderWatch
+from rustray._base.text import byte_size, counted
+from rustray._base.wire.messages.queries import FindActor, SendProject
+from rustray._runtime.client import surroundings
+from rustray._runtime.client.project import ProjectState
+from rustray._runtime.client.session import Session
+from rustray._runtime.console import cells
+from rustray._runtime.project import files, folders
+from rustray._runtime.project.file_server import Contents, FileServerClient, ProjectFileServer, Version
+from rustray._runtime.project.files import BATCH_BYTES, FOLDER, File, Stamp, Written, is_inside, same
+from rustray._runtime.project.folders import Listing, Root
+from rustray._runtime.project.machines import OtherMachines
+
+LEAVE_S = 10.0
+"""Seconds for which the end of the session waits for the last files."""
+NOTED_FILES = 100
+NOTED_BYTES = 10 << 20
+"""A line announces the first files of a session, and later changes of this size."""
+_KEPT = "stays as long as it is unchanged"
+"""The note for a file that the file server has, but that is in no root: from an earlier session, or from a task."""
+
+
+class ProgramFiles:
+    """Does nothing until the cluster has another machine. One thread calls the file server, so no call waits for it."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._link = session.project
+        self._folder = surroundings.working_directory()
+        self._id = os.urandom(8).hex()
+        self._project = hashlib.sha256(
+            repr((this_machine().host, os.getuid(), self._folder)).encode()
+        ).hexdigest()[:16]
+        self._server = FileServerClient(session, self._project)
+        self._lock = threading.RLock()
+        """Guards the following attributes. Handlers of messages never take it, because a scan holds it."""
+        self._used = dict.fromkeys(folders.named_roots(session.info["runtime_env"]))
+        self._roots: list[Root] = []
+        self._path: list[str] = []
+        self._proofs: dict[str, str] = {}
+        self._seen: object = None
+        self._watch: FolderWatch | None = None  # None until files are sent
+        self._listing: Listing = {}
+        self._next_scan = 0.0
+        # The numbers of the last state, and of the state that the last exchange has begun with.
+        self._number = self._scanned = 0
+        self._progress = threading.Condition()
+        self._wanted = self._receives = self._done = 0  # numbers of exchanges
+        # Only the thread changes the rest.
+        self._version = Version()
+        self._kept = dict[str, File]()
+        self._read: dict[str, tuple[Stamp | None, File]] = {}
+        self._said: set[str] = set()
+        self._has_sent = False
+        self._link.program = self
+        session.questions.on(SendProject, lambda query, answer: answer(self._on_asked(query.needs_files)))
+        self._machines = OtherMachines(session)
+
+    def resume(self) -> None:
+        """Receive the files of earlier sessions, if their file server still runs."""
+        if self._machines.have_joined:
+            with contextlib.suppress(ActorNotFoundError):
+                self._session.requests.query(
+                    FindActor(FILE_SERVER_PREFIX + self._project, FILE_SERVER_PREFIX)
+                )
+                self.receive_earlier()
+
+    # -- the state for tasks ---------------------------------------------------------------------------
+
+    def prepare(self, env: PreparedEnv | None, is_detached: bool = False) -> None:
+        """Work with this environment is about to be submitted. With `is_detached`, the program may leave then."""
+        with self._lock:
+            self._used |= dict.fromkeys(folders.named_roots(env))
+            if not (env or self._session.info["runtime_env"] or {}).get("cwd"):
+                self._used |= dict.fromkeys(folders.data_roots(surroundings.working_directory()))
+            if self._link.state is not None or self._machines.exist:
+                self._refresh(must_scan=True, starts=is_detached and self._machines.is_gateway)
+
+    def receive_earlier(self) -> None:
+        """Begin to receive the files that tasks of earlier sessions have written. Their file server may have ended."""
+        if self._machines.have_joined:
+            self.prepare(None)
+            self._refresh(starts=True)
+            self.receive()
+
+    def _on_asked(self, needs_files: bool) -> bytes | None:
+        self._machines.ask()
+        self._refresh(starts=needs_files)
+        self._request()  # a new file server may have no files
+        return self._link.packed
+
+    def _refresh(self, must_scan: bool = False, starts: bool = False) -> None:
+        """Create a new state if something has changed. Called for each task. Only a scan sees other machines' edits."""
+        with self._lock:
+            has_changed = starts and self._watch is None
+            if has_changed:
+                self._watch = FolderWatch()
+                self._session.on_leave.append(lambda: self.wait(LEAVE_S, self._request()))
+                self._session.on_end.append(self._request)  # type: ignore[arg-type]
+                threading.Thread(target=self._run, name="rustray-files", daemon=True).start()
+            if self._seen != (
+                seen := (len(sys.modules), len(self._used), surroundings.revision, [*sys.path])
+            ):
+                self._seen = seen
+                modules = folders.module_roots()
+                roots = [
+                    root for root in dict.fromkeys((*self._used, *modules)) if os.path.isdir(root.folder)
+                ]
+                self._path = list(dict.fromkeys(root.folder for root in modules))
+                has_changed = has_changed or roots != self._roots or not self._number
+                self._roots = roots
+            # Otherwise a scan follows anyway.
+            if not has_changed and self._watch and self._scanned == self._number:
+                if self._watch.has_changed() or must_scan:
+                    # Calls in quick succession share one scan in the thread.
+                    has_changed = (
+                        time.monotonic() < self._next_scan and not must_scan or self._scan() != self._listing
+                    )
+            if has_changed:
+                for folder in {self._folder, *(root.folder for root in self._roots)} - self._proofs.keys():
+                    self._proofs[folder] = folders.prove(folder, self._id)
+                self._number += 1
+                is_sent = self._watch is not None
+                proofs = dict(self._proofs)
+                self._link.use(
+                    ProjectState(
+                        self._project,
+                        job=self._session.info["job"],
+                        session=self._id,
+                        number=self._number,
+                        is_sent=is_sent,
+                        written=0,
+                        folder=self._folder,
+                        path=self._path,
+                        proofs=proofs,
+                    )
+                )
+                self._link.before_submit = self._refresh
+                self._request()
+
+    def _scan(self) -> Listing:
+        assert self._watch is not None
+        start = time.monotonic()
+        listing = folders.scan(self._roots, self._watch.add)
+        for path, file in list(self._kept.items()):
+            if path not in listing and (file.is_written or not self._is_in_root(path)):
+                with contextlib.suppress(OSError):
+                    self._watch.add(os.path.dirname(path))
+                    stamp = files.stamp_of(os.stat(path))
+                    listing[path] = None if path.endswith("/") else stamp, _KEPT
+        self._next_scan = time.monotonic() + 5 * (time.monotonic() - start)
+        return listing
+
+    def _is_in_root(self, path: str) -> bool:
+        return any(is_inside(path, os.path.join(root.folder, root.name)) for root in self._roots)
+
+    def list_files(self) -> list[tuple[str, int | None, str]]:
+        """Return the path and the size of each file that the cluster has, and the reason for each one that it lacks."""
+        if self._watch is None:
+            return []
+        # An exchange begins with the question which files the file server has, so only the second one sees all.
+        for _exchange in range(2):
+            self.wait(None, self._request())
+        return [
+            (path, None if file.note else file.size, file.note)
+            for path, file in sorted(self._kept.items())
+            if file.note or file.digest != FOLDER
+        ]
+
+    # -- the thread ------------------------------------------------------------------------------------
+
+    def receive(self) -> None:
+        """A task has written files."""
+        with self._progress:
+            self._link.is_receiving = self._watch is not None
+            self._receives = self._request()
+
+    def wait(self, timeout: float | None, exchange: int = 0) -> None:
+        with self._progress:
+            exchange = exchange or self._receives
+            self._progress.wait_for(lambda: self._done >= exchange or self._session.ended, timeout)
+
+    def _request(self) -> int:
+        with self._progress:
+            self._wanted += 1
+            self._progress.notify_all()
+            return self._wanted
+
+    def _run(self) -> None:
+        while self._session.ended is None:
+            with self._progress:
+                self._progress.wait_for(lambda: self._wanted > self._done)
+                exchange = self._wanted
+            try:
+                while not self._send(self._collect()):
+                    pass
+            except Exception as error:  # waiting workers ask again
+                if self._session.ended is None:
+                    self._say(
+                        f"Tasks wait, because files cannot be exchanged with them: {type(error).__name__}: {error}"
+                    )
+            with self._progress:
+                self._done = exchange
+                self._link.is_receiving &= exchange < self._receives
+                self._progress.notify_all()
+        with self._lock:
+            assert self._watch is not None
+            self._watch.close()
+
+    def _collect(self) -> list[Written]:
+        """Receive the written files, and learn which files the server has. Return the last writes, to confirm them."""
+        writes: list[Written] = []
+        while True:
+            reply = self._server.call(
+                ProjectFileServer.collect, self._session.info["job"], writes, self._version
+            )
+            kept = (self._kept if reply.version.id == self._version.id else {}) | reply.changed
+            self._version = reply.version
+            self._kept = {path: file for path, file in kept.items() if file}
+            for written in (writes := reply.writes):
+                self._deliver(written, reply.contents)
+            if not reply.has_more:
+                return writes
+
+    def _send(self, delivered: list[Written]) -> bool:
+        """Send all differences. Return False if the file server has written files that must be received first."""
+        with self._lock:
+            number = self._number
+            listing = self._scan()
+            if number != self._scanned:  # workers learn of later changes only through a new number
+                self._scanned = number
+                self._listing = listing
+        changed: dict[str, File | None] = {}
+        contents: Contents = {}
+        size = 0
+        update = ProjectFileServer.update
+        id = self._version.id
+        sizes = []
+        for path in listing.keys() | self._kept.keys():
+            kept = self._kept.get(path)
+            stamp, note = listing.get(path, (None, None))
+            if note is None:  # a large written file exists only on its node
+                file = kept if kept and kept.is_written and kept.note else None
+            elif (
+                kept
+                and kept.digest
+                and (kept.is_written or note == _KEPT)
+                and note != folders.TOO_MANY
+                and self._is_unchanged(path, stamp, kept)
+            ):
+                continue
+            elif note == _KEPT:
+                file = kept if kept and not (kept.digest or kept.is_written) else None
+            elif note or path.endswith("/"):
+                file = File(FOLDER if path.endswith("/") else "", note=note)
+            elif self._is_unchanged(path, stamp, kept):
+                continue
+            else:
+                try:
+                    file, content = files.read(path)
+                    contents[file.digest] = content
+                    size += file.size
+                    sizes.append(file.size)
+                except OSError as error:
+                    file = File("", note=f"was not sent: {error.strerror}")
+            if not same(file, kept):
+                changed[path] = file
+            if size > BATCH_BYTES:
+                if not self._server.call(update, id, delivered, changed, contents, {}):
+                    return False
+                changed = {}
+                contents = {}
+                size = 0
+        # Before the last call, which lets tasks start. So the line appears in the cell that has caused it.
+        if sizes and (not self._has_sent or len(sizes) >= NOTED_FILES or sum(sizes) >= NOTED_BYTES):
+            self._has_sent = True
+            self._say(
+                f"Sending {counted(len(sizes), 'file')} ({byte_size(sum(sizes))}) to the cluster. To list them: "
+                "%rustray files, or rustray.util.state.list_files()"
+            )
+        return self._server.call(update, id, delivered, changed, contents, {self._id: number})
+
+    def _is_unchanged(self, path: str, stamp: Stamp | None, kept: File | None) -> bool:
+        if kept is None or stamp is not None and stamp[0] != kept.size:
+            return False
+        if path not in self._read or self._read[path][0] != stamp:
+            try:
+                self._read[path] = stamp, files.read(path)[0]
+            except OSError:
+                return False
+        return same(self._read[path][1], kept)
+
+    def _deliver(self, written: Written, contents: Contents) -> None:
+        path = written.path
+        file = written.file
+        host = written.host
+        if file is not None and not file.digest:
+            return self._say(f"A task has written {path}. It {file.note}.")
+        real = os.path.realpath(path)
+        own = [os.path.realpath(root.folder) for root in self._roots if not root.name]
+        parts = [os.path.relpath(real, folder).split("/") for folder in own if is_inside(real, folder)]
+        is_allowed = any(not any(part.startswith(".") and part != "." for part in one) for one in parts)
+        if path.endswith("/"):
+            with contextlib.suppress(OSError):  # a file has this name, or the folder is not empty
+                if is_allowed and file is not None:
+                    os.makedirs(real, exist_ok=True)
+                elif is_allowed and all(one is None or one.is_written for one in written.before):
+                    os.rmdir(real)
+            return None
+        stamp = files.stamp_of(os.stat(real)) if os.path.isfile(real) else None
+        known = [one for one in written.before if one and stamp and self._is_unchanged(real, stamp, one)]
+        if file is None:
+            with contextlib.suppress(OSError):  # the folder is read-only
+                if is_allowed and any(one.is_written for one in known):
+                    return os.unlink(real)
+            if stamp:
+                self._say(f"A task on {host} has deleted its copy of {path}. Your file stays.")
+        elif not (stamp and self._is_unchanged(real, stamp, file)):
+            reason = "Your file has other content than the task has seen"
+            if not is_allowed:
+                reason = "It is outside your folder"
+            elif known or not os.path.lexists(real) or self._keep_ignored(real, stamp, written):
+                try:
+                    return files.write_for_task(real, file, contents[file.digest])
+                except OSError as error:
+                    reason = f"It cannot be written here ({error.strerror})"
+            places = [os.path.dirname(real)] * is_allowed + [self._folder]
+            other = files.write_other_version(places, written, contents[file.digest])
+            self._say(f"A task on {host} has written {path}. {reason}, so the task's version is in {other}.")
+        return None
+
+    def _keep_ignored(self, path: str, stamp: Stamp | None, written: Written) -> bool:
+        """Return whether a task may replace an ignored file. It has not seen the content, so that gets another name."""
+        is_ignored = any(one and one.note == folders.IGNORED for one in written.before)
+        if not is_ignored or stamp is None or stamp[0] > folders.MAX_FILE_BYTES:
+            return False
+        try:
+            old, content = files.read(path)
+        except OSError:
+            return False
+        mine = written._replace(file=old, host=socket.gethostname())
+        other = files.write_other_version([os.path.dirname(path)], mine, content)
+        self._say(
+            f"A task on {written.host} has written the ignored file {path}. Your earlier version is in {other}."
+        )
+        return True
+
+    def _say(self, text: str) -> None:
+        if text not in self._said:
+            self._said.add(text)
+            cells.writer()("stderr", f"rustray: {text}\n")

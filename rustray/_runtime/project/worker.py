@@ -1,0 +1,218 @@
+"""The side of a worker on another machine: finds the program's folders there, and keeps their copy up to date."""
+
+from __future__ import annotations
+
+import importlib
+import os
+import socket
+import sys
+import threading
+from collections.abc import Callable
+
+from rustray._base import runtime_env
+from rustray._base.errors import RuntimeEnvSetupError, RustRayError, SessionError
+from rustray._base.runtime_env.variables import OF_MACHINE
+from rustray._base.system.watch import FolderWatch
+from rustray._base.wire.messages.client_node import SetupFailed
+from rustray._base.wire.messages.queries import ListJobs, SendProject
+from rustray._base.wire.messages.tasks import FilesWritten, Notice, Printed
+from rustray._runtime.client.project import ProjectState
+from rustray._runtime.client.session import Session
+from rustray._runtime.client.surroundings import Changes
+from rustray._runtime.project import files
+from rustray._runtime.project.copies import Copy
+from rustray._runtime.project.file_server import WAIT_S, FileServerClient, ProjectFileServer
+from rustray._runtime.project.folders import is_shared
+from rustray._runtime.project.guard import Guard
+
+MAX_NOTES = 5
+
+Notify = Callable[[Notice], None]
+
+
+class WorkerFiles:
+    """`notify` sends a notice of the running task."""
+
+    def __init__(self, session: Session, notify: Notify) -> None:
+        self._session = session
+        self._link = session.project
+        self._notify = notify
+        self._lock = threading.RLock()
+        self._is_set_up = False
+        self._entered: ProjectState | None = None
+        self._is_shared: dict[str, bool] = {}
+        self._server: FileServerClient | None = None
+        self._copy: Copy | None = None
+        self._announced = 0
+        self._host = socket.gethostname()
+
+    def enter(self, changes: Changes) -> Changes:
+        """Return the surroundings of a call as they are on this machine."""
+        self.before_task()
+        assert self._session.surroundings is not None
+        return changes._replace(
+            folder=changes.folder and self._place(changes.folder),
+            old_folder=self._session.surroundings.folder,
+            variables=[(name, text) for name, text in changes.variables if not OF_MACHINE.fullmatch(name)],
+        )
+
+    def before_task(self) -> None:
+        """Raises RuntimeEnvSetupError if the files of the task cannot arrive."""
+        if self._is_set_up and self._entered is self._link.state:
+            return
+        with self._lock:
+            try:
+                while self._link.state is None and not self._is_set_up and not self._ask(False):
+                    pass
+                if (state := self._link.state) is not None:
+                    state = self._update(state)
+                if not self._is_set_up:
+                    self._set_up(state)
+                self._entered = state
+            except (RustRayError, OSError) as error:
+                raise RuntimeEnvSetupError(
+                    f"A worker on {self._host} cannot prepare the program's files: {error}"
+                ) from None
+
+    def after_task(self, notify: Notify | None = None) -> None:
+        """Send the files that tasks have written. This also runs before a task submits another one."""
+        notify = notify or self._notify
+        with self._lock:
+            if self._copy is not None:
+                try:
+                    self._copy.send(self._watch)
+                except (RustRayError, OSError) as error:
+                    text = (
+                        f"rustray: Written files stay on {self._host} in {self._copy.top} for now: {error}\n"
+                    )
+                    notify(Printed("stderr", text, os.getpid()))
+                self._announce(self._copy, notify)
+
+    def _say(self, text: str) -> None:
+        self._notify(Printed("stderr", text, os.getpid()))
+
+    def _announce(self, copy: Copy, notify: Notify) -> None:
+        # Another worker may have sent the files of this worker's task.
+        if self._announced != copy.record.written:
+            self._announced = copy.record.written
+            self._link.on_written(self._announced)
+            notify(FilesWritten(self._announced))
+
+    def _ask(self, needs_files: bool) -> bool:
+        """Ask the program for its state. Return False if it does not answer now."""
+        requests = self._session.requests
+        state = self._link.state
+        # A later kernel may have sent the state.
+        job = self._session.info["job"] if state is None else state.job
+        try:
+            self._link.receive(requests.ask_driver(WAIT_S, SendProject(needs_files)))
+        except SessionError:
+            if not any(row["id"] == job and row["end"] is None for row in requests.query(ListJobs())):
+                raise SessionError(
+                    "The program has ended before it sent them. Submit the work again."
+                ) from None
+            return False
+        return True
+
+    def _update(self, state: ProjectState) -> ProjectState:
+        """Make the folders at least as new as `state`. Return the state that they have now."""
+        for folder in state.proofs.keys() - self._is_shared.keys():
+            self._is_shared[folder] = is_shared(folder, state.proofs[folder])
+        if not all(self._is_shared.values()):
+            if not state.is_sent:
+                while not self._ask(True):
+                    pass
+                return self._update(self._link.state or state)
+            server = self._server = self._server or FileServerClient(self._session, state.project)
+            while (name := server.call(ProjectFileServer.wait_for, state.session, state.number)) is None:
+                self._ask(True)
+            if self._copy is None:
+                self._start_copy(Copy(name, server))
+            assert self._copy is not None
+            notes = self._copy.update(self._watch)
+            if len(notes) > MAX_NOTES:
+                notes[MAX_NOTES:] = [f"{len(notes) - MAX_NOTES} more files are missing on {self._host}."]
+            for note in notes:
+                self._say(f"rustray: {note}\n")
+            self._announce(self._copy, self._notify)
+        sys.path[:0] = [path for path in map(self._place, state.path) if path not in sys.path]
+        importlib.invalidate_caches()
+        return state
+
+    def _start_copy(self, copy: Copy) -> None:
+        self._watch = FolderWatch()
+        self._copy = copy
+        self._link.before_submit = self.after_task
+        self._link.explain = self._explain
+        assert self._session.surroundings is not None
+        self._session.surroundings.copy = copy.top
+        copy.remove_unused_copies()
+        self._guard = Guard(
+            copy,
+            self._is_shared,
+            own=self._session.info["folder"],
+            say=lambda text: self._say(f"rustray: {text}\n"),
+        )
+        self._guard.install()
+
+    def _place(self, path: str) -> str:
+        """Return the path on this machine for a path of the program."""
+        folder = max(
+            (folder for folder in self._is_shared if files.is_inside(path, folder)), key=len, default=None
+        )
+        return (
+            path if self._copy is None or folder is None or self._is_shared[folder] else self._copy.top + path
+        )
+
+    def _set_up(self, state: ProjectState | None) -> None:
+        """Enter the working directory, and apply the rest of the runtime environment. Its variables are set."""
+        info = self._session.info
+        start = self._session.surroundings
+        assert start is not None
+        if state is not None:
+            os.makedirs(self._place(state.folder), exist_ok=True)
+            os.chdir(self._place(state.folder))
+        if env := info["runtime_env"]:
+            origins = {
+                copy: self._place(origin[0]) for copy, origin in env.get("origins", {}).items() if state
+            }
+            try:
+                runtime_env.apply(
+                    runtime_env.moved(env, origins),
+                    os.path.join(info["folder"], "packages"),
+                    self._say,
+                )
+            except RuntimeEnvSetupError as error:
+                self._session.send(SetupFailed(str(error)))  # so that not every task tries again
+                raise
+        start.folder = os.getcwd()
+        start.variables = dict(os.environ)
+        self._is_set_up = True
+
+    def _explain(self, error: BaseException) -> None:
+        if not isinstance(error, FileNotFoundError) or self._copy is None:
+            return
+        unsent = {
+            path: file.note for path, (file, _stamp) in self._copy.record.files.items() if not file.digest
+        }
+        top = self._copy.top
+        absolute = os.path.abspath(error.filename) if type(error.filename) is str else ""
+        named = absolute.removeprefix(top)
+        # Many libraries name the file only in the text of their error.
+        paths = [
+            path for path in unsent if (path == named if named else os.path.basename(path) in str(error))
+        ]
+        if paths:
+            advice = f"{paths[0]} {unsent[paths[0]]}."
+        elif absolute and not files.is_inside(absolute, top):
+            advice = f"{absolute} names a file of that machine."
+            if self._place(absolute) != absolute:
+                advice += " Use relative paths for the files of the program's folder."
+        elif note := self._guard.note_of_folder(absolute or os.getcwd()):
+            advice = f"{named or 'The working directory'} {note}."
+        else:
+            advice = (
+                "It has a copy of the program's folder. Hidden files and other folders are not there: see "
+                "docs/other-machines.md."
+            )
+        error.add_note(f"This task runs on {self._host}. {advice}")

@@ -1,0 +1,223 @@
+"""`rustray.per_worker`: values that a process loads once, and keeps for later maps, cells and tasks.
+
+1. A `PerWorker` is a recipe. The values are in a table of the process, so no pickle and no hash contains them.
+2. A value is valid for a recipe with the same content, as long as the files of its loading are unchanged. Each process
+   hashes its own copy of the recipe, because a task may have changed a variable before the first call.
+3. A recipe has a *label*: its hash in the process that has created it. Nodes prefer the workers with the labels of a
+   scheduling class. A label may choose a worker or free a value, but it never chooses a value.
+4. Before a process loads a value, it frees the values whose recipes no longer exist in the program.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import os
+import threading
+import uuid
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Generic, NamedTuple, ParamSpec, TypeVar
+from weakref import WeakKeyDictionary
+
+from rustray._base.errors import OptionError
+from rustray._base.model.option_checks import type_text
+from rustray._base.wire.messages.client_node import ValuesLoaded
+from rustray._pickling.integrations.random_numbers import keeping_global_numbers
+from rustray._pickling.serialization.changes import Watch
+from rustray._runtime.cache.loading import observed_load
+from rustray._runtime.cache.observer import are_unchanged, depend_on, observer_of_thread
+from rustray._runtime.cache.parts import PartHasher
+from rustray._runtime.cache.paths import Stamps
+from rustray._runtime.client.records import Running
+from rustray._runtime.client.session import current_or_none
+from rustray._runtime.worker.channel import running
+
+T = TypeVar("T")
+P = ParamSpec("P")
+
+
+class _Content(NamedTuple):
+    """What a recipe consists of.
+
+    `classes` are compared by identity, because `isinstance` fails for an instance of a class that was defined again.
+    """
+
+    digest: bytes
+    classes: frozenset[object]
+    texts: set[str]
+    libraries: set[str]
+
+
+@dataclass(eq=False)
+class _Loaded:
+    """A value. `task` has used it last. `variables` are the results of `_environment` before and after the loading."""
+
+    value: Any
+    content: _Content
+    files: Stamps
+    variables: list[dict[str, str]]
+    task: Running | None = None
+
+
+_lock = threading.RLock()
+_loaded: dict[bytes, _Loaded] = {}
+"""The values of this process by their labels."""
+_created: WeakKeyDictionary[PerWorker[Any], bool] = WeakKeyDictionary()
+"""The recipes of this process, except those of its tasks' senders, and whether `_existing` has not seen each."""
+_wanted: list[bytes] = []
+"""The labels of all recipes that existed in the sender of the last used recipe."""
+
+
+def per_worker(factory: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> PerWorker[T]:
+    """Return a function that gives `factory(*args, **kwargs)`. Each process loads this value once, at its first call.
+
+    A worker keeps the value for later maps, cells and tasks. It loads again if the factory, its variables, the
+    arguments or the files of the loading have changed. docs/models.md has all rules.
+
+    Raises
+    ------
+    OptionError: `factory` is not callable.
+
+    Example
+    -------
+    model = rustray.per_worker(SentenceTransformer, "sentence-transformers/all-MiniLM-L6-v2")
+    vectors = rustray.map(lambda texts: model().encode(texts), sentences, batch_size=64)
+    """
+    if not callable(factory):
+        raise OptionError(
+            f"per_worker() needs a function or a class, not {type_text(factory)}. Write per_worker(load, path), "
+            "and not per_worker(load(path))."
+        )
+    recipe = PerWorker[T](partial(factory, *args, **kwargs))
+    _created[recipe] = True
+    return recipe
+
+
+class PerWorker(Generic[T]):
+    """The result of `rustray.per_worker`. Call it to get the value."""
+
+    _content: _Content | None = None
+    _watch: Watch | None = None
+    _label = b""
+    _senders_labels: tuple[bytes, ...] = ()
+    """Empty in the process that has created the recipe."""
+    _scope: object = None
+    """The task, or the observer of the map, for which the files were checked."""
+
+    def __init__(self, recipe: Callable[[], T]) -> None:
+        self.recipe = recipe
+
+    def __call__(self) -> T:
+        task = running.get()
+        scope = observer_of_thread() or task
+        loaded = _loaded.get(self._label)
+        if scope is None or scope is not self._scope or loaded is None or loaded.content is not self._content:
+            # This variable would keep an outdated value during the loading.
+            del loaded
+            with task.clock.paused() if task and task.clock else contextlib.nullcontext(), _lock:
+                loaded = self._find(task)
+                self._scope = scope
+        return loaded.value  # type: ignore[no-any-return]
+
+    def _find(self, task: Running | None) -> _Loaded:
+        content = self._read(task)
+        if task is None:
+            _created.setdefault(self, False)
+        elif self._senders_labels:
+            _wanted[:] = self._senders_labels
+        if not _is_valid(_loaded.get(self._label), content):
+            self._load(task, content)
+        loaded = _loaded[self._label]
+        loaded.task = task
+        depend_on(loaded.files)
+        # Equal contents become one object, so that `__call__` can compare them quickly.
+        self._content = loaded.content
+        return loaded
+
+    def _read(self, task: Running | None) -> _Content:
+        """Hash the recipe if it may have changed. A task need not search a snapshot again for each batch."""
+        is_copy = task is not None and bool(self._senders_labels)
+        if self._content is None or not is_copy and (self._watch is None or self._watch.change()):
+            hasher = PartHasher(with_versions=False, streams={})
+            hasher.add("the recipe", self.recipe)
+            digest = hasher.finish()
+            digest = uuid.uuid4().bytes if hasher.doubt else digest
+            self._content = _Content(digest, hasher.classes(), hasher.texts, hasher.libraries)
+            if not is_copy:
+                self._watch = Watch(self.recipe)
+            if not self._senders_labels:
+                self._label = digest
+        return self._content
+
+    def _load(self, task: Running | None, content: _Content) -> None:
+        wanted = {*_wanted, *(recipe._label for recipe in _existing())}
+        kept = {label for label, one in _loaded.items() if label in wanted or task and one.task is task}
+        free_values(_loaded.keys() - (kept - {self._label}))
+        before = _environment(content)
+        try:
+            # The random numbers of an element must not depend on whether its worker had the value.
+            with keeping_global_numbers() if task else contextlib.nullcontext():
+                value, files = observed_load(self.recipe, content.texts, content.libraries)
+        except Exception as error:
+            # See `maps.batch`. Some errors allow no attribute, but all have a dict.
+            vars(error)["_has_failed_to_load"] = True
+            raise
+        _loaded[self._label] = _Loaded(value, content, files, [before, _environment(content)])
+        if self._watch is not None:
+            # Changes that the factory has made are no reason to run it again.
+            self._watch = Watch(self.recipe)
+        _report()
+
+    def label(self) -> bytes:
+        if not self._senders_labels:
+            self._read(None)
+        return self._label
+
+    def __getstate__(self) -> dict[str, object]:
+        """Hashes do not call this. They use only `recipe`."""
+        label = self.label()
+        labels = {label, *_wanted, *(one._label or one.label() for one in _existing())}
+        return {"recipe": self.recipe, "_label": label, "_senders_labels": tuple(sorted(labels))}
+
+    def __repr__(self) -> str:
+        factory = getattr(self.recipe, "func", None)
+        return f"per_worker({getattr(factory, '__qualname__', type(factory).__name__)})"
+
+
+def _existing() -> list[PerWorker[Any]]:
+    """Return the recipes of this process. A new one may replace one to which only the garbage of a map refers."""
+    if len(_created) > 1 and any(_created.values()):
+        gc.collect()
+    recipes = list(_created)
+    _created.update(dict.fromkeys(recipes, False))
+    return recipes
+
+
+def _is_valid(loaded: _Loaded | None, content: _Content) -> bool:
+    if loaded is None or loaded.content[:2] != content[:2]:
+        return False
+    return _environment(content) in loaded.variables and are_unchanged(loaded.files)
+
+
+def _environment(content: _Content) -> dict[str, str]:
+    """Return the environment variables that the recipe names. Imports set many others, which are no reason to load."""
+    return {name: value for name, value in os.environ.items() if name in content.texts}
+
+
+def free_values(labels: set[bytes] | None = None) -> None:
+    """Free some values, or all values."""
+    labels = set(_loaded) if labels is None else labels
+    for label in labels:
+        _loaded.pop(label, None)
+    if labels:
+        # The modules of a model refer to each other, and the next model may need their memory.
+        gc.collect()
+        _report()
+
+
+def _report() -> None:
+    session = current_or_none()
+    if session is not None and session.is_worker and session.backend.is_native:
+        session.send(ValuesLoaded(list(_loaded)))

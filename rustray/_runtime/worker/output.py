@@ -1,0 +1,478 @@
+"""Sends the printed text and the displays of tasks to their submitters.
+
+If a task prints more than its allowance, the rest is only written to the worker's log, and a line reports this.
+"""
+
+from __future__ import annotations
+
+import codecs
+import contextlib
+import io
+import os
+import socket
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Callable, Mapping
+from typing import Any, Protocol
+
+from rustray._base.system.files import path_of, unbuffer_c_output
+from rustray._base.system.modules import imported
+from rustray._base.wire.messages.tasks import Logged, Notice, Printed
+from rustray._pickling.integrations import worker_setup
+from rustray._runtime.client.records import OutputChannel, Running, Task
+from rustray._runtime.console.transcript import UNENDED, RateLimit, counted
+from rustray._runtime.worker import displays
+from rustray._runtime.worker.channel import running
+
+
+class WorkerLogFile(Protocol):
+    """Takes the text that no task shows: see `WorkerLog`."""
+
+    def write(self, text: str) -> None: ...
+    def read_new(self) -> str: ...
+    def path(self) -> str: ...
+
+
+class _Printed:
+    def __init__(self, task: Running) -> None:
+        self.task = task
+        self.line = OpenLine()
+        self.element: int | None = None  # the element of a map that has printed this line
+        # This is more than a cell shows, because `rustray.logs` also returns text that the cell does not show.
+        self.limit = RateLimit(burst=4 << 20, per_second=256 << 10)
+
+
+class _Buffer(io.BufferedIOBase):
+    """`sys.stdout.buffer` of a task. It stays open, because the next task uses it too."""
+
+    mode = "wb"
+
+    def __init__(self, stream: TaskStream) -> None:
+        self._stream = stream
+        self._decode = codecs.getincrementaldecoder("utf-8")("replace").decode
+        self.name = stream.name
+        self.raw = self
+
+    def writable(self) -> bool:
+        return True
+
+    def fileno(self) -> int:
+        return self._stream.fileno()
+
+    def write(self, data: Any) -> int:
+        content = memoryview(data).tobytes()
+        self._stream.write(self._decode(content))
+        return len(content)
+
+    def flush(self) -> None:
+        self._stream.flush()
+
+    close = flush
+
+
+class TaskStream(io.TextIOBase):
+    """A text stream that sends complete lines to the submitter of the task that prints them.
+
+    Text from a thread without a task belongs to the result of `main_task`. If that is None, the text goes to the log.
+    """
+
+    encoding = "utf-8"
+    errors = "replace"
+    mode = "w"
+    line_buffering = write_through = True
+
+    def __init__(
+        self, stream: str, fd: int, log: WorkerLogFile, main_task: Callable[[], Running | None]
+    ) -> None:
+        self._stream = stream
+        self._fd = fd
+        self.log = log
+        self.main_task = main_task
+        self._lock = threading.RLock()  # a signal handler may print
+        self.tasks: dict[tuple[int, int], _Printed] = {}
+        self.name = f"<{stream}>"
+        self.buffer = _Buffer(self)
+
+    def reconfigure(self, **_settings: object) -> None:
+        """Do nothing. Text is sent without an encoding or a delay."""
+
+    def detach(self) -> Any:
+        return self.buffer
+
+    def close(self) -> None:
+        """Stay open for the next task."""
+
+    def writable(self) -> bool:
+        return True
+
+    def fileno(self) -> int:
+        return self._fd
+
+    def write(self, text: str) -> int:
+        task = running.get() or self.main_task()
+        if task is None:
+            self.log.write(text)
+        else:
+            self.write_for(task, text, task.element)
+        return len(text)
+
+    def write_for(self, task: Running, text: str, element: int | None) -> None:
+        key = (id(task.channel), task.number)
+        with self._lock:
+            printed = self.tasks.get(key)
+            if printed is None:
+                printed = self.tasks[key] = _Printed(task)
+            if element != printed.element:
+                self._end_line(printed)
+                printed.element = element
+            if lines := printed.line.feed(text):
+                self._send(printed, lines)
+
+    def flush(self) -> None:
+        task = running.get() or self.main_task()
+        if task is not None:
+            self.flush_of(task)
+
+    def flush_of(self, task: Running) -> None:
+        with self._lock:
+            printed = self.tasks.get((id(task.channel), task.number))
+            if printed is not None and (part := printed.line.part(time.monotonic())):
+                self._send(printed, part)
+        task.channel.flush()
+
+    def write_to_file(self) -> None:
+        """Write to the file descriptor from now on, as the streams of an ordinary process do."""
+        file = open(self._fd, "w", buffering=1, encoding="utf-8", errors="replace", closefd=False)
+        self.write, self.flush = file.write, file.flush  # type: ignore[assignment, method-assign]
+
+    def tick(self, now: float) -> None:
+        """Send unfinished lines that no longer change, and report hidden text. Called about ten times a second."""
+        if not self.tasks:
+            return
+        with self._lock:
+            for printed in self.tasks.values():
+                if part := printed.line.settled(now):
+                    self._send(printed, part)
+                self._report_hidden(printed, now)
+
+    def end_of(self, task: Running) -> None:
+        with self._lock:
+            printed = self.tasks.pop((id(task.channel), task.number), None)
+            if printed is not None:
+                self._end_line(printed)
+                self._report_hidden(printed, float("inf"))
+
+    def _end_line(self, printed: _Printed) -> None:
+        if part := printed.line.end():
+            self._send(printed, part)
+        printed.line = OpenLine()
+
+    def _send(self, printed: _Printed, text: str) -> None:
+        if printed.limit.allows(time.monotonic(), len(text), text.count("\n")):
+            printed.task.show(self._stream, text, printed.element)
+        else:
+            self.log.write(text)
+
+    def _report_hidden(self, printed: _Printed, now: float) -> None:
+        if (hidden := printed.limit.report(now)) is not None:
+            place = f"{self.log.path()} on {socket.gethostname()}"
+            report = f"... {counted(*hidden)} only in the worker's log, {place} ...\n"
+            printed.task.show("stderr", report)
+
+
+class TaskOutput:
+    """The output of one worker process, and of the tasks that its tasks have submitted.
+
+    `main_task` returns the task that receives the output of threads without a task.
+    """
+
+    def __init__(
+        self,
+        main_task: Callable[[], Running | None],
+        channels: Mapping[int, OutputChannel],
+        log: WorkerLogFile | None = None,
+    ) -> None:
+        self._forked = False
+        self._main_task = main_task
+        self._channels = channels
+        self._displays = RateLimit(burst=64 << 20, per_second=4 << 20)
+        self._updates: dict[str, tuple[str, dict[str, Any], Running]] = {}
+        """The latest update of each display, as type, content and task. `tick` sends them about ten times a second."""
+        self._had_displays = False
+        self._updates_lock = threading.RLock()  # a signal handler may publish a display
+        self._log = log = log or WorkerLog(os.dup(1))  # the user's code may redirect its own output
+        self._streams = TaskStream("stdout", 1, log, main_task), TaskStream("stderr", 2, log, main_task)
+
+    @property
+    def stdout(self) -> TaskStream:
+        return self._streams[0]
+
+    def install(self) -> None:
+        if isinstance(sys.stdout, TaskStream) and isinstance(sys.stderr, TaskStream):
+            # The streams of a warm zygote stay in use, because its modules may have kept them, as log handlers do.
+            self._streams = sys.stdout, sys.stderr
+            for stream in self._streams:
+                stream.log = self._log
+                stream.main_task = self._main_task
+        sys.stdout, sys.stderr = self._streams
+        unbuffer_c_output()
+        worker_setup.install(
+            publish=self.publish,
+            send_record=self.log,
+            current_task=running.get,
+            is_in_map=self._is_in_map,
+            import_joblib_backend=lambda: __import__("rustray.util.joblib"),
+        )
+
+    def _is_in_map(self) -> bool:
+        task = running.get() or self._main_task()
+        return task is not None and task.is_in_map
+
+    def restore(self) -> None:
+        """Put back the streams that a task has replaced."""
+        if sys.stdout is not self._streams[0] or sys.stderr is not self._streams[1]:
+            for stream in (sys.stdout, sys.stderr):
+                with contextlib.suppress(Exception):  # the user's stream may be closed, or be None
+                    stream.flush()
+            sys.stdout, sys.stderr = self._streams
+
+    def after_fork(self) -> None:
+        """Write to the worker's log in a process that a task has forked. The worker sends this text for the task."""
+        self._forked = True
+        for stream in self._streams:
+            stream.write_to_file()
+
+    def tick(self, now: float) -> None:
+        task = self._main_task()
+        if task is not None:
+            self._send_log(task)
+        self._send_updates()
+        for stream in self._streams:
+            stream.tick(now)
+
+    def publish(self, kind: str, content: dict[str, Any], task: Running | None = None) -> None:
+        """Send a Jupyter message of the type `kind` to the cell of a task, by default the running one."""
+        if self._forked:  # this process has no connection, so only the text of the display appears
+            if text := content.get("data", {}).get("text/plain"):  # `clear_output` has no data
+                print(text)
+            return
+        task = task or running.get() or self._main_task()
+        if task is None:
+            return
+        self._had_displays = True
+        if kind == "update_display_data":
+            display = content["transient"].get("display_id", "")
+            self._updates.pop(display, None)  # the new update moves to the end
+            self._updates[display] = kind, content, task
+            return
+        self._send_updates()
+        self._send_log(task)
+        for stream in self._streams:
+            stream.flush_of(task)
+        self._send(kind, content, task)
+
+    def log(self, record: str) -> bool:
+        """Send a log record of the running task without any limit. Return False if there is no task."""
+        task = running.get() or self._main_task()
+        if task is None or self._forked:
+            return False
+        task.notify(Logged(record))
+        return True
+
+    def _send_updates(self) -> None:
+        """Send the latest updates in their order. The lock keeps an older update from arriving last."""
+        with self._updates_lock:
+            for display in list(self._updates):
+                update = self._updates.pop(display, None)
+                if update is not None:  # `publish` may be replacing it in another thread
+                    self._send(*update)
+
+    def _send(self, kind: str, content: dict[str, Any], task: Running) -> None:
+        text = displays.packed(content)
+        if not self._displays.allows(time.monotonic(), len(text)):
+            self._displays.report(float("inf"))  # each hidden display is reported by its own text
+            text = displays.without(content, "there are too many displays at once")
+        task.show(kind, text, task.element)
+        task.channel.flush()
+
+    def show_figures(self, task: Running) -> None:
+        plots = imported("rustray._pickling.integrations.matplotlib_backend")
+        if plots is None:
+            return  # the task has not used matplotlib
+        try:
+            plots.show_open(task)
+        except Exception:  # an error in matplotlib or in the user's figure appears in place of the figure
+            task.show("stderr", traceback.format_exc(), task.element)
+
+    def end_of(self, task: Running) -> None:
+        if self._had_displays:  # otherwise the lock is not needed
+            self._send_updates()
+        self._send_log(task)
+        if "rustray._pickling.integrations.matplotlib_backend" in sys.modules:
+            self.show_figures(task)
+        out, err = self._streams
+        if out.tasks or err.tasks:
+            out.end_of(task)
+            err.end_of(task)
+
+    def _send_log(self, task: Running) -> None:
+        """Send text that was not printed by Python. It counts as output of `task`."""
+        if text := self._log.read_new():
+            # In a larger batch, an earlier element may have written it.
+            self._streams[0].write_for(task, text, task.only_element)
+
+    def forward(self, notice: Notice, _name: str, task: Task | None) -> None:
+        """Send a notice of a nested task to the submitter of its parent task, after the parent's own displays."""
+        self._send_updates()
+        current = self._main_task()
+        parent = task.parent if task is not None else None
+        if parent is not None and parent[0] in self._channels:
+            channel = self._channels[parent[0]]
+            number = parent[1]
+        elif current is not None:
+            channel = current.channel
+            number = current.number
+        else:
+            return
+        if isinstance(notice, Printed):
+            # The submitter knows only the elements of its own map. In a larger batch, any may have submitted the task.
+            element = None
+            if current is not None and current.channel is channel and current.number == number:
+                element = current.only_element
+            notice = Printed(notice.kind, notice.text, notice.pid or os.getpid(), element)
+        channel.notify(number, notice)
+
+
+MAX_READ_BYTES = 1 << 20
+"""If more bytes were written to the log, only the last ones are read."""
+
+
+class WorkerLog:
+    """The log file of a worker. The file descriptors 1 and 2 of the process write to it.
+
+    C libraries and child processes write directly to the file, and `read_new` returns this text. So the log contains
+    even the last output of a dying process.
+    """
+
+    def __init__(self, fd: int) -> None:
+        self._fd = fd
+        self._lock = threading.RLock()
+        self._reader: int | None = None
+        self._position = os.fstat(fd).st_size
+        self._unread = b""
+
+    def write(self, text: str) -> None:
+        """Append text that `read_new` does not return. If the disk is full, the text is lost."""
+        data = text.encode("utf-8", "backslashreplace")
+        with self._lock:
+            self._read()
+            while data:
+                try:
+                    written = os.write(self._fd, data)
+                except OSError:
+                    return  # a task must not fail because the disk is full
+                self._position += written
+                data = data[written:]
+
+    def read_new(self) -> str:
+        if not self._unread and os.lseek(self._fd, 0, os.SEEK_END) == self._position:
+            return ""  # `lseek` takes half the time of `fstat`, and this runs after each task
+        with self._lock:
+            self._read()
+            data, self._unread = self._unread, b""
+        return data.decode("utf-8", "replace")
+
+    def _read(self) -> None:
+        end = os.fstat(self._fd).st_size
+        if end < self._position:  # the node has truncated the file
+            self._position = end
+        if end == self._position:
+            return
+        start = max(self._position, end - MAX_READ_BYTES)
+        self._position = end
+        try:
+            if self._reader is None:
+                self._reader = os.open(self.path(), os.O_RDONLY)
+            self._unread = (self._unread + os.pread(self._reader, MAX_READ_BYTES, start))[-MAX_READ_BYTES:]
+        except OSError:
+            pass  # the file was deleted
+
+    def path(self) -> str:
+        """Return the path of the log file."""
+        return path_of(self._fd)
+
+
+BAR_S = 0.25
+"""Minimum number of seconds between two steps of a progress bar."""
+
+
+class OpenLine:
+    """Collects the text of one stream and returns it in complete lines.
+
+    A "\\r" returns to the start of the line, so only the text after it is sent. If the beginning of the line was sent
+    before, the new text starts with "\\r" and replaces it.
+    """
+
+    def __init__(self) -> None:
+        self._unsent = ""
+        self._begun = False
+        """Whether the beginning of the current line was sent."""
+        self._seen = ""
+        self._bar_at = float("-inf")
+
+    def feed(self, text: str) -> str:
+        text = self._unsent + text
+        lines, newline, rest = text.rpartition("\n")
+        if "\r" in text:
+            if newline:
+                first, *others = lines.split("\n")
+                replaces = self._begun and "\r" in first.rstrip("\r")
+                lines = "\n".join(["\r" * replaces + _visible(first), *map(_visible, others)])
+            rest = _shortened(rest)
+        self._unsent = rest
+        if not newline:
+            return ""
+        self._begun = False
+        return lines + newline
+
+    def part(self, now: float) -> str:
+        """Return the unfinished line, or "" if there is none or if a progress bar has changed too recently."""
+        part = self._unsent.rstrip("\r")
+        if part.startswith("\r"):
+            if now < self._bar_at + BAR_S:
+                return ""
+            self._bar_at = now
+        if not part:
+            return ""
+        self._unsent = "\r" if self._unsent.endswith("\r") else ""
+        self._begun = True
+        return part
+
+    def settled(self, now: float) -> str:
+        """Return the unfinished line if it has not changed since the last call, or ""."""
+        if self._unsent and self._unsent == self._seen:
+            self._seen = ""
+            return self.part(now)
+        self._seen = self._unsent
+        return ""
+
+    def end(self) -> str:
+        """Return the rest of an unfinished line, and mark its end with `UNENDED`."""
+        self._bar_at = float("-inf")
+        begun = self._begun
+        part = self.part(0.0)
+        return part + UNENDED if part or begun else ""
+
+
+def _visible(line: str) -> str:
+    """Return the part of a complete line that remains visible."""
+    return line.rstrip("\r").rpartition("\r")[2]
+
+
+def _shortened(part: str) -> str:
+    """Shorten an unfinished line to its visible part. Keep one "\\r" before it and one after it, if there were any."""
+    body = part.rstrip("\r")
+    _hidden, returned, visible = body.rpartition("\r")
+    return returned + visible + "\r" * (len(body) < len(part))

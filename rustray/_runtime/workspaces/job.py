@@ -1,0 +1,287 @@
+"""Owns the calls of one run in a workspace: one call for each rank. It stops all ranks if one of them fails."""
+
+from __future__ import annotations
+
+import re
+import threading
+import time
+from array import array
+from collections import Counter, defaultdict
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import NamedTuple
+
+from rustray._base.errors import ActorDiedError, TaskCancelledError
+from rustray._base.errors.error_packing import pack_system_error, read_summary
+from rustray._base.model.ids import make_object_id, number_of, task_id
+from rustray._base.model.inspection import Inspection
+from rustray._base.text.code import line_of
+from rustray._base.wire.messages.queries import InspectWorker
+from rustray._base.wire.messages.tasks import Notice, Printed, Stall
+from rustray._pickling import serialization
+from rustray._pickling.serialization.pickler import OnArrival
+from rustray._runtime.api.actors import ActorHandle
+from rustray._runtime.client.cancellation import Stopped
+from rustray._runtime.client.losses import error_line
+from rustray._runtime.client.objects import (
+    ObjectRef,
+    entries_of,
+    error_of,
+    is_inline,
+    is_ready,
+    plain_parts,
+    task_of,
+    when_ready,
+)
+from rustray._runtime.client.records import ERROR, INTERRUPTED, VALUE, Entry, Sink, Task, inline
+from rustray._runtime.client.session import Session
+from rustray._runtime.client.tasks import TaskTemplate
+from rustray._runtime.maps.records import (
+    Chunk,
+    Elements,
+    Item,
+    MapRequest,
+    Outcome,
+    Piece,
+    Report,
+    Rows,
+    RunningElement,
+    Status,
+    decode,
+)
+
+TICK_S = 0.1
+"""Seconds between two looks at the ranks. After an error, the other ranks have this long to fail by themselves."""
+INSPECT_S = 1.0
+"""How long the report of an error waits for the lines of the other ranks, in seconds."""
+INTERRUPT_S = 2.0
+"""A rank is killed if it has not reacted to an interrupt after this many seconds."""
+MAX_LINES = 100_000
+"""The number of different lines that are compared."""
+
+
+class Ranks(NamedTuple):
+    """The processes of a workspace. With `gives_lists`, each result is a list with a value for each rank."""
+
+    workspace: str
+    actors: Sequence[ActorHandle]
+    gives_lists: bool
+
+    def name(self, rank: int) -> str:
+        return f"{f'Rank {rank} of the' if self.gives_lists else 'The'} workspace {self.workspace!r}"
+
+
+def item_or_ref(ref: ObjectRef) -> Item | ObjectRef:
+    """Return the value if it is small, is in this process and contains no refs. Otherwise return the ref."""
+    parts = plain_parts(ref)
+    return ref if parts is None else Item(*parts, [])
+
+
+class Repeats:
+    """Hides the output that another rank has already shown. A rank may still repeat its own lines."""
+
+    def __init__(self) -> None:
+        self._counts: dict[int, Counter[int]] = defaultdict(Counter)
+
+    def new_part(self, rank: int, kind: str, text: str) -> str:
+        if len(self._counts) > MAX_LINES:
+            self._counts.clear()
+        new = ""
+        for line in re.findall(r".*\n|.+", text):
+            counts = self._counts[hash((kind, line))]
+            if counts[rank] == max(counts.values(), default=0):
+                new += line
+            counts[rank] += 1
+        return new
+
+
+class RanksJob:
+    """Takes the place of a `maps.job.MapJob`, which describes the parameters, the attributes and the methods."""
+
+    def __init__(
+        self, session: Session, request: MapRequest, output: Sink, on_end: Callable[[], object], keeps: bool
+    ) -> None:
+        assert request.ranks is not None
+        self._session = session
+        self._request = request
+        self._ranks = request.ranks
+        self._output = output
+        self._on_end = on_end
+        self._repeats = Repeats()
+        self._tasks: list[Task] = []  # only those of running ranks are certain to exist
+        self._results: list[list[ObjectRef]] = []  # for each rank: its `Outcome`, the value, the variables
+        self._ended: list[int] = []  # ranks, in the order of their ends
+        self._stop_as: Status | None = None
+        self._changed = threading.Condition()
+        self.layout = request.layout
+        self.labels: list[Sequence[object] | Rows] = [[None]]
+        self.refs: list[ObjectRef] = []
+        self.state = Report()
+
+    def add(self, _chunk: Chunk) -> None:
+        session = self._session
+        request = self._request
+        del self._request  # it has the variables
+        count = 1 + len(self.layout.outputs)
+        elements = Elements(request.id, [0], [None], is_plain=True, added=None, seconds=0.0, is_trial=False)
+        # After Ctrl-C, all ranks must have the call, and the thread must stop them.
+        with session.reactor.shield:
+            for rank, actor in enumerate(self._ranks.actors):
+                template = TaskTemplate(
+                    method=f"run@@{self.layout.name}",
+                    returns=count,
+                    output=partial(self._on_output, rank),
+                    observer=request.observer,
+                )
+                refs = session.tasks.submit(actor._channel, template, (request.code, elements, None), {})
+                self._results.append(refs)
+                self._tasks.append(task_of(refs[1]))  # type: ignore[arg-type]
+                when_ready(refs[1], partial(self._on_ended, rank))
+            # These are further results of the first rank's call. So `explain` and `cancel` find a task for them.
+            number = number_of(self._results[0][0].binary())
+            ids = (make_object_id(session.client, number, at) for at in range(count, 2 * count - 1))
+            self.refs = [session.objects.new_ref(Entry(id, True, self._tasks[0])) for id in ids]
+            threading.Thread(target=self._run, name="rustray-map-ranks", daemon=True).start()
+
+    def report(self, received: int, timeout: float) -> Report:
+        self._wait(lambda: not self.is_busy, timeout)
+        return replace(self.state, pieces=self.state.pieces[received:])
+
+    def stop(self) -> Stopped:
+        self._stop_as = Status.STOPPED
+        self._wait(lambda: not (self.refs and self.is_busy), None)
+        return self.state.stopped or Stopped()
+
+    def time_out(self) -> None:
+        self._stop_as = Status.TIMED_OUT
+
+    @property
+    def is_busy(self) -> bool:
+        return self.state.status is Status.RUNNING
+
+    def drop_results(self) -> None:
+        self.refs = []
+
+    def _wait(self, condition: Callable[[], object], timeout: float | None) -> None:
+        with self._changed:
+            self._changed.wait_for(condition, timeout)
+
+    def _on_ended(self, rank: int) -> None:
+        with self._changed:
+            self._ended.append(rank)
+            self._changed.notify_all()
+
+    def _on_output(self, rank: int, notice: Notice, name: str, task: Task | None) -> None:
+        match notice:
+            case Stall():
+                return
+            case Printed(kind="stdout" | "stderr" | "display_data") if len(self._ranks.actors) > 1:
+                if not (text := self._repeats.new_part(rank, notice.kind, notice.text)):
+                    return
+                notice = Printed(notice.kind, text, notice.pid)
+        self._output(notice, name, task)
+
+    def _note(self, text: str) -> None:
+        self._output(Printed("stderr", f"rustray: {text}\n"), "", None)
+
+    # -- the thread ------------------------------------------------------------------------------------
+
+    def _running(self) -> dict[int, Task]:
+        return {rank: task for rank, task in enumerate(self._tasks) if rank not in self._ended}
+
+    def _errors(self) -> dict[int, bytes]:
+        return {rank: error for rank in self._ended.copy() if (error := error_of(self._results[rank][1]))}
+
+    def _run(self) -> None:
+        began = time.monotonic()
+        while (running := self._running()) and not (self._stop_as or self._errors()):
+            if any(task.cancelled for task in running.values()):  # for example by `cancel_all`
+                self._stop_as = Status.STOPPED
+            seconds = time.monotonic() - began
+            line = self._session.describer.line_of(running[min(running)]) if seconds > INTERRUPT_S else ""
+            self.state = Report(running=[RunningElement(0, seconds, line)], batches=1)
+            self._wait(lambda: not self._running(), TICK_S)
+        error = None
+        if self._stop_as is None and self._errors():
+            self._wait(lambda: not self._running(), TICK_S)
+            error = self._first_error()
+        stopped = self._stop_ranks()
+        if error is None and (stopped.killed or self._errors()):
+            error = pack_system_error(TaskCancelledError.of(self.layout.name))
+        report = Report(Status.DONE, [self._piece(error, time.monotonic() - began)], stopped=stopped)
+        if error is not None and read_summary(error).cancelled:
+            report = Report(self._stop_as or Status.STOPPED, stopped=stopped)
+        for position, entry in enumerate(entries_of(self.refs), 1):
+            self._settle(entry, [refs[position] for refs in self._results], error)
+        self._results = []
+        with self._changed:
+            self.state = report
+            self._changed.notify_all()
+        self._on_end()
+
+    def _first_error(self) -> bytes:
+        """Return the error of the run. If there are several ranks, also print it at once, with the others' lines."""
+        lines = self._lines()
+        # When a rank dies, the others may fail before its node has reported the death.
+        self._wait(lambda: all(task.state is not INTERRUPTED for task in self._running().values()), INSPECT_S)
+        errors = self._errors()
+        dead = [rank for rank in errors if self._ranks.actors[rank]._channel.dead]
+        rank = (dead or list(errors))[0]
+        name = self._ranks.name(rank)
+        summary = read_summary(errors[rank])
+        if self._running():
+            self._note(" ".join([f"{name} has failed: {error_line(summary).rstrip('.: ')}.", *lines]))
+        if dead:
+            text = f"{name} has lost its process and its variables. The next run starts it again. {summary.message}"
+            return pack_system_error(ActorDiedError(text))
+        return errors[rank]
+
+    def _lines(self) -> list[str]:
+        lines: dict[int, str] = {}
+
+        def on_answer(rank: int, inspection: Inspection | None) -> None:
+            view = inspection and inspection.view_of(task_id(self._session.client, running[rank].number))
+            with self._changed:
+                lines[rank] = line_of(view.stack) if view else ""
+                self._changed.notify_all()
+
+        running = self._running()
+        for rank, task in running.items():
+            worker = task.target.worker  # type: ignore[attr-defined]
+            self._session.requests.query_soon(InspectWorker(worker), partial(on_answer, rank))
+        self._wait(lambda: len(lines) == len(running), INSPECT_S)
+        return [f"Rank {rank} is at {lines[rank]}." for rank in running if lines.get(rank)]
+
+    def _stop_ranks(self) -> Stopped:
+        running = self._running()
+        for task in running.values():
+            self._session.tasks.cancel(task, force=False, recursive=True)
+        self._wait(lambda: not self._running(), INTERRUPT_S)
+        stuck = self._running()
+        for rank in stuck:
+            self._ranks.actors[rank]._channel.kill(True)
+            self._note(
+                f"{self._ranks.name(rank)} has not reacted to the interrupt and was killed. Its variables are gone. "
+                "The next run starts it again."
+            )
+        # The next run must not find the old process.
+        self._wait(lambda: not self._running(), INTERRUPT_S)
+        return Stopped(interrupted=len(running) - len(stuck), killed=len(stuck))
+
+    def _piece(self, error: bytes | None, seconds: float) -> Piece:
+        outcomes = (decode(refs[0]) for refs in self._results if is_inline(refs[0]))
+        drawn = [number for outcome in outcomes for number in outcome.drawn.get(0, ())]
+        errors = {0: error} if error else {}
+        value = tuple(range(len(self.layout.outputs)))  # see `PlainCell.__call__`
+        return Piece([0], Outcome([value], array("d", [seconds]), errors, drawn={0: drawn}), 0, errors)
+
+    def _settle(self, entry: Entry, refs: list[ObjectRef], error: bytes | None) -> None:
+        """Give one result the values of all ranks. They are not unpickled here, and large ones are not copied."""
+        objects = self._session.objects
+        if any(error_of(ref) or not is_ready(ref) for ref in refs):
+            return objects.settle(entry, ERROR, error)
+        values = [OnArrival(decode, item_or_ref(ref)) for ref in refs]
+        packed = serialization.serialize(values if self._ranks.gives_lists else values[0], "the result")
+        objects.set_contents(entry, self._session.sharing.share(packed.refs))
+        objects.settle(entry, VALUE, inline(packed))

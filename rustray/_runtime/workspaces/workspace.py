@@ -1,0 +1,342 @@
+"""`rustray.Workspace`. The cluster has all its state, so any program of the namespace can continue with it.
+
+A workspace exists as long as its placement group. `rustray.kv` has its options, and the names of each rank's variables.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import math
+import re
+import sys
+import time
+import uuid
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from itertools import chain
+from typing import Any, Literal, NamedTuple, Self
+
+from rustray import kv
+from rustray._base.errors import (
+    ActorDiedError,
+    ActorNotFoundError,
+    InfeasibleError,
+    OptionError,
+    PlacementGroupNotFoundError,
+    UnsupportedError,
+)
+from rustray._base.model import option_checks as check
+from rustray._base.model.ids import WORKSPACE_PREFIX
+from rustray._base.model.options import TaskOptions
+from rustray._base.model.strategies import PlacementGroupSchedulingStrategy
+from rustray._base.text import amounts
+from rustray._base.wire.messages.queries import FindGroup, ListLaunches, ListNodes
+from rustray._pickling.integrations.settings.cell_settings import read_settings
+from rustray._runtime.api import core
+from rustray._runtime.api.actors import ActorHandle
+from rustray._runtime.cache.fingerprints import Subject
+from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.session import Session, auto_init, current
+from rustray._runtime.console.output import output_of
+from rustray._runtime.maps.card import MapCard
+from rustray._runtime.maps.inputs import Inputs
+from rustray._runtime.maps.records import Layout, MapRequest
+from rustray._runtime.maps.run import MapRun, Work
+from rustray._runtime.maps.state import MapState
+from rustray._runtime.workspaces.job import Ranks, RanksJob
+from rustray._runtime.workspaces.rank import (
+    FunctionInWorkspace,
+    Names,
+    RankMachine,
+    WorkspaceRank,
+    recorded_names,
+)
+from rustray.util.placement_group import (
+    PlacementGroup,
+    get_placement_group,
+    placement_group,
+    placement_group_table,
+    remove_placement_group,
+)
+
+QUIET_S = 3.0
+"""After this many seconds, a line shows what a run is waiting for."""
+
+Options = dict[str, Any]
+"""The arguments of `Workspace` besides its name."""
+
+_used: dict[str, Options] = {}
+"""The workspaces that this process has used and not closed. They may have ended with their cluster."""
+
+
+class Prepared(NamedTuple):
+    """A workspace that is ready for a run. `own` and `read` are described at `Names`."""
+
+    ranks: Ranks
+    own: set[str]
+    read: set[str]
+    is_new: bool
+
+
+class Workspace:
+    """Processes that keep variables between runs, such as a model on a GPU. `%%remote -w NAME` uses the same ones.
+
+    This starts the workspace, or finds the workspace with this name. It returns when all ranks are running. In a
+    notebook, or after ``init(namespace=...)``, the workspace stays until `close`. Otherwise it ends with the program.
+
+    Parameters
+    ----------
+    ranks: the number of processes. They get the environment variables of `torchrun`, and `run` returns a list.
+    num_cpus, num_gpus, memory, resources: reserved for each rank until `close`. The default is one CPU.
+
+    Raises
+    ------
+    OptionError: the workspace exists with other options.
+    InfeasibleError: the cluster is too small.
+    UnsupportedError: the cluster is a cluster of Ray or Dask.
+
+    Example
+    -------
+    with rustray.Workspace("train", num_gpus=1) as workspace:
+        workspace.run(lambda space: space.update(model=load_model()))
+        workspace.run(lambda space: space["model"].predict(images))
+    """
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        ranks: int | None = None,
+        num_cpus: float | None = None,
+        num_gpus: float | None = None,
+        memory: int | str | None = None,
+        resources: Mapping[str, float] | None = None,
+    ) -> None:
+        self.name = name
+        given = {"num_cpus": num_cpus, "num_gpus": num_gpus, "memory": memory, "resources": resources}
+        prepare(name, given | {"ranks": ranks})
+
+    def run(self, function: Callable[[dict[str, Any]], object]) -> Any:
+        """Call the function in each rank, with the dict of the rank's variables. Return its value.
+
+        With `ranks`, return a list with the value of each rank. If one rank raises an exception, the others are
+        interrupted, and this method raises the exception. The function travels like the function of a task.
+
+        Raises
+        ------
+        ActorDiedError: a rank has lost its process. The next run starts it again, without its variables.
+        OptionError: the workspace was closed.
+        """
+        if self.name not in _used:
+            raise OptionError(f"The workspace {self.name!r} was closed. Create a new one with Workspace().")
+        ranks = prepare(self.name, {}).ranks
+        name = getattr(function, "__name__", self.name)
+        layout = Layout(name, 1, (), ("value",), expected=1, is_plain_cell=True)
+        refs: list[ObjectRef] = []
+
+        class Job(RanksJob):
+            def drop_results(self) -> None:
+                refs.extend(self.refs)
+
+        def start(session: Session, request: MapRequest, _state: object) -> RanksJob:
+            show = output_of(session).sink or (lambda *_output: None)
+            return Job(session, replace(request, ranks=ranks), show, lambda: None, keeps=False)
+
+        subject = Subject(name, function, settings=read_settings())
+        MapRun(
+            current(),
+            start,
+            Work(subject, function, FunctionInWorkspace, content=None),
+            Inputs([None]),
+            layout,
+            TaskOptions(),
+            resume=False,
+            seed=None,
+            block=True,
+            keep=None,
+            card=_NoCard(MapState(layout, time.time()), uuid.uuid4().hex),
+        ).run()
+        return core.get(refs.pop())
+
+    def close(self) -> None:
+        """End the processes, and free their resources. Closing a workspace again does nothing."""
+        with contextlib.suppress(PlacementGroupNotFoundError):
+            close(self.name)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self.close()
+
+
+class _NoCard(MapCard):
+    def display(self) -> None:
+        pass
+
+
+def close(name: str, namespace: str = "") -> None:
+    """Close a workspace. Raises PlacementGroupNotFoundError if it does not exist."""
+    session = current()
+    key = WORKSPACE_PREFIX + name
+    namespace = namespace or session.info["namespace"]
+    if namespace == session.info["namespace"]:
+        _used.pop(name, None)
+    remove_placement_group(PlacementGroup(session.requests.query(FindGroup(key, namespace))[0]))
+    for one in kv.keys(f"{key}/", namespace=namespace):
+        kv.delete(one, namespace=namespace)
+
+
+def prepare(name: str, given: Options) -> Prepared:
+    """Start what is missing of a workspace, and wait until its earlier runs have ended."""
+    if not auto_init().backend.is_native:
+        raise UnsupportedError(
+            "Workspaces need a cluster of RustRay. On Ray and Dask, keep state in an actor."
+        )
+    if not re.fullmatch(r"[\w.-]+", check.text("name", name)):
+        raise OptionError(
+            f"{name!r} is not a valid name of a workspace. Use letters, digits, '_', '.' and '-'."
+        )
+    given = {option: value for option, value in given.items() if value is not None}
+    try:
+        return _prepare(name, given)
+    except ActorDiedError:  # a rank has died just now, and still had its name
+        return _prepare(name, given)
+
+
+def _prepare(name: str, given: Options) -> Prepared:
+    key = WORKSPACE_PREFIX + name
+    wanted = _checked(given or _used.get(name, {}))
+    try:
+        group = get_placement_group(key)
+    except PlacementGroupNotFoundError:
+        if name in _used:
+            _note(
+                f"The workspace {name!r} has ended since its last use. It starts again. Its variables are gone."
+            )
+        _check_size(name, wanted)
+        kv.put(f"{key}/options", json.dumps(wanted).encode())
+        group = placement_group([_bundle(wanted)] * (wanted["ranks"] or 1), name=key, lifetime=_lifetime())
+        try:
+            return _prepare_ranks(name, wanted, group, is_new=True)
+        except BaseException:  # otherwise the group would take its resources later
+            close(name)
+            raise
+    options = json.loads(kv.get(f"{key}/options", b""))
+    for option in given:
+        if wanted[option] != options[option]:
+            raise OptionError(
+                f"The workspace {name!r} has {option}={options[option]}, not {wanted[option]}. Leave out the option, "
+                f"or close the workspace first, which drops its variables: %rustray close {name}, or "
+                f"rustray.Workspace({name!r}).close()"
+            )
+    return _prepare_ranks(name, options, group, is_new=False)
+
+
+def _prepare_ranks(name: str, options: Options, group: PlacementGroup, is_new: bool) -> Prepared:
+    actors: list[ActorHandle] = []
+    ranks = Ranks(name, actors, gives_lists=options["ranks"] is not None)
+    for rank in range(group.bundle_count):
+        key = f"{WORKSPACE_PREFIX}{name}/{rank}"
+        try:
+            actors.append(core.get_actor(key))
+        except ActorNotFoundError:
+            if not is_new:
+                _check_size(name, options)
+                lost = ", ".join(sorted(recorded_names(key))) or "none"
+                _note(f"{ranks.name(rank)} starts again in a new process. These variables are gone: {lost}.")
+            # No handle needs to keep this actor alive. It ends with the group.
+            strategy = PlacementGroupSchedulingStrategy(group, rank)
+            placed = _resources(options) | {
+                "name": key,
+                "lifetime": "detached",
+                "scheduling_strategy": strategy,
+            }
+            actors.append(core.remote(**placed)(WorkspaceRank).remote(key))
+    refs = [actor.prepare.remote() for actor in actors]
+    if core.wait(refs, num_returns=len(refs), timeout=QUIET_S)[1]:
+        reason = placement_group_table(group)["reason"] or "it is starting, or an earlier run has not ended"
+        _note(f"Waiting for the workspace {name!r}: {reason}. rustray.status() shows what is in use.")
+    names: list[Names] = core.get(refs)
+    if ranks.gives_lists:
+        # Each run gets a new port. On the old one, `init_process_group` would read the addresses of the old group.
+        machines = [one.machine for one in names]
+        is_local = len({machine.host for machine in machines}) == 1
+        core.get(
+            [actor.join.remote(rank_variables(machines, at), is_local) for at, actor in enumerate(actors)]
+        )
+    _used[name] = options
+    own = {name for one in names for name in one.own}
+    return Prepared(ranks, own, {name for one in names for name in one.read} - own, is_new)
+
+
+def rank_variables(machines: Sequence[RankMachine], rank: int) -> dict[str, str]:
+    """Return the environment variables that `torchrun` would give to a rank. Each node is one of its groups."""
+    nodes = list(dict.fromkeys(machine.node for machine in machines))
+    local = [at for at, machine in enumerate(machines) if machine.node == machines[rank].node]
+    hosts = {machine.host for machine in machines}
+    variables = {
+        "RANK": rank,
+        "WORLD_SIZE": len(machines),
+        "LOCAL_RANK": local.index(rank),
+        "LOCAL_WORLD_SIZE": len(local),
+        "GROUP_RANK": nodes.index(machines[rank].node),
+        "GROUP_WORLD_SIZE": len(nodes),
+        "ROLE_RANK": rank,
+        "ROLE_WORLD_SIZE": len(machines),
+        "MASTER_ADDR": machines[0].address if len(hosts) > 1 else "127.0.0.1",
+        "MASTER_PORT": machines[0].port,
+    }
+    # The first GPU of each rank comes first, so that LOCAL_RANK is its index. CUDA refuses a repeated GPU.
+    if gpus := dict.fromkeys(chain(*zip(*(machines[at].gpus for at in local), strict=True))):
+        variables["CUDA_VISIBLE_DEVICES"] = ",".join(map(str, gpus))
+    return {name: str(value) for name, value in variables.items()}
+
+
+def _checked(given: Options) -> Options:
+    """Return all options. Equal amounts have equal values."""
+    if (ranks := given.get("ranks")) is not None:
+        ranks = check.count(least=1)("ranks", ranks)
+    options = TaskOptions.build(_resources(given))
+    names = "num_cpus", "num_gpus", "memory", "resources"
+    return {"ranks": ranks} | {name: getattr(options, name) for name in names}
+
+
+def _resources(options: Options) -> Options:
+    return {name: value for name, value in options.items() if name != "ranks"}
+
+
+def _bundle(options: Options) -> dict[str, float]:
+    if bundle := TaskOptions.build(_resources(options)).resource_request():
+        return bundle
+    raise OptionError("A workspace must reserve something. If it mostly waits, use num_cpus=0.01.")
+
+
+def _check_size(name: str, options: Options) -> None:
+    """Raise InfeasibleError if the ranks do not fit into the empty cluster, and no launcher can add nodes for them."""
+    query = current().requests.query
+    bundle = _bundle(options)
+    count = options["ranks"] or 1
+
+    def room(size: Mapping[str, float]) -> int:
+        # The small addition undoes the rounding of fractions such as 0.1.
+        fitting = (math.floor(size.get(one, 0) / amount + 1e-9) for one, amount in bundle.items())
+        return min(fitting, default=count)
+
+    fitting = sum(room(node["resources"]) for node in query(ListNodes()))
+    if fitting < count and not any(not launch.size or room(launch.size) for launch in query(ListLaunches())):
+        raise InfeasibleError(
+            f"The workspace {name!r} needs {count} × {amounts(bundle)}, but the nodes of the cluster have room for "
+            f"{fitting}. Request less, or add nodes first. rustray.status() shows their resources."
+        )
+
+
+def _lifetime() -> Literal["detached"] | None:
+    """No later program could find a workspace in the namespace that a job gets by default."""
+    info = current().info
+    return None if info["namespace"] == f"job-{info['job']}" else "detached"
+
+
+def _note(text: str) -> None:
+    print(f"rustray: {text}", file=sys.stderr)

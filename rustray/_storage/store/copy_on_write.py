@@ -1,0 +1,128 @@
+"""Writable views of a block. A view never changes, except by writes through the view itself.
+
+Each view is a new private mapping (MAP_PRIVATE) of its block. Reading shares the pages with all other views, and a
+write copies the page that it touches. Mappings are not reused, although that would save page faults: no system reports
+cheaply and reliably whether a mapping was written to.
+
+The unwritten pages of a view show the block itself. So the node must not reuse the block while a mapping exists:
+
+1. A client reports when its last view of a block is gone. Until then, the block stays.
+2. Sometimes no such report can come: the session has ended, or a forked process has inherited the view. Then the node
+   *retires* the block, and nothing is ever written to this range again. The node closes the segment when its other
+   blocks are gone, and the system frees it with the last mapping.
+
+One hole remains: Python is not notified if C code forks, and the child continues without `exec`.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import mmap
+import os
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cache
+from typing import Any, ClassVar
+
+from rustray._base.system.mappings import MAX_MAPPINGS, map_private, unmap
+
+MAX_VIEWS = MAX_MAPPINGS * 3 // 4
+"""If a process has this many views, further views are copies."""
+MAX_SMALL_VIEWS = MAX_MAPPINGS // 2
+"""The same limit for a view of less than SMALL_BYTES. So small views leave room for large ones."""
+SMALL_BYTES = 1 << 20
+
+OnRelease = Callable[[bool], object]
+"""Called with whether a forked process may still have the view."""
+
+
+def private_view(fd: int, offset: int, size: int, on_release: OnRelease) -> memoryview:
+    """Return a writable view of a range of a file. The view does not need `fd` to stay open.
+
+    `on_release` is called once, when the view and everything made from it (slices, arrays) are gone. The call may come
+    from any thread between any two instructions. It must not block, take a lock, or raise.
+    """
+    if len(_View.addresses) < (MAX_SMALL_VIEWS if size < SMALL_BYTES else MAX_VIEWS):
+        before = offset % mmap.PAGESIZE
+        with suppress(OSError):  # the system allows no further mapping, so try a copy
+            view = _View(fd, offset - before, before + size, on_release)
+            window = _window_type(size.bit_length()).from_address(view.address + before)
+            window.view = view
+            return memoryview(window).cast("B")[:size]
+    try:
+        return _copy(fd, offset, size)
+    finally:
+        on_release(False)
+
+
+def has_views() -> bool:
+    return bool(_View.addresses)
+
+
+def _copy(fd: int, offset: int, size: int) -> memoryview:
+    copy = memoryview(bytearray(size))
+    done = 0
+    while done < size:
+        piece = os.pread(fd, min(size - done, SMALL_BYTES), offset + done)
+        if not piece:
+            raise OSError(
+                f"a file of the object store ends {size - done:,} bytes before the end of its object"
+            )
+        copy[done : done + len(piece)] = piece
+        done += len(piece)
+    return copy
+
+
+class _Forks:
+    """Counts the forks of this process. Other threads can run between the beginning of a fork and its end."""
+
+    begun = ended = 0
+
+    def begin(self) -> None:
+        self.begun += 1
+
+    def end(self) -> None:
+        self.ended += 1
+
+    def reset(self) -> None:
+        self.ended = self.begun
+
+
+_forks = _Forks()
+os.register_at_fork(before=_forks.begin, after_in_parent=_forks.end, after_in_child=_forks.reset)
+
+
+class _View:
+    """The mapping of one view. It exists as long as the view does."""
+
+    __slots__ = ("_earlier_forks", "_on_release", "_size", "address")
+
+    addresses: ClassVar[set[int]] = set()
+    """The addresses of all views of this process."""
+    # `__del__` needs these, and the module's globals may be gone at exit.
+    _unmap = staticmethod(unmap)
+    _is_exiting = staticmethod(sys.is_finalizing)
+    _forks = _forks
+
+    def __init__(self, fd: int, offset: int, size: int, on_release: OnRelease) -> None:
+        self._earlier_forks = _forks.ended
+        self._on_release = on_release
+        self._size = size
+        self.address = map_private(fd, offset, size)
+        self.addresses.add(self.address)
+
+    def __del__(self) -> None:
+        if hasattr(self, "address") and not self._is_exiting():
+            self.addresses.discard(self.address)
+            self._unmap(self.address, self._size)
+            self._on_release(not self._earlier_forks == self._forks.begun == self._forks.ended)
+
+
+@cache
+def _window_type(bits: int) -> Any:
+    """Return a ctypes array type of 2**bits bytes. Creating a type is slow, so there is one for each power of two.
+
+    The view is cut to the right size, so the end of the array is never accessed.
+    """
+    return type(f"_Window{bits}", (ctypes.c_ubyte * (1 << bits),), {"__slots__": ("view",)})

@@ -1,0 +1,55 @@
+"""The command `rustray`: starts and stops heads and nodes, and shows the state of a cluster.
+
+Each module here adds its commands to a `Parser`. The command `jupyter rustray` uses the same modules.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+
+from rustray._base.errors import OptionError, RustRayError
+from rustray._base.text.command_line import Parser
+from rustray._ui.cli import clusters, start, status, top
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    return run(shell_parser(), sys.argv[1:] if arguments is None else arguments)
+
+
+def shell_parser() -> Parser:
+    parser = Parser(
+        "rustray",
+        "Manage your RustRay clusters on this machine.",
+        "To begin, run 'rustray start --head'. Then call rustray.init(\"auto\") in Python.",
+    )
+    for module in (start, clusters, status, top):
+        module.add_commands(parser)
+    return parser
+
+
+def run(parser: Parser, arguments: Sequence[str]) -> int:
+    """Parse a command line and run its command. Return the exit status: 2 for a wrong command line.
+
+    Arguments after "--" are for another program. They are in `options.passed_on`.
+    """
+    if not arguments:
+        parser.print_help(sys.stderr)
+        return 2
+    end = arguments.index("--") if "--" in arguments else len(arguments)
+    parser.set_defaults(passed_on=arguments[end + 1 :])
+    try:
+        options = parser.parse_args(arguments[:end])
+    except OptionError as error:
+        print(error, file=sys.stderr)
+        return 2
+    try:
+        status: int = options.run(options)
+    except RustRayError as error:
+        print(f"{parser.prog}: {error}", file=sys.stderr)
+        return 1
+    except KeyboardInterrupt:
+        return 130
+    except BrokenPipeError:
+        return 0  # the reader has closed the pipe, as `| head` does
+    return status

@@ -1,0 +1,87 @@
+"""`rustray top`: the panels of the dashboard in a terminal."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import termios
+import time
+import tty
+from collections.abc import Mapping
+from contextlib import ExitStack
+from select import select
+from typing import TYPE_CHECKING, Any
+
+from rustray._base.text.command_line import Parser
+from rustray._ui.cli.common import add_address, connected
+from rustray._ui.dashboard.feed import PANELS, Feed
+
+if TYPE_CHECKING:
+    from rich.console import RenderableType
+
+SHOWN = ("resources", "gpus", "progress", "workers", "errors")
+UPDATE_S = 1.0
+BAR = 20
+"""Width of a bar in characters."""
+
+
+def add_commands(parser: Parser) -> None:
+    top = parser.add_command(
+        "top",
+        run,
+        "Show the resources, tasks, workers and errors of a cluster, until you press q.",
+        "If the output is not a terminal, they are printed once. For the stacks of tasks, run: rustray explain",
+    )
+    add_address(top)
+
+
+def run(options: argparse.Namespace) -> int:
+    from rich.console import Console
+    from rich.live import Live
+
+    feed = Feed(time.time)
+    console = Console()
+    with connected(options.address) as (query, _node):
+        first = render(feed.fetch(query, SHOWN))
+        # Rich would believe FORCE_COLOR, which a Jupyter kernel sets for all its programs.
+        if not os.isatty(1):
+            time.sleep(1.1 * UPDATE_S)  # the CPU use of workers needs two measurements
+            console.print(render(feed.fetch(query, SHOWN)))
+            return 0
+        with Live(first, console=console, screen=True, auto_refresh=False) as live, ExitStack() as stack:
+            keyboard = [0] if os.isatty(0) else []
+            if keyboard:  # let it give each key at once
+                stack.callback(termios.tcsetattr, 0, termios.TCSADRAIN, termios.tcgetattr(0))
+                tty.setcbreak(0, termios.TCSANOW)
+            live.refresh()
+            # A closed terminal gives no bytes, which also ends the loop.
+            while not (select(keyboard, [], [], UPDATE_S)[0] and os.read(0, 1) in b"qQ"):
+                live.update(render(feed.fetch(query, SHOWN)), refresh=True)
+    return 0
+
+
+def render(tables: Mapping[str, Mapping[str, Any]]) -> RenderableType:
+    """Draw the values of each panel, and its sources "rows" and "parts": see `plots.bar_rows`."""
+    from rich.console import Group
+    from rich.table import Table
+    from rich.text import Text
+
+    lines: list[RenderableType] = []
+    for name, table in tables.items():
+        if name == "gpus" and table["note"]["text"]:
+            continue
+        header = Text.assemble((PANELS[name].title, "bold underline"))
+        values = table["values"]
+        for label, text, details in zip(values["label"], values["text"], values["details"], strict=True):
+            header.append(f"  {label} ").append(text, "bold").append(details and f" {details}", "dim")
+        grid = Table.grid(padding=(0, 2))
+        rows = table.get("rows", {"y": ()})
+        parts = table.get("parts", {})
+        for y in rows["y"]:
+            bar = Text(no_wrap=True)
+            for row, right, colour in zip(parts["y"], parts["right"], parts["color"], strict=True):
+                if row == y:
+                    bar.append("━" * (round(right * BAR) - len(bar)), colour[:7] + " dim" * (len(colour) > 7))
+            grid.add_row(bar.append(" " * (BAR - len(bar))), Text(rows["name"][y]), Text(rows["details"][y]))
+        lines += [header, grid, *(Text(note, "dim") for note in table["note"]["text"]), ""]
+    return Group(*lines)

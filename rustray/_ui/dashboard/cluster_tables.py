@@ -1,0 +1,433 @@
+"""The tables of the panels about machines: heads and network, nodes, resources, and the object store."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from heapq import nlargest
+
+from rustray._base.model.rows import HeadRow, LinkRow, NodeRow, NodeSample, ObjectRow, Sample, StoreRow
+from rustray._base.text import byte_size, duration
+from rustray._base.text.colours import BLUE, DASHED, FAILED, GREEN, GREY, ORANGE, PURPLE, SKY, TRACK
+from rustray._cluster.head.commands import NODE_LEFT
+from rustray._ui.dashboard.columns import (
+    BYTES,
+    UNKNOWN,
+    Bar,
+    Columns,
+    PanelTable,
+    axis,
+    bar_labels,
+    bar_parts,
+    byte_rate,
+    cluster_columns,
+    columns,
+    count_value,
+    latest_sample,
+    legend,
+    node_columns,
+    note,
+    number,
+    plot_rows,
+    ranked_bars,
+    rate,
+    short_node,
+    shown_of,
+    stacked_bar,
+    values,
+)
+from rustray._ui.dashboard.readers import Answers
+
+HEAD_COLOURS = {"leader": GREEN, "follower": SKY, "unreachable": FAILED}
+"""The colour of each state in the answer to "heads"."""
+CONNECTIONS = 6
+"""How many of the slowest connections are shown."""
+TITLE_HEIGHT_PX = 22
+
+
+def cluster_table(answers: Answers, now: float) -> PanelTable:
+    """Return the table of the panel from "heads" and "network"."""
+    heads = sorted(answers["heads"], key=lambda row: str(row["address"]))
+    leader = next((row for row in heads if row["state"] == "leader"), None)
+    unreachable = sum(row["state"] == "unreachable" for row in heads)
+    slowest = nlargest(
+        CONNECTIONS, (row for row in answers["network"] if row["rtt_s"]), key=lambda row: row["rtt_s"] or 0.0
+    )
+    times = [row["rtt_s"] or 0.0 for row in slowest]
+    traffic = sum(row["bytes_per_s"] or 0.0 for row in answers["network"])
+    return {
+        "head_parts": bar_parts((_log_bar(row, leader) for row in heads), "state"),
+        "head_rows": bar_labels((row["address"] or "built-in head", _head_details(row)) for row in heads),
+        "slowest_parts": bar_parts((_link_bar(row, times[0]) for row in slowest), "from", "to", "traffic"),
+        "slowest_rows": bar_labels(
+            [(_connection(row), duration(float(f"{row['rtt_s']:.2g}"))) for row in slowest] or [("None", "")]
+        ),
+        "values": values(
+            ("leader", "Leader", (leader["address"] or "built-in") if leader else "none", "", None),
+            (
+                "heads",
+                "Heads",
+                str(len(heads)),
+                f"{unreachable} unreachable" if unreachable else "",
+                len(heads),
+            ),
+            (
+                "slowest",
+                "Slowest round trip",
+                duration(times[0]) if slowest else UNKNOWN,
+                "",
+                times[0] * 1e3 if slowest else None,
+            ),
+            ("sent", "Traffic between nodes", byte_rate(traffic), "", traffic),
+        ),
+        "legend": legend(HEAD_COLOURS.items()),
+        "note": note("" if heads else "No head responds"),
+        "set": {
+            **plot_rows("heads", len(heads), TITLE_HEIGHT_PX),
+            **plot_rows("slowest", len(slowest), TITLE_HEIGHT_PX),
+        },
+    }
+
+
+def _connection(row: LinkRow) -> str:
+    return f"{short_node(row['from'], 18)} → {short_node(row['to'], 18)}"
+
+
+def _link_bar(row: LinkRow, longest_s: float) -> Bar:
+    share = (row["rtt_s"] or 0.0) / longest_s
+    return [(0.0, share, BLUE, row["from"], row["to"], byte_rate(row["bytes_per_s"] or 0.0))]
+
+
+def _log_bar(row: HeadRow, leader: HeadRow | None) -> Bar:
+    """Show how much of the leader's log a head has."""
+    label = row["state"]
+    color = HEAD_COLOURS[row["state"]]
+    total = leader["committed"] if leader else 0
+    share = 1.0 if row is leader else min(1.0, (row["committed"] or 0) / max(1, total))
+    return stacked_bar(1.0, [(share, color, label), (1.0 - share, TRACK, label)])
+
+
+def _head_details(row: HeadRow) -> str:
+    details = [row["state"]]
+    if row["lag"]:
+        details.append(f"{number(row['lag'])} behind")
+    return " · ".join(details)
+
+
+TILES = 120
+GONE_S = 120.0
+"""How long lost and stopped nodes are shown."""
+SILENT_S = 6.0
+"""A node whose latest sample is older than this is not responding."""
+FULL = 0.9
+"""A node counts as nearly full if this part of its memory or of its object store is in use."""
+
+HEALTHY = "healthy"
+BUSY = "busy"
+NEARLY_FULL = "nearly full"
+SILENT = "not responding"
+LOST = "lost"
+STOPPED = "stopped"
+NODE_COLOURS = {HEALTHY: GREEN, BUSY: BLUE, NEARLY_FULL: ORANGE, SILENT: PURPLE, LOST: FAILED, STOPPED: GREY}
+
+METER_LEFT = 0.3
+METER_RIGHT = 0.76
+"""Ends of a meter. A tile is one unit wide."""
+
+
+@dataclass(frozen=True)
+class Tile:
+    """The tile of one node. `cpu` and `memory` are from 0 to 1, or None if they are unknown."""
+
+    name: str
+    state: str
+    text: str
+    cpu: float | None = None
+    memory: float | None = None
+    details: str = ""
+
+
+def nodes_table(answers: Answers, now: float) -> PanelTable:
+    """Return the table of the panel from "nodes", "node_metrics" and "gone_nodes"."""
+    metrics = answers["node_metrics"]
+    tiles = [_tile(row, metrics.get(row["name"], ())) for row in answers["nodes"] if row["resources"]]
+    for row in answers["gone_nodes"]:
+        if (ago := now - row["removed"]) < GONE_S:
+            state = STOPPED if row["cause"] == NODE_LEFT else LOST
+            tiles.append(Tile(row["name"], state, f"{ago:.0f} s ago", details=str(row["cause"])))
+    counts = {state: sum(tile.state == state for tile in tiles) for state in NODE_COLOURS}
+    alive = len(tiles) - counts[LOST] - counts[STOPPED]
+    fullest = max((tile.memory for tile in tiles if tile.memory is not None), default=None)
+    shown = sorted(tiles, key=lambda tile: tile.name)[:TILES]
+    return {
+        "tiles": {
+            "tile": [*range(len(shown))],
+            "x": [0.0 for _tile in shown],
+            "y": [0.0 for _tile in shown],
+            "color": [NODE_COLOURS[tile.state] for tile in shown],
+            "name": [short_node(tile.name, 18) for tile in shown],
+            "state": [tile.state for tile in shown],
+            "cpu": [_percent(tile.cpu) for tile in shown],
+            "memory": [_percent(tile.memory) for tile in shown],
+            "workers": [tile.text for tile in shown],
+            "details": [tile.details for tile in shown],
+        },
+        "meters": columns(
+            ("tile", "left", "right", "y", "color"),
+            (meter for index, tile in enumerate(shown) for meter in _meters(index, tile)),
+        ),
+        "values": values(
+            ("nodes", "Nodes", str(alive), shown_of(len(shown), len(tiles)), alive),
+            ("lost", "Lost", str(counts[LOST]), f"in the last {GONE_S / 60:.0f} min", counts[LOST]),
+            (
+                "memory",
+                "Highest memory use",
+                _percent(fullest) or UNKNOWN,
+                "",
+                None if fullest is None else 100 * fullest,
+            ),
+        ),
+        "legend": legend(
+            (state, color) for state, color in NODE_COLOURS.items() if counts[state] or state == HEALTHY
+        ),
+        "note": note("" if shown else "No nodes yet"),
+    }
+
+
+def _tile(row: NodeRow, samples: Sequence[NodeSample]) -> Tile:
+    if not samples:
+        return Tile(row["name"], HEALTHY, "starting")
+    latest = samples[-1]
+    memory = latest["memory"] / max(1, latest["memory_total"])
+    state = HEALTHY
+    if row.get("silent_s", 0.0) > SILENT_S:
+        state = SILENT
+    elif memory > FULL or latest["store"] > FULL * max(1, latest["store_capacity"]):
+        state = NEARLY_FULL
+    elif latest["busy"]:
+        state = BUSY
+    details = [
+        f"{latest['cpus']:.0f} cores",
+        f"memory {byte_size(latest['memory'])} of {byte_size(latest['memory_total'])}",
+        f"object store {byte_size(latest['store'])} of {byte_size(latest['store_capacity'])}",
+        f"{rate(latest['tasks_per_s'])} tasks",
+        *(f"GPU {gpu['index']}: {gpu['utilisation']:.0f} %" for gpu in latest["gpus"]),
+    ]
+    workers = f"{latest['busy']:.0f} of {latest['workers']:.0f} workers busy"
+    return Tile(row["name"], state, workers, latest["cpu"] / 100, memory, ", ".join(details))
+
+
+def _percent(share: float | None) -> str:
+    return "" if share is None else f"{100 * share:.0f} %"
+
+
+def _meters(index: int, tile: Tile) -> list[tuple[int, float, float, float, str]]:
+    meters = []
+    for y, share in ((0.44, tile.cpu or 0.0), (0.62, tile.memory or 0.0)):
+        color = ORANGE if share > FULL else BLUE
+        end = METER_LEFT + (METER_RIGHT - METER_LEFT) * min(1.0, share)
+        meters.append((index, METER_LEFT, end, y, color))
+        meters.append((index, end, METER_RIGHT, y, TRACK))
+    return meters
+
+
+RESOURCES = (
+    *("cpu", "memory", "memory_total", "store", "spilled", "tasks_per_s", "workers", "busy"),
+    *("net_in_per_s", "net_out_per_s", "disk_read_per_s", "disk_write_per_s"),
+)
+"""Keys of samples."""
+
+
+def resources_table(answers: Answers, now: float) -> PanelTable:
+    """Return the table of the panel from "metrics" and "node_metrics"."""
+    samples = answers["metrics"]
+    nodes = answers["node_metrics"]
+    cluster = cluster_columns(samples, now, RESOURCES)
+    lines = node_columns(nodes, now, answers["node_colours"])
+    return {
+        "samples": cluster,
+        "nodes": lines,
+        "values": _resource_values(latest_sample(samples)),
+        "legend": legend(
+            [*_node_legend(lines["name"], lines["color"], len(nodes)), ("sent, written, spilled", DASHED)]
+        ),
+        "note": note("" if samples else "No samples yet"),
+        "set": {
+            **axis("memory", cluster["memory_total"], ends=()),
+            **axis("store", (*cluster["store"], *cluster["spilled"]), BYTES),
+            **axis("network", (*cluster["net_in_per_s"], *cluster["net_out_per_s"]), BYTES),
+            **axis("disk", (*cluster["disk_read_per_s"], *cluster["disk_write_per_s"]), BYTES),
+            **axis("tasks", cluster["tasks_per_s"]),
+        },
+    }
+
+
+def summary_table(answers: Answers, now: float) -> PanelTable:
+    """Return the data of JupyterLab's sidebar from "metrics", "resources" and "jobs"."""
+    samples = cluster_columns(answers["metrics"], now, ("cpu", "memory", "memory_total", "tasks_per_s"))
+    total = answers["resources"].total
+    return {
+        "samples": {**samples, "tasks": samples["tasks_per_s"]},
+        "cluster": {"cpus": [total.get("CPU", 0.0)], "gpus": [total.get("GPU", 0.0)]},
+        "jobs": {"namespace": [job["namespace"] for job in answers["jobs"] if job["end"] is None]},
+    }
+
+
+def _node_legend(names: list[object], colors: list[object], nodes: int) -> list[tuple[str, str]]:
+    if GREY not in colors:
+        return [*zip(map(str, names), map(str, colors), strict=True)]
+    return [("nodes" if nodes == len(names) else f"the {len(names)} busiest nodes", GREY)]
+
+
+def _resource_values(sample: Sample | None) -> Columns:
+    if sample is None:
+        names = ("cpu", "CPU"), ("memory", "Memory"), ("tasks", "Tasks"), ("workers", "Workers")
+        return values(*((key, label, UNKNOWN, "", None) for key, label in names))
+    failed = f"{rate(sample['failed_per_s'])} failed" if sample["failed_per_s"] else ""
+    spilled = f", {byte_size(sample['spilled'])} spilled" if sample["spilled"] else ""
+    machine = f", whole machine {sample['machine_cpu']:.0f} %" if sample["machine_cpu"] else ""
+    network = sample["net_in_per_s"] + sample["net_out_per_s"]
+    disk = sample["disk_read_per_s"] + sample["disk_write_per_s"]
+    memory = sample["memory"]
+    store = sample["store"]
+    return values(
+        ("cpu", "CPU", f"{sample['cpu']:.0f} %", f"of {sample['cpus']:.0f} cores{machine}", sample["cpu"]),
+        ("memory", "Memory", byte_size(memory), f"of {byte_size(sample['memory_total'])}", memory),
+        (
+            "store",
+            "Object store",
+            byte_size(store),
+            f"of {byte_size(sample['store_capacity'])}{spilled}",
+            store,
+        ),
+        ("tasks", "Tasks", rate(sample["tasks_per_s"]), failed, sample["tasks_per_s"]),
+        ("workers", "Workers", f"{sample['busy']:.0f} busy", f"of {sample['workers']:.0f}", sample["busy"]),
+        ("network", "Network", byte_rate(network), "", network),
+        ("disk", "Disk", byte_rate(disk), "", disk),
+    )
+
+
+def gpus_table(answers: Answers, now: float) -> PanelTable:
+    """Return the table of the panel from "node_metrics"."""
+    nodes = sorted(answers["node_metrics"].items())
+    gpus = [(short_node(node, 18), gpu) for node, samples in nodes for gpu in samples[-1]["gpus"]]
+    rows = []
+    for node, gpu in gpus[:GPUS_SHOWN]:
+        name = f"{node} GPU {gpu['index']}"
+        share = gpu["memory"] / max(1, gpu["memory_total"])
+        memory = f"{byte_size(gpu['memory'])} of {byte_size(gpu['memory_total'])}"
+        rows.append((gpu["utilisation"] / 100, BLUE, name, f"{gpu['utilisation']:.0f} % busy", ""))
+        rows.append((share, ORANGE if share > FULL else GREEN, f"{name} memory", memory, ""))
+    return {
+        **ranked_bars("", rows, 1.0),
+        "values": values(count_value("gpus", "GPUs", len(gpus), shown_of(len(rows) // 2, len(gpus)))),
+        "note": note("" if gpus else "No node has measured a GPU"),
+        "set": plot_rows("bars", len(rows), title_px=4),
+    }
+
+
+GPUS_SHOWN = 16
+STORES_SHOWN = 12
+OBJECTS_SHOWN = 8
+
+IN_MEMORY = ("in memory", BLUE)
+SPILLED = ("spilled to disk", ORANGE)
+FREE = ("free", TRACK)
+
+
+def store_table(answers: Answers, now: float) -> PanelTable:
+    """Return the table of the panel from "metrics" and "objects"."""
+    nodes = answers["objects"]
+    copies: dict[str, list[tuple[str, ObjectRow]]] = {}
+    for row in nodes:
+        for item in row["objects"]:
+            copies.setdefault(item["id"], []).append((row["node"], item))
+    objects = nlargest(
+        OBJECTS_SHOWN, map(_with_copies, copies.values()), key=lambda item: (item["size"], item["id"])
+    )
+    used, capacity, spilled, count = (
+        sum(row[name] for row in nodes) for name in ("used", "capacity", "spilled", "count")
+    )
+    history = cluster_columns(
+        answers["metrics"], now, ("store", "spilled", "spilled_per_s", "restored_per_s")
+    )
+    sample = latest_sample(answers["metrics"])
+    spilling, restoring = (sample[name] if sample else 0.0 for name in ("spilled_per_s", "restored_per_s"))
+    fullest = sorted(nodes, key=lambda row: -row["used"])[:STORES_SHOWN]
+    return {
+        "samples": history,
+        "node_parts": bar_parts(map(_store_bar, fullest), "state", "size"),
+        "node_rows": bar_labels((row["node"], _store_details(row)) for row in fullest),
+        "object_parts": {
+            "y": [*range(len(objects))],
+            "left": [0.0 for _object in objects],
+            "right": [item["size"] / max(1, objects[0]["size"]) for item in objects],
+            "color": [(SPILLED if item["place"] == "disk" else IN_MEMORY)[1] for item in objects],
+            "holders": [", ".join(item["holders"]) for item in objects],
+            **{
+                name: [item[name] for item in objects]
+                for name in ("place", "id", "origin", "references", "nodes")
+            },
+        },
+        "object_rows": bar_labels(
+            [
+                (
+                    item["name"] or item["origin"] or f"…{item['id'][-12:]}",
+                    f"{byte_size(item['size'])} · {item['where']}",
+                )
+                for item in objects
+            ]
+            or [("No objects", "")]
+        ),
+        "values": values(
+            ("used", "Used", byte_size(used), f"of {byte_size(capacity)}", used),
+            ("spilled", "Spilled", byte_size(spilled), "on disk", spilled),
+            ("spilling", "Spilling", byte_rate(spilling), "", spilling),
+            ("restoring", "Restoring", byte_rate(restoring), "", restoring),
+            count_value("objects", "Objects", count),
+            count_value("nodes", "Nodes", len(nodes), shown_of(len(fullest), len(nodes))),
+        ),
+        "legend": legend((IN_MEMORY, SPILLED, FREE, ("spilled, restored", DASHED))),
+        "note": note("" if nodes else "No nodes yet"),
+        "set": {
+            **axis("used", (*history["store"], *history["spilled"]), BYTES),
+            **axis("moved", (*history["spilled_per_s"], *history["restored_per_s"]), BYTES),
+            **plot_rows("node_bars", len(fullest)),
+            **plot_rows("object_bars", len(objects)),
+        },
+    }
+
+
+class _Copies(ObjectRow):
+    nodes: str
+    where: str
+
+
+def _with_copies(copies: Sequence[tuple[str, ObjectRow]]) -> _Copies:
+    """Describe an object from its copies, which are pairs of a node and the node's description."""
+    items = [item for _node, item in copies]
+    nodes = [node for node, _item in copies]
+    return {
+        **items[0],
+        "place": max(item["place"] for item in items),  # "memory" if a copy is there, otherwise "disk"
+        "origin": max(item["origin"] for item in items),  # only one node knows it
+        "references": max(item["references"] for item in items),
+        "holders": [*dict.fromkeys(holder for item in items for holder in item["holders"])],
+        "nodes": ", ".join(nodes),
+        "where": short_node(nodes[0], 14) if len(nodes) == 1 else f"{len(nodes)} nodes",
+    }
+
+
+def _store_bar(row: StoreRow) -> Bar:
+    total = max(1, row["capacity"], row["used"] + row["spilled"])
+    sizes = (row["used"], row["spilled"], total - row["used"] - row["spilled"])
+    parts = zip(sizes, (IN_MEMORY, SPILLED, FREE), strict=True)
+    return stacked_bar(total, ((size, color, state, byte_size(size)) for size, (state, color) in parts))
+
+
+def _store_details(row: StoreRow) -> str:
+    spilled = f" · {byte_size(row['spilled'])} spilled" if row["spilled"] else ""
+    used = byte_size(row["used"])
+    capacity = byte_size(row["capacity"])
+    unit = f" {capacity.split()[-1]}"  # not repeated, because there is little room
+    return f"{used.removesuffix(unit)} of {capacity}{spilled}"

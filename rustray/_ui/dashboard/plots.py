@@ -1,0 +1,478 @@
+"""The Bokeh plots of all panels. Each panel has a function that builds a layout from the sources of its table.
+
+The page sets the colour of texts, because only the page knows whether it is light or dark. See `feed.js`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Literal, TypeVar
+
+from bokeh.core.properties import value
+from bokeh.core.property.vectorization import Field, Value
+from bokeh.embed import json_item
+from bokeh.models import (
+    BasicTicker,
+    BoxZoomTool,
+    ColumnDataSource,
+    FactorRange,
+    FixedTicker,
+    HoverTool,
+    InlineStyleSheet,
+    LayoutDOM,
+    Line,
+    NumeralTickFormatter,
+    PrintfTickFormatter,
+    Range1d,
+    TapTool,
+)
+from bokeh.models.annotations import Title
+from bokeh.models.glyph import Glyph
+from bokeh.models.renderers.glyph_renderer import GlyphRenderer
+from bokeh.plotting import figure, row
+from bokeh.resources import Resources
+from bokeh.transform import dodge
+
+from rustray._base.text.colours import BLUE, FAILED, GREEN, GREY, LEVELS, ORANGE, PURPLE, SKY, SUSPENDED
+from rustray._ui.dashboard.columns import SPAN_S, PanelTable
+from rustray._ui.dashboard.feed import PANELS, empty_table
+from rustray._ui.dashboard.readers import STREAM_S
+from rustray._ui.dashboard.task_tables import LEVEL_NAMES
+
+G = TypeVar("G", bound=Glyph)
+
+FONT = "system-ui, sans-serif"
+BYTE_FORMAT = "0[.]0 b"
+TEXT_TAG = "text"
+"""Tag of the texts that get the page's text colour."""
+Source = ColumnDataSource
+Sources = Mapping[str, ColumnDataSource]
+Tooltip = Sequence[tuple[str, str]]
+
+
+def bare_plot(title: str, **options: Any) -> figure:
+    """Return an empty plot without axes."""
+    plot = figure(
+        **{
+            "height": 120,
+            "sizing_mode": "stretch_width",
+            "toolbar_location": None,
+            "tools": "",
+            "background_fill_alpha": 0,
+            "border_fill_alpha": 0,
+            "outline_line_color": None,
+            "min_border": 0,
+            "min_width": 0,
+            **options,
+        }
+    )
+    if title:
+        plot.title = Title(
+            text=title, text_font=FONT, text_font_size="12px", text_font_style="normal", text_color=GREY
+        )
+    plot.axis.visible = False
+    plot.grid.visible = False
+    return plot
+
+
+def show_axes(plot: figure) -> None:
+    """Show labels and horizontal grid lines, but no lines or ticks of axes."""
+    for axis in plot.axis:
+        axis.visible = True
+        axis.axis_line_color = axis.major_tick_line_color = axis.minor_tick_line_color = None
+        axis.major_label_text_color = GREY
+        axis.major_label_text_font = FONT
+        axis.major_label_text_font_size = "11px"
+        axis.major_label_standoff = 4
+        axis.major_tick_in = axis.major_tick_out = 0
+    plot.ygrid.visible = True
+    plot.ygrid.grid_line_color = GREY
+    plot.ygrid.grid_line_alpha = 0.25
+
+
+def set_time_axis(plot: figure, span: float) -> None:
+    """Label the x axis with the time before now. `span` is its length in seconds."""
+    half = f"{span / 120:g} min" if span > 60 else f"{span / 2:g} s"
+    plot.xaxis.ticker = FixedTicker(ticks=[-span, -span / 2, 0])
+    plot.xaxis.major_label_overrides = {-span: f"−{span / 60:g} min", -span / 2: f"−{half}", 0: "now"}
+
+
+def over_time(title: str, name: str, unit: str = "0[.]0a", end: float = 2.0, height: int = 130) -> figure:
+    """Return an empty plot of the last SPAN_S seconds. `columns.axis` sets the value axis of the plot `name`.
+
+    `unit` is a format of Bokeh's `NumeralTickFormatter`, and `end` the initial end of the value axis.
+    """
+    plot = bare_plot(
+        title,
+        height=height,
+        x_range=Range1d(start=-SPAN_S, end=0),
+        y_range=Range1d(start=0, end=end, name=f"{name}_y"),
+        min_border_left=50,
+        min_border_right=16,
+    )
+    show_axes(plot)
+    set_time_axis(plot, SPAN_S)
+    ticker = FixedTicker(ticks=[0.0, end / 2, end], name=f"{name}_ticks")
+    plot.yaxis.ticker = ticker
+    plot.ygrid.ticker = ticker
+    plot.yaxis.formatter = NumeralTickFormatter(format=unit)
+    return plot
+
+
+def add_area(plot: figure, source: Source, column: str, color: str) -> GlyphRenderer[Line]:
+    """Add a line over time with a filled area below it, and return the line."""
+    plot.varea("ago", y1=0, y2=column, source=source, color=color, alpha=0.2)
+    return plot.line("ago", column, source=source, color=color, line_width=1.6)
+
+
+def add_dashed_line(plot: figure, source: Source, column: str, color: str) -> None:
+    plot.line("ago", column, source=source, color=color, line_width=1.6, line_dash="dashed")
+
+
+def add_tooltip(
+    plot: figure, renderer: GlyphRenderer[G], tooltip: Tooltip, mode: Literal["mouse", "vline"] = "mouse"
+) -> None:
+    """Show (label, text) rows while the pointer is over the renderer; with "vline", anywhere above or below it."""
+    plot.add_tools(HoverTool(renderers=[renderer], tooltips=list(tooltip), mode=mode))
+
+
+def bar_rows(title: str, name: str, sources: Sources, prefix: str, tooltip: Tooltip = ()) -> figure:
+    """Return a plot with one thin horizontal bar per row, a name above it at the left, and details at the right.
+
+    `columns.plot_rows` sets the height of the plot `name`. The source "PREFIX_parts" has the columns "y", "left" and
+    "right" (from 0 to 1), "color", and the tooltip's columns. "PREFIX_rows" has "y", "name" and "details".
+    The rows of `columns.ranked_bars` can be clicked.
+    """
+    parts, texts = (sources[f"{prefix}_{kind}".lstrip("_")] for kind in ("parts", "rows"))
+    plot = bare_plot(
+        title,
+        name=name,
+        x_range=Range1d(start=0, end=1),
+        y_range=Range1d(start=0.5, end=-0.5, name=f"{name}_y"),
+        min_border_left=2,
+        min_border_right=2,
+        tags=[{"rows": texts.name}],
+    )
+    bars = plot.quad(
+        left="left",
+        right="right",
+        top=dodge("y", 0.14),
+        bottom=dodge("y", 0.40),
+        color="color",
+        line_color=None,
+        source=parts,
+    )
+    add_text(plot, texts, "name", 0.0, dodge("y", 0.06), "left")
+    add_text(plot, texts, "details", 1.0, dodge("y", 0.06), "right")
+    if "target" in texts.data:
+        whole = plot.quad(
+            left=0, right=1, top=dodge("y", -0.5), bottom=dodge("y", 0.5), source=texts, alpha=0
+        )
+        plot.add_tools(TapTool(renderers=[whole]))
+        add_tooltip(plot, whole, [("", "@whole_name")])
+    else:
+        add_tooltip(plot, bars, tooltip)
+    return plot
+
+
+def add_text(
+    plot: figure,
+    source: Source,
+    column: str | Value[str],
+    x: float | Field,
+    y: Field,
+    align: str,
+    baseline: str = "bottom",
+    px: int = 12,
+) -> None:
+    """Add a column of texts in the text colour of the page."""
+    text = plot.text(
+        x,
+        y,
+        text=column,
+        source=source,
+        text_align=align,
+        text_baseline=baseline,
+        text_font=value(FONT),
+        text_font_size=f"{px}px",
+        text_color=GREY,
+    )
+    text.glyph.tags = [TEXT_TAG]
+
+
+def side_by_side(plots: Sequence[LayoutDOM], least_px: int, most: int) -> LayoutDOM:
+    """Return a layout that places up to `most` plots side by side, each at least `least_px` wide."""
+    share = 100 // most - 3
+    style = (
+        ":host { display: grid !important; gap: 8px 12px; grid-template-columns: "
+        f"repeat(auto-fit, minmax(min(100%, max({least_px}px, {share}%)), 1fr)) !important; }}"
+    )
+    return row(list(plots), sizing_mode="stretch_width", stylesheets=[InlineStyleSheet(css=style)])
+
+
+def cluster_plot(sources: Sources) -> LayoutDOM:
+    tooltip = [("from", "@from"), ("to", "@to"), ("traffic", "@traffic")]
+    plots = (
+        bar_rows("Heads: share of all changes", "heads", sources, "head", [("", "@state")]),
+        bar_rows("Slowest connections: round trip", "slowest", sources, "slowest", tooltip),
+    )
+    return side_by_side(plots, least_px=260, most=2)
+
+
+# Plot of the panel "nodes": a grid of tiles, each one unit wide and high.
+#
+# All tiles are drawn at the origin. The page moves them, because only the page knows how many fit side by side.
+
+TILE_PX = (204, 84)
+"""(minimum width, height) of a tile."""
+
+
+def nodes_plot(sources: Sources) -> LayoutDOM:
+    """Draw the name, state, CPU and memory meters, and workers of each node."""
+    tiles = sources["tiles"]
+    plot = bare_plot(
+        "",
+        name="tiles_plot",
+        height=TILE_PX[1],
+        x_range=Range1d(start=0, end=1),
+        y_range=Range1d(start=1, end=0),
+        tags=[{"tile": TILE_PX}],
+    )
+    top = dodge("y", 0.03)
+    bottom = dodge("y", 0.95)
+    background = plot.quad(
+        left=dodge("x", 0.01),
+        right=dodge("x", 0.985),
+        top=top,
+        bottom=bottom,
+        source=tiles,
+        fill_color="color",
+        fill_alpha=0.14,
+        line_color=None,
+    )
+    plot.quad(
+        left=dodge("x", 0.01), right=dodge("x", 0.03), top=top, bottom=bottom, source=tiles, color="color"
+    )
+    plot.hbar(
+        "y", left="left", right="right", height=0.08, source=sources["meters"], color="color", line_color=None
+    )
+    for column, x, y, align, px in (
+        ("name", 0.06, 0.2, "left", 12),
+        ("state", 0.96, 0.2, "right", 11),
+        ("cpu", 0.96, 0.44, "right", 11),
+        ("memory", 0.96, 0.62, "right", 11),
+        ("workers", 0.06, 0.82, "left", 11),
+        (value("CPU"), 0.06, 0.44, "left", 11),
+        (value("Memory"), 0.06, 0.62, "left", 11),
+    ):
+        add_text(
+            plot,
+            source=tiles,
+            column=column,
+            x=dodge("x", x),
+            y=dodge("y", y),
+            align=align,
+            baseline="middle",
+            px=px,
+        )
+    add_tooltip(plot, background, [("", "@name, @state"), ("", "@workers"), ("", "@details")])
+    return plot
+
+
+def progress_plot(sources: Sources) -> LayoutDOM:
+    return bar_rows("", "bars", sources, "", [("", "@function"), ("", "@count @state")])
+
+
+def queues_plot(sources: Sources) -> LayoutDOM:
+    """Draw the requested slots over time, stacked by level, and a bar per level."""
+    samples = sources["samples"]
+    depth = over_time("Requested slots by level", "depth", height=162)
+    depth.varea_stack(list(LEVEL_NAMES), x="ago", source=samples, color=list(LEVELS), alpha=0.85)
+    line = depth.line("ago", "suspended", source=samples, color=SUSPENDED, line_width=2, line_dash="dashed")
+    tooltip = [(f"level {level}", f"@{name}") for level, name in enumerate(LEVEL_NAMES)]
+    add_tooltip(depth, line, [*tooltip, ("suspended", "@suspended")], mode="vline")
+    now = bar_rows("Slots now", "levels_now", sources, "", [("", "@count @state"), ("", "@tasks")])
+    return side_by_side([depth, now], least_px=300, most=2)
+
+
+def resources_plot(sources: Sources) -> LayoutDOM:
+    """Draw CPU, memory, tasks, object store, network and disk, with a thin line per node if there are several."""
+    samples = sources["samples"]
+    nodes = sources["nodes"]
+    cpu = over_time("CPU, %", "cpu", "0", 100.0)
+    _add_nodes(cpu, nodes, "cpu")
+    _add_total(cpu, samples, "cpu", BLUE, "@cpu{0} %")
+    memory = over_time("Memory", "memory", BYTE_FORMAT)
+    _add_total(memory, samples, "memory", GREEN, "@memory{0.0 b} of @memory_total{0.0 b}")
+    _add_nodes(memory, nodes, "memory")
+    store = over_time("Object store", "store", BYTE_FORMAT)
+    _add_total(store, samples, "store", PURPLE, "@store{0.0 b}, @spilled{0.0 b} spilled")
+    add_dashed_line(store, samples, "spilled", ORANGE)
+    _add_nodes(store, nodes, "store")
+    network = over_time("Network, bytes/s", "network", BYTE_FORMAT)
+    _add_pair(network, samples, SKY, net_in_per_s="received", net_out_per_s="sent")
+    disk = over_time("Disk, bytes/s", "disk", BYTE_FORMAT)
+    _add_pair(disk, samples, GREY, disk_read_per_s="read", disk_write_per_s="written")
+    tasks = over_time("Tasks/s", "tasks")
+    _add_total(
+        tasks, samples, "tasks_per_s", ORANGE, "@tasks_per_s{0[.]0a}/s, @busy of @workers workers busy"
+    )
+    return side_by_side([cpu, memory, tasks, store, network, disk], least_px=150, most=3)
+
+
+def _add_total(plot: figure, source: Source, column: str, color: str, text: str) -> None:
+    add_tooltip(plot, add_area(plot, source, column, color), [("", text)], mode="vline")
+
+
+def _add_pair(plot: figure, source: Source, color: str, **labels: str) -> None:
+    """Add an area for the first column in `labels` and a dashed line for the second."""
+    first, second = labels
+    line = add_area(plot, source, first, color)
+    add_dashed_line(plot, source, second, color)
+    tooltip = [(label, f"@{column}{{0.0 b}}/s") for column, label in labels.items()]
+    add_tooltip(plot, line, tooltip, mode="vline")
+
+
+def _add_nodes(plot: figure, nodes: Source, column: str) -> None:
+    plot.multi_line("ago", column, source=nodes, color="color", line_width=1, line_alpha=0.8)
+
+
+def store_plot(sources: Sources) -> LayoutDOM:
+    """Draw memory and disk use over time and by node, spilling and restoring over time, and the largest objects."""
+    samples = sources["samples"]
+    used = over_time("In memory, spilled (dashed)", "used", BYTE_FORMAT)
+    line = add_area(used, samples, "store", BLUE)
+    add_dashed_line(used, samples, "spilled", ORANGE)
+    add_tooltip(used, line, [("in memory", "@store{0.0 b}"), ("spilled", "@spilled{0.0 b}")], mode="vline")
+    moved = over_time("Spilling, restoring (dashed), bytes/s", "moved", BYTE_FORMAT)
+    line = add_area(moved, samples, "spilled_per_s", ORANGE)
+    add_dashed_line(moved, samples, "restored_per_s", BLUE)
+    tooltip = [("spilling", "@spilled_per_s{0.0 b}/s"), ("restoring", "@restored_per_s{0.0 b}/s")]
+    add_tooltip(moved, line, tooltip, mode="vline")
+    nodes = bar_rows("Nodes", "node_bars", sources, "node", [("", "@size @state")])
+    tooltip = [("", "in @place"), ("nodes", "@nodes"), ("id", "@id")]
+    tooltip += [("created by", "@origin"), ("held by", "@holders")]
+    objects = bar_rows("Largest objects", "object_bars", sources, "object", tooltip)
+    return side_by_side([used, moved, nodes, objects], least_px=240, most=2)
+
+
+def tasks_plot(sources: Sources) -> LayoutDOM:
+    """Draw a bar per task in the colour of its function. Failed tasks have an outline, and a cross at their end."""
+    plot = bare_plot(
+        "Workers. Click a task for details, or drag to zoom.",
+        tags=[{"span": STREAM_S}],
+        name="gantt",
+        height=70,
+        x_range=Range1d(start=-STREAM_S, end=0),
+        y_range=FactorRange(name="lanes"),
+        min_border_right=16,
+    )
+    show_axes(plot)
+    plot.ygrid.visible = False
+    plot.xaxis.ticker = BasicTicker(desired_num_ticks=5)
+    plot.xaxis.formatter = PrintfTickFormatter(format="%f s")
+    plot.xaxis.major_label_overrides = {0: "now"}
+    bars = plot.hbar(
+        "lane",
+        height=0.76,
+        left="left",
+        right="right",
+        source=sources["bars"],
+        fill_color="color",
+        fill_alpha="alpha",
+        line_color="line",
+        line_width=1.5,
+    )
+    plot.scatter(
+        "ago",
+        "lane",
+        source=sources["failures"],
+        marker="x",
+        size=11,
+        line_color=FAILED,
+        line_width=2.5,
+    )
+    tooltip = [("", "@function"), ("run time", "@took"), ("outcome", "@outcome"), ("worker", "@lane")]
+    add_tooltip(plot, bars, tooltip)
+    plot.add_tools(TapTool(renderers=[bars]), BoxZoomTool(dimensions="width"))
+    return plot
+
+
+def workers_plot(sources: Sources) -> LayoutDOM:
+    workers = bar_rows("Memory of each worker. Click a task for its details.", "bars", sources, "")
+    return side_by_side([workers, bar_rows("Peak memory by function", "peaks", sources, "peak")], 340, 2)
+
+
+def profile_plot(sources: Sources) -> LayoutDOM:
+    """Draw a flame graph, and the hottest lines."""
+    boxes = sources["boxes"]
+    flames = bare_plot(
+        "Width is time. Your code is orange, and libraries are blue.",
+        name="flames",
+        x_range=Range1d(start=0, end=1),
+        y_range=Range1d(start=0.5, end=-0.5, name="flames_y"),
+        tags=[{"rows": boxes.name}],
+    )
+    drawn = flames.hbar(
+        "y", 0.92, "right", "left", source=boxes, color="color", line_color=GREY, line_width=0.5
+    )
+    flames.text(
+        "left",
+        "y",
+        "name",
+        source=boxes,
+        x_offset=4,
+        text_baseline="middle",
+        text_color="black",
+        text_font=value(FONT),
+        text_font_size="12px",
+    )
+    add_tooltip(flames, drawn, [("", "@whole_name"), ("", "@took")])
+    return side_by_side([flames, bar_rows("Hottest lines of your code", "bars", sources, "")], 340, 1)
+
+
+PLOTS: dict[str, Callable[[Sources], LayoutDOM]] = {
+    "resources": resources_plot,
+    "tasks": tasks_plot,
+    "progress": progress_plot,
+    "errors": lambda sources: bar_rows(
+        "The newest first. Click an error for its details.", "bars", sources, ""
+    ),
+    "workers": workers_plot,
+    "profile": profile_plot,
+    "gpus": lambda sources: bar_rows("", "bars", sources, ""),
+    "queues": queues_plot,
+    "nodes": nodes_plot,
+    "store": store_plot,
+    "cluster": cluster_plot,
+}
+"""The function that draws each panel."""
+NOT_PLOTTED = ("values", "legend", "note", "set")
+"""Entries of a table that are not sources of a plot."""
+
+
+def sources(table: PanelTable) -> dict[str, ColumnDataSource]:
+    return {
+        name: ColumnDataSource(columns, name=name)
+        for name, columns in table.items()
+        if name not in NOT_PLOTTED
+    }
+
+
+def items(names: list[str]) -> list[dict[str, object]]:
+    """Return {"name", "title", "figure"} for each panel: an empty plot in the format of BokehJS's `embed_item`."""
+    return [
+        {
+            "name": name,
+            "title": PANELS[name].title,
+            "figure": json_item(PLOTS[name](sources(empty_table(name)))),
+        }
+        for name in names
+    ]
+
+
+def bokehjs() -> bytes:
+    """Return the script that draws the plots in a browser."""
+    (path,) = Resources(mode="absolute", components=["bokeh"]).js_files
+    return Path(path).read_bytes()

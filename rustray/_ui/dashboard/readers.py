@@ -1,0 +1,434 @@
+"""Readers collect the answers of a cluster for the panels: samples, tasks, and progress by function."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, deque
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Generic, TypedDict, TypeVar
+
+from rustray._base.metrics.errors import ErrorGroup
+from rustray._base.metrics.task_events import RUNNING, EventPage
+from rustray._base.model.ids import is_internal_code
+from rustray._base.model.rows import (
+    ClusterSample,
+    FunctionRow,
+    GoneNodeRow,
+    HeadRow,
+    JobRow,
+    LevelRow,
+    LinkRow,
+    MapRow,
+    NodeRow,
+    NodeSample,
+    ProfileRow,
+    Sample,
+    StoreRow,
+    WorkerLoad,
+    numbers,
+)
+from rustray._base.text import pace_left
+from rustray._base.text.colours import Colours
+from rustray._base.wire.messages.queries import ClusterResources
+
+A_contra = TypeVar("A_contra", contravariant=True)
+
+
+class Answers(TypedDict, total=False):
+    """The current data of the queries in `feed.QUERIES`, and the colour of each function and node for all panels."""
+
+    colours: Colours
+    node_colours: Colours
+    metrics: list[ClusterSample]
+    node_metrics: dict[str, list[NodeSample]]
+    task_events: TaskTimeline
+    function_metrics: list[ProgressRow]
+    levels: list[LevelRow]
+    nodes: list[NodeRow]
+    gone_nodes: list[GoneNodeRow]
+    objects: list[StoreRow]
+    heads: list[HeadRow]
+    network: list[LinkRow]
+    resources: ClusterResources
+    jobs: list[JobRow]
+    errors: list[ErrorGroup]
+    workers: list[WorkerLoad]
+    profile: ProfileRow | None
+    peaks: list[FunctionRow]
+
+
+class AnswerReader(Generic[A_contra]):
+    """Combines the successive answers to one query into the data that a panel shows."""
+
+    def arguments(self, now: float) -> tuple[object, ...]:
+        """Return the arguments of the next query. `now` is in seconds since the epoch, here and below."""
+        return ()
+
+    def add(self, answer: A_contra, now: float) -> None:
+        raise NotImplementedError
+
+    def current(self, now: float) -> object:
+        raise NotImplementedError
+
+
+class Latest(AnswerReader[object]):
+    def __init__(self) -> None:
+        self._answer: object = None
+
+    def add(self, answer: object, now: float) -> None:
+        self._answer = answer
+
+    def current(self, now: float) -> object:
+        return self._answer
+
+
+LATE_S = 5.0
+"""Seconds by which a node's samples may be late. Older samples are not requested again, so that a silent node does not
+make every answer longer."""
+SMOOTH_S = 10.0
+
+
+def _weight_within(seconds: float) -> float:
+    """Return the weight of the last `seconds` in a smoothed rate, from 0 to 1."""
+    return (1 - math.cos(math.pi * min(1.0, seconds / SMOOTH_S))) / 2
+
+
+class SampleHistory(AnswerReader[Sequence[Sample]]):
+    """Samples of the last `span` seconds in time order."""
+
+    def __init__(self, span: float) -> None:
+        self._span = span
+        self.samples: deque[Sample] = deque()
+
+    def arguments(self, now: float) -> tuple[float]:
+        return (self.samples[-1]["time"] if self.samples else now - self._span,)
+
+    def add(self, answer: Sequence[Sample], now: float) -> None:
+        (newest,) = self.arguments(now)
+        self.samples.extend(self._shown(sample) for sample in answer if sample["time"] > newest)
+        while self.samples and self.samples[0]["time"] < now - self._span:
+            self.samples.popleft()
+
+    def _shown(self, sample: Sample) -> Sample:
+        return sample
+
+    def current(self, now: float) -> list[Sample]:
+        return list(self.samples)
+
+
+class SmoothedHistory(SampleHistory):
+    def __init__(self, span: float) -> None:
+        super().__init__(span)
+        self._measured: deque[Sample] = deque()
+
+    def _shown(self, sample: Sample) -> Sample:
+        """Average the rates of tasks with weights that rise and fall again, so that single tasks cause no steps."""
+        measured = self._measured
+        now = sample["time"]
+        measured.append(sample)
+        while len(measured) > 2 and measured[1]["time"] <= now - SMOOTH_S:
+            measured.popleft()
+        # The rate of a sample is the mean since the sample before it.
+        shares = [_weight_within(now - one["time"]) for one in measured]
+        weights = [shares[at - 1] - shares[at] if at else 0.0 for at in range(len(shares))]
+        smoothed = sample.copy()
+        for name in ("tasks_per_s", "failed_per_s") if shares[0] else ():
+            smoothed[name] = (
+                sum(one[name] * weight for one, weight in zip(measured, weights, strict=True)) / shares[0]
+            )
+        return smoothed
+
+
+class NodeHistory(AnswerReader[Mapping[str, Sequence[Sample]]]):
+    """A `SampleHistory` for each node. A node that left the cluster is removed together with its last sample."""
+
+    def __init__(self, span: float) -> None:
+        self._span = span
+        self._nodes: dict[str, SampleHistory] = {}
+
+    def arguments(self, now: float) -> tuple[float]:
+        times = [history.samples[-1]["time"] for history in self._nodes.values()] or [0.0]
+        return (max(min(times), max(times) - LATE_S, now - self._span),)
+
+    def add(self, answer: Mapping[str, Sequence[Sample]], now: float) -> None:
+        for name, samples in answer.items():
+            self._nodes.setdefault(name, SampleHistory(self._span)).add(samples, now)
+        for name, history in list(self._nodes.items()):
+            if name not in answer:
+                history.add((), now)
+            if not history.samples:
+                del self._nodes[name]
+
+    def current(self, now: float) -> dict[str, list[Sample]]:
+        return {name: list(history.samples) for name, history in self._nodes.items()}
+
+
+# Running and recent tasks as the bars of a Gantt chart.
+#
+# Very short neighbouring tasks share a bar. This limits the number of bars, even if thousands of tasks finish each
+# second.
+
+STREAM_S = 60.0
+"""How long a finished task is shown."""
+RESOLUTION_S = 0.08
+"""Shorter tasks and shorter gaps are not drawn separately."""
+BARS_PER_WORKER = 400
+FIRST_EVENTS = 3000
+"""How many of the newest events the first query asks for."""
+
+Worker = tuple[str, int]
+"""(node, process id)"""
+
+
+@dataclass
+class TaskBar:
+    """One task, or several consecutive short tasks of one function with the same outcome.
+
+    `start` and `end` are in seconds since the epoch, and `busy` is the sum of the run times in seconds.
+    """
+
+    start: float
+    end: float
+    busy: float
+    function: str
+    outcome: str
+    tasks: int
+    task: str  # the id of its last task
+
+    @property
+    def is_running(self) -> bool:
+        return self.outcome == RUNNING
+
+    def includes(self, start: float, seconds: float, function: str, outcome: str) -> bool:
+        """Return whether this bar can also show another task."""
+        return (
+            function == self.function
+            and outcome == self.outcome
+            and seconds < RESOLUTION_S
+            and self.busy / self.tasks < RESOLUTION_S
+            and self.end - RESOLUTION_S <= start <= self.end + RESOLUTION_S
+        )
+
+
+class TaskTimeline(AnswerReader[EventPage]):
+    """The bars of the last STREAM_S seconds by worker, from the answers to "task_events".
+
+    The bars of running tasks end at the time of the answer.
+    """
+
+    def __init__(self) -> None:
+        self.cursor = -FIRST_EVENTS
+        self.workers: dict[Worker, deque[TaskBar]] = {}
+        self.running: dict[Worker, list[TaskBar]] = {}
+
+    def arguments(self, now: float) -> tuple[int]:
+        return (self.cursor,)
+
+    def add(self, answer: EventPage, now: float) -> None:
+        self.cursor = answer["next"]
+        for start, seconds, node, pid, function, outcome, task, *_input in answer["events"]:
+            if not is_internal_code(function):
+                self._add_finished((node, pid), start, seconds, function, outcome, task)
+        self.running = {}
+        for since, node, pid, function, task in answer["running"]:
+            if not is_internal_code(function):
+                bar = TaskBar(min(since, now), now, max(0.0, now - since), function, RUNNING, 1, task)
+                self.running.setdefault((node, pid), []).append(bar)
+        self._remove_older(now - STREAM_S)
+
+    def current(self, now: float) -> TaskTimeline:
+        return self
+
+    def of(self, worker: Worker) -> list[TaskBar]:
+        return [*self.workers.get(worker, ()), *self.running.get(worker, ())]
+
+    def _add_finished(
+        self, worker: Worker, start: float, seconds: float, function: str, outcome: str, task: str
+    ) -> None:
+        bars = self.workers.setdefault(worker, deque(maxlen=BARS_PER_WORKER))
+        if bars and bars[-1].includes(start, seconds, function, outcome):
+            last = bars[-1]
+            last.start = min(last.start, start)
+            last.end = max(last.end, start + seconds)
+            last.busy += seconds
+            last.tasks += 1
+            last.task = task
+        else:
+            bars.append(TaskBar(start, start + seconds, seconds, function, outcome, 1, task))
+
+    def _remove_older(self, limit: float) -> None:
+        for worker, bars in list(self.workers.items()):
+            while bars and bars[0].end < limit:
+                bars.popleft()
+            if not bars:
+                del self.workers[worker]
+
+    def count(self, attribute: str) -> Counter[str]:
+        """Return the number of tasks by "function" or "outcome"."""
+        counts: Counter[str] = Counter()
+        for bar in self.bars():
+            counts[getattr(bar, attribute)] += bar.tasks
+        return counts
+
+    def bars(self) -> Iterable[TaskBar]:
+        return (bar for worker in {**self.workers, **self.running} for bar in self.of(worker))
+
+
+# The progress of each function: finished and remaining tasks, tasks per second, and the estimated time left.
+#
+# Counting starts when a function gets tasks after a pause. A map brings its own numbers.
+
+RATE_S = 10.0
+"""The rate is an average over this time."""
+PAUSE_S = 3.0
+"""After a pause of this length the next task starts a new count."""
+SHOWN_S = 300.0
+"""How long a function without tasks stays in the list."""
+
+ENDS = ("finished", "failed", "cancelled")
+"""Counters of ended tasks, by outcome."""
+REPORT_S = 2.5
+"""Within this time both the workers and the owners of a task have reported its end."""
+
+
+@dataclass(frozen=True)
+class ProgressRow:
+    """The progress of one function, or of one map.
+
+    Attributes
+    ----------
+    total: None for a map over an iterator without a length.
+    rate: finished and failed tasks per second.
+    remaining_s: estimated time until all tasks are done; None if unknown.
+    last_active: seconds since the epoch.
+    """
+
+    name: str
+    done: int
+    failed: int
+    cancelled: int
+    running: int
+    waiting: int
+    total: int | None
+    rate: float
+    remaining_s: float | None
+    last_active: float
+
+    @property
+    def active(self) -> bool:
+        return self.running + self.waiting > 0
+
+
+@dataclass
+class _FunctionProgress:
+    last_active: float
+    last_end: float
+    counters: Mapping[str, float] = field(default_factory=dict)
+    """The latest answer."""
+    maps: Sequence[MapRow] = ()
+    start_counters: dict[str, float] = field(default_factory=lambda: dict.fromkeys(ENDS, 0))
+    """The counters when the present count started."""
+    start_ahead: float = 0
+    """The value of "ahead" when the present count started. It may not be 0, because dead owners report nothing."""
+    points: deque[tuple[float, int]] = field(default_factory=deque)
+    """(time, finished and failed tasks of this count)"""
+
+    def ended(self, name: str) -> int:
+        return int(self.counters[name] - self.start_counters[name])
+
+    def remaining(self, now: float) -> tuple[int, int]:
+        """Return (running, waiting).
+
+        Workers report finished tasks, and owners report running and waiting ones. The two reports of one task arrive at
+        different times. "ahead" is the number of runs that only workers have reported. With it, each task counts once.
+        """
+        running = int(self.counters["running"])
+        waiting = int(self.counters["waiting"])
+        earlier = next(
+            (ended for time, ended in reversed(self.points) if time < now - REPORT_S), self.points[0][1]
+        )
+        recent = max(0, self.points[-1][1] - earlier)
+        ahead = max(-recent, min(recent, int(self.counters["ahead"] - self.start_ahead)))
+        if ahead < 0:  # the missing tasks count as waiting, because there may be too few slots to run them
+            return running, waiting - ahead
+        return max(0, running - max(0, ahead - waiting)), max(0, waiting - ahead)
+
+
+class Progress(AnswerReader[Iterable[FunctionRow]]):
+    def __init__(self) -> None:
+        self._functions: dict[str, _FunctionProgress] = {}
+
+    def arguments(self, now: float) -> tuple[bool]:
+        """Ask for answers without histograms."""
+        return (False,)
+
+    def add(self, answer: Iterable[FunctionRow], now: float) -> None:
+        known, self._functions = self._functions, {}
+        for row in answer:
+            if not is_internal_code(row["name"]):
+                function = known.get(row["name"]) or _FunctionProgress(min(now, row["last"]), now)
+                self._functions[row["name"]] = function
+                _count(function, numbers(row), now)
+                function.maps = row["maps"]
+
+    def current(self, now: float) -> list[ProgressRow]:
+        """Return active functions first, then recently active ones."""
+        rows = [row for name, function in self._functions.items() for row in _rows(name, function, now)]
+        shown = (row for row in rows if row.active or now - row.last_active < SHOWN_S)
+        return sorted(shown, key=lambda row: (not row.active, -row.last_active, row.name))
+
+
+def _count(function: _FunctionProgress, row: Mapping[str, float], now: float) -> None:
+    previous = function.counters or row
+    has_changed = any(row[name] != previous[name] for name in ENDS)
+    if row["running"] or row["waiting"] or has_changed:
+        # If the panel was hidden, a long time since the last answer is not a pause.
+        was_active = bool(function.counters) and (previous["running"] or previous["waiting"])
+        # Workers and owners report the same tasks. The later report brings no new tasks.
+        is_late = abs(row["ahead"] - function.start_ahead) < abs(previous["ahead"] - function.start_ahead)
+        if now - function.last_active > PAUSE_S and not was_active and not is_late:
+            function.start_counters = {name: previous[name] for name in ENDS}
+            function.start_ahead = previous["ahead"]
+            function.points.clear()
+            function.points.append((now, 0))
+            function.last_end = now
+        function.last_active = now
+    if has_changed:
+        function.last_end = now
+    for name in ENDS:
+        if row[name] < previous[name]:  # a new leader has lower counters: keep what was counted so far
+            function.start_counters[name] += row[name] - previous[name]
+    function.counters = row
+    function.points.append((now, function.ended("finished") + function.ended("failed")))
+    while len(function.points) > 2 and function.points[1][0] < now - RATE_S:
+        function.points.popleft()
+
+
+def _rows(name: str, function: _FunctionProgress, now: float) -> list[ProgressRow]:
+    """Return a row for each map of a function, or else one for its tasks."""
+    if function.maps:
+        return [ProgressRow(name, last_active=function.last_active, **one) for one in function.maps]
+    first, ended_first = function.points[0]
+    last, ended_last = function.points[-1]
+    rate = 0.0
+    if last > first and now - function.last_active < RATE_S:
+        rate = max(0.0, (ended_last - ended_first) / (last - first))
+    running, waiting = function.remaining(now)
+    left = running + waiting
+    mean = function.counters["mean_s"]
+    pace = rate or (running / mean if mean else 0.0)
+    done, failed, cancelled = map(function.ended, ENDS)
+    row = ProgressRow(
+        name,
+        done,
+        failed,
+        cancelled,
+        running,
+        waiting,
+        total=done + failed + cancelled + left,
+        rate=rate,
+        remaining_s=pace_left(left, pace, now - function.last_end) if left else None,
+        last_active=function.last_active,
+    )
+    return [row]

@@ -1,0 +1,283 @@
+"""Live panels as a notebook widget, and the thread that updates all widgets of a session.
+
+The thread sends tables over the widget's own channel, so panels also update while the kernel waits in `rustray.get`.
+It queries the cluster only for visible panels, and sleeps if there are none.
+"""
+
+from __future__ import annotations
+
+import contextvars
+import gzip
+import logging
+import threading
+import time
+import uuid
+from functools import cache
+from html import escape
+from pathlib import Path
+
+import anywidget
+import bokeh
+import traitlets
+from IPython.display import display
+
+from rustray._base.errors import RustRayError, UnsupportedError
+from rustray._base.text import clock
+from rustray._base.wire.messages.queries import GetResources
+from rustray._cluster.deploy import registry
+from rustray._pickling.integrations.ipykernel import kernel_shell
+from rustray._runtime.client.session import Session, current, is_connected
+from rustray._ui.dashboard.columns import PanelTable
+from rustray._ui.dashboard.diagnosis_tables import details_html
+from rustray._ui.dashboard.feed import DEFAULT, Feed
+from rustray._ui.dashboard.plots import bokehjs, items
+
+log = logging.getLogger(__name__)
+
+UPDATE_S = 0.5
+VISIBLE_S = 25.0
+"""How long a widget counts as visible after a message from its page. Visible pages send one every 8 s."""
+SCRIPTS = "".join(Path(__file__).with_name(name).read_text() for name in ("feed.js", "widget.js"))
+
+
+class PanelsWidget(anywidget.AnyWidget):
+    """The state that the kernel shares with `widget.js`.
+
+    Attributes
+    ----------
+    bokehjs_gz: BokehJS, compressed. So the widget does not depend on the scripts of the page.
+    problem: why there is no update at the moment, or "".
+    ended: why the updates have ended, or "".
+    key: identifies the picture of this widget, see `Dashboard`.
+    cluster: the cluster's name, or "" if it has none. After the kernel has stopped, the page gets the data of the
+        cluster with this name from the Jupyter server.
+    """
+
+    _esm = SCRIPTS
+    bokeh_version = traitlets.Unicode(bokeh.__version__).tag(sync=True)
+    bokehjs_gz = traitlets.Bytes().tag(sync=True)
+    items: traitlets.List[object] = traitlets.List().tag(sync=True)
+    tables = traitlets.Dict().tag(sync=True)
+    problem = traitlets.Unicode().tag(sync=True)
+    ended = traitlets.Unicode().tag(sync=True)
+    cluster = traitlets.Unicode().tag(sync=True)
+    key = traitlets.Unicode().tag(sync=True)
+
+
+_PICTURE = """<style>
+.jp-OutputArea-child:has(+ .jp-OutputArea-child .rustray-picture-KEY):not(:has(.rustray-live-KEY)),
+body:has(.rustray-live-KEY) .rustray-picture-KEY { display: none; }
+</style><div class="rustray-picture-KEY">"""
+"""The first rule hides the error message that appears instead of a widget without a model."""
+
+
+class Dashboard:
+    """Panels of one session. A notebook shows the panels if this object is the value of a cell.
+
+    The widget works only while the kernel has its model. So the cell has a second output with the latest picture of
+    the panels. The picture is hidden while the widget works, and visible in saved notebooks and HTML exports.
+
+    Attributes
+    ----------
+    panels: names of the panels.
+    widget: the widget that shows them.
+    seen: when its page last reported that it is visible, in monotonic seconds.
+    """
+
+    def __init__(
+        self, panels: list[str], tables: dict[str, PanelTable], updater: _Updater, cluster: str
+    ) -> None:
+        self.panels = panels
+        self.seen = time.monotonic()
+        self.in_marimo = False
+        self._key = uuid.uuid4().hex
+        self.widget = PanelsWidget(
+            bokehjs_gz=_bokehjs(), items=items(panels), tables=tables, cluster=cluster, key=self._key
+        )
+
+        def on_message(_widget: object, message: dict[str, str], _buffers: object) -> None:
+            # The notebook may have connected to a cluster again.
+            source = _updater_of(current()) if updater.has_ended and is_connected() else updater
+            source.on_visible(self)
+            if target := message.get("target"):
+                self.widget.send(
+                    {"target": target, "html": details_html(source.session.requests.query, target)}
+                )
+            if (picture := message.get("picture")) and kernel_shell() is not None:
+                self._show_picture(picture, update=True)
+
+        self.widget.on_msg(on_message)
+
+    def __repr__(self) -> str:
+        values = self.widget.tables[self.panels[0]]["values"]
+        texts = ", ".join(
+            f"{label} {text}" for label, text in zip(values["label"], values["text"], strict=True)
+        )
+        return f"<live dashboard of {', '.join(self.panels)}: {texts}>"
+
+    def _ipython_display_(self) -> None:
+        data, metadata = self.widget._repr_mimebundle_()  # type: ignore[misc]
+        display({**data, "text/plain": repr(self)}, metadata=metadata, raw=True)
+        shell = kernel_shell()
+        # VS Code would always show the picture.
+        if shell is not None and "__vsc_ipynb_file__" not in shell.user_ns:
+            self._show_picture(f"<p>{escape(repr(self))}</p>", update=False)
+
+    def _display_(self) -> PanelsWidget:
+        """Return the object that marimo shows."""
+        self.in_marimo = True
+        return self.widget
+
+    def _show_picture(self, html: str, update: bool) -> None:
+        data = {
+            "text/html": _PICTURE.replace("KEY", self._key)
+            + f"<small>{clock(time.time())}</small>{html}</div>",
+            "text/plain": "",
+        }
+        display(data, raw=True, display_id=f"rustray-{self._key}", update=update)
+
+
+class _Updater:
+    """The visible dashboards of one session, and the thread that updates them until the session ends."""
+
+    def __init__(self, session: Session) -> None:
+        self._dashboards: set[Dashboard] = set()
+        self._wake = threading.Event()
+        self.session = session
+        self._problems: dict[str, str] = {}  # of the latest update, by panel
+        self._feed = Feed(time.time)
+        self._ended = threading.Event()
+        folder = session.info["folder"]
+        title = registry.cluster_of(folder)
+        self._cluster = title if registry.is_name(title) else ""
+        self._stops_with_session = session.has_own_server and not registry.heads_of(folder)
+        session.on_end.append(self._end)
+        self._shell = kernel_shell()
+        self._cell_began = None if self._shell is None else time.monotonic()
+        """When the running cell began. The kernel receives messages of pages only between cells."""
+        if self._shell is not None:
+            self._shell.events.register("pre_run_cell", self._on_cell_begin)
+            self._shell.events.register("post_run_cell", self._on_cell_end)
+        # In this context, ipykernel 7 sends updates as output of the present cell, and not of its latest request. That
+        # may be the request of a reloaded page for the whole state. ipywidgets 8 would take the update for the answer.
+        run = contextvars.copy_context().run
+        threading.Thread(target=run, args=(self._run,), name="rustray-dashboard", daemon=True).start()
+
+    def add(self, panels: list[str]) -> Dashboard:
+        """Create a dashboard with current data."""
+        tables = self._feed.fetch(self.session.requests.query, panels)
+        dashboard = Dashboard(panels, tables, self, self._cluster)
+        self._dashboards.add(dashboard)
+        self._wake.set()
+        return dashboard
+
+    def on_visible(self, dashboard: Dashboard) -> None:
+        """The page reported that the dashboard is visible."""
+        dashboard.seen = time.monotonic()
+        self._dashboards.add(dashboard)
+        self._wake.set()
+        dashboard.widget.ended = self._end_reason() if self.has_ended else ""
+        dashboard.widget.cluster = self._cluster
+
+    @property
+    def has_ended(self) -> bool:
+        return self._ended.is_set()
+
+    def _end_reason(self) -> str:
+        if not self.session.closed:
+            return "Connection lost: the cluster has stopped or cannot be reached."
+        if self._stops_with_session:
+            return "Disconnected. This notebook's cluster has stopped."
+        return f"Disconnected. {f'Cluster {self._cluster!r}' if self._cluster else 'The cluster'} is still running."
+
+    def _end(self) -> None:
+        self._ended.set()
+        self._wake.set()
+        if self._shell is not None:
+            self._shell.events.unregister("pre_run_cell", self._on_cell_begin)
+            self._shell.events.unregister("post_run_cell", self._on_cell_end)
+
+    def _on_cell_begin(self, _info: object) -> None:
+        self._cell_began = time.monotonic()
+
+    def _on_cell_end(self, _result: object) -> None:
+        self._cell_began = None
+        for dashboard in list(self._dashboards):
+            dashboard.seen = time.monotonic()
+
+    def _run(self) -> None:
+        while not self._ended.is_set():
+            self._wake.clear()
+            if self._update():
+                self._ended.wait(UPDATE_S)
+            else:
+                self._wake.wait()
+        for dashboard in list(self._dashboards):
+            dashboard.widget.ended = self._end_reason()
+
+    def _update(self) -> bool:
+        """Update the visible dashboards. Return whether there are any."""
+        now = self._cell_began or time.monotonic()
+        dashboards = list(self._dashboards)
+        # marimo has no events for cells. So assume that a cell has been running since the last message of a page.
+        now = max((dashboard.seen for dashboard in dashboards if dashboard.in_marimo), default=now)
+        visible = [dashboard for dashboard in dashboards if now - dashboard.seen < VISIBLE_S]
+        # The others are added again when their page reports that they are visible.
+        self._dashboards.difference_update(set(dashboards).difference(visible))
+        if not visible:
+            return False
+        tables, self._problems = self._fetch({panel for dashboard in visible for panel in dashboard.panels})
+        for dashboard in visible:
+            self._show(dashboard, tables)
+        return True
+
+    def _fetch(self, panels: set[str]) -> tuple[dict[str, PanelTable], dict[str, str]]:
+        """Return the new tables, and the problem of each panel without a new table."""
+        try:
+            return self._feed.fetch(self.session.requests.query, panels), {}
+        except Exception as error:
+            is_bug = not isinstance(error, RustRayError)
+            if len(panels) > 1 and (is_bug or isinstance(error, UnsupportedError)):
+                # Only some panels have this error. It must not stop the updates of the others.
+                results = [self._fetch({panel}) for panel in panels]
+                tables = {panel: table for new, _ in results for panel, table in new.items()}
+                return tables, {panel: problem for _, new in results for panel, problem in new.items()}
+            problem = f"No new data: {f'{type(error).__name__}: ' if is_bug else ''}{error}"
+            if is_bug and problem not in self._problems.values():
+                log.exception("Dashboard update failed")
+            if self.session.ended is not None:
+                self._ended.set()
+            return {}, dict.fromkeys(panels, problem)
+
+    def _show(self, dashboard: Dashboard, tables: dict[str, PanelTable]) -> None:
+        try:
+            problems = [self._problems[panel] for panel in dashboard.panels if panel in self._problems]
+            dashboard.widget.problem = problems[0].partition("\n")[0] if problems else ""
+            if new := {panel: tables[panel] for panel in dashboard.panels if panel in tables}:
+                dashboard.widget.tables = {**dashboard.widget.tables, **new}
+        except Exception:  # its channel to the page is broken; the other dashboards continue
+            log.exception("Removed a dashboard whose page cannot be reached")
+            self._dashboards.discard(dashboard)
+
+
+_updater: _Updater | None = None
+
+
+def _updater_of(session: Session) -> _Updater:
+    global _updater
+    if _updater is None or _updater.session is not session:
+        _updater = _Updater(session)
+    return _updater
+
+
+def show(panels: list[str]) -> Dashboard:
+    """Create a dashboard for the current session. Raises SessionError if there is no session."""
+    session = current()
+    if not panels:
+        panels = [*DEFAULT, *(["gpus"] if session.requests.query(GetResources()).total.get("GPU") else [])]
+    return _updater_of(session).add(panels)
+
+
+@cache
+def _bokehjs() -> bytes:
+    return gzip.compress(bokehjs(), mtime=0)

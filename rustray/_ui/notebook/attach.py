@@ -1,0 +1,162 @@
+"""`%rustray attach`: gets the cells of this notebook's earlier kernels, and their results."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections import Counter
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from rustray import clusters
+from rustray._base.errors import RustRayError
+from rustray._pickling.integrations.ipykernel import kernel_shell
+from rustray._runtime.api import core
+from rustray._runtime.maps.card import MapCard
+from rustray._runtime.maps.records import Status, decode
+from rustray._runtime.maps.results import MapResults
+from rustray._runtime.maps.run import MapReader
+from rustray._runtime.maps.state import MapState
+from rustray._ui.notebook import connect
+from rustray._ui.notebook.cell_client import CellClient, earlier_clients, result_of
+from rustray._ui.notebook.cell_records import CellState
+from rustray._ui.notebook.connect import notebook_session
+from rustray._ui.notebook.map_owner import ServerOwner
+from rustray._ui.notebook.named_cells import named_cells
+from rustray._ui.notebook.plain_cell import CellCard
+
+if TYPE_CHECKING:
+    from rustray._runtime.client.objects import ObjectRef
+
+
+class AttachedCell(NamedTuple):
+    state: CellState
+    card: MapCard
+    results: Sequence[ObjectRef | MapResults[object]]
+    """The cell's value, then its `-o` variables. [] if they are lost."""
+
+
+class Attached(dict[str, Any]):
+    """Maps the names of earlier kernels' cells to the refs of their values (for maps: their results).
+
+    A notebook shows a progress card for each cell. `others` are running clusters that may have more cells.
+    """
+
+    def __init__(self, found: dict[str, AttachedCell], others: Sequence[str] = ()) -> None:
+        super().__init__({name: cell.results[0] for name, cell in found.items() if cell.results})
+        self._cells = found
+        self._others = others
+
+    def __repr__(self) -> str:
+        if self._cells:
+            return "\n".join(repr(cell.card) for cell in self._cells.values())
+        text = "There are no cells of earlier kernels of this notebook."
+        if self._others:
+            names = ", ".join(self._others)
+            text += f" Other clusters may have some: {names}. Run %rustray shutdown, then %rustray init NAME."
+        return text
+
+    def _ipython_display_(self) -> None:
+        if kernel_shell() is None or not self._cells:
+            print(self)
+            return
+        for cell in self._cells.values():
+            cell.card.display()
+
+
+def attach() -> Attached:
+    """Find the cells of this notebook's earlier kernels, and make their results available.
+
+    The refs of their values are added to `rustray_cells`. Variables of `-o` get their values as soon as these are
+    available, unless the notebook already has a variable with this name. New output of running cells appears in the
+    current notebook cell.
+
+    Raises
+    ------
+    SessionError, ClusterStartError: connecting to a cluster failed.
+    """
+    found: list[tuple[CellClient, CellState]] = []
+    for client in earlier_clients(notebook_session(resumes=True)):
+        try:
+            # The earlier kernel has already shown the results of the other cells.
+            found += [
+                (client, state)
+                for state in client.cells()
+                if state.has_results or state.status is Status.RUNNING
+            ]
+        except RustRayError as error:
+            print(f"rustray: the cells of an earlier kernel are not available: {error}")
+    if (program := notebook_session().project.program) is not None:
+        program.receive_earlier()
+        program.wait(None)
+    # A cell appears twice if this kernel has arrived while its cell server saved it.
+    found = sorted({item[1].cell: item for item in found}.values(), key=lambda item: item[1].started)
+    names = labels([state.name for _client, state in found])
+    attached = {name: _attached(*item, name) for name, item in zip(names, found, strict=True)}
+    if (shell := kernel_shell()) is not None:
+        named_cells(shell.user_ns).update(Attached(attached))
+        for cell in reversed(attached.values()):
+            for variable, ref in zip(cell.state.wanted, cell.results[1:], strict=False):
+                if shell.user_ns.setdefault(variable, ref) is ref and not cell.state.mapped:
+                    binding = threading.Thread(
+                        target=_bind_value, args=(shell.user_ns, variable), daemon=True
+                    )
+                    binding.start()
+                    if cell.state.ended is not None:
+                        binding.join()  # so that the next notebook cell finds the value
+    return Attached(attached, () if found else _other_clusters())
+
+
+def _bind_value(variables: dict[str, Any], name: str) -> None:
+    """Replace the ref in a variable by its value, unless the notebook assigns the variable in the meantime.
+
+    If the task has failed, the variable keeps the ref.
+    """
+    ref = variables[name]
+    with contextlib.suppress(RustRayError):
+        value = core.get(ref)
+        if variables.get(name) is ref:
+            variables[name] = value
+
+
+def _attached(client: CellClient, cell: CellState, label: str) -> AttachedCell:
+    """Follow the cell or the map of an earlier kernel."""
+    layout, chunks = result_of(client.server.take_over.remote(cell.cell))
+    state = MapState(layout, cell.started, cell.ended)
+    state.add_inputs([decode(item) for chunk in chunks for item in chunk])
+    state.add_inputs([None] * ((layout.total or 0) - len(state.inputs)))  # the kernel had not sent them yet
+    card = (MapCard if cell.mapped else CellCard)(state, cell.cell, label)
+    owner = ServerOwner(client, cell.cell, state)
+    if cell.ended is None:
+        owner.show_output()
+    reader = MapReader(state, owner, card)
+    reader.receive(0.0)
+    reader.follow_in_thread()
+    results = [MapResults[object](state, column) for column in range(len(layout.outputs) or 1)]
+    if cell.ended is not None:
+        results[0].cancel()  # waits for the thread
+    if isinstance(card, CellCard):
+        client.cards.add(card)
+        return AttachedCell(cell, card, client.results(cell.cell))
+    return AttachedCell(cell, card, results)
+
+
+def labels(names: list[str]) -> list[str]:
+    """Make names unique: of several equal names, the last stays unchanged and the others get numbers from 1."""
+    remaining = Counter(names)
+    seen = Counter[str]()
+    unique = []
+    for name in names:
+        remaining[name] -= 1
+        seen[name] += 1
+        unique.append(f"{name}#{seen[name]}" if remaining[name] else name)
+    return unique
+
+
+def _other_clusters() -> list[str]:
+    connected = connect.connected_cluster()
+    return [
+        cluster.name
+        for cluster in clusters.list()
+        if cluster.heads and (connected is None or cluster.name != connected.name)
+    ]

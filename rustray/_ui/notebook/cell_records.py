@@ -1,0 +1,155 @@
+"""What the cell server knows about each cell and each map."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from rustray._base.wire.messages.tasks import Notice
+from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.records import OutputChannel, Task
+from rustray._runtime.console.output import RecentOutput, TaskLog
+from rustray._runtime.maps.job import MapJob
+from rustray._runtime.maps.records import Layout, Report, Rows, Status
+from rustray._runtime.worker.channel import running
+from rustray._runtime.workspaces.job import RanksJob
+
+
+class CellState(NamedTuple):
+    """Describes a cell or a map.
+
+    Attributes
+    ----------
+    cell: the id of this run. name: the name that the user sees.
+    started, ended: in seconds since the epoch. `ended` is None while the cell runs.
+    wanted: the variables of `-o`.
+    mapped: whether it is a map of the user, and not a cell without `--map`.
+    has_results: whether the cell server still has its results.
+    """
+
+    cell: str
+    name: str
+    status: Status
+    started: float
+    ended: float | None
+    wanted: tuple[str, ...]
+    mapped: bool
+    has_results: bool
+
+
+@dataclasses.dataclass
+class EndedMap:
+    """What a new kernel needs of a `MapJob` from the disk."""
+
+    layout: Layout
+    labels: list[Sequence[object] | Rows]
+    state: Report
+    refs: list[ObjectRef] = dataclasses.field(default_factory=list)
+    is_busy = False
+
+    def report(self, received: int, _timeout: float) -> Report:
+        return dataclasses.replace(self.state, pieces=self.state.pieces[received:])
+
+    def drop_results(self) -> None:
+        self.labels = []
+        self.refs = []
+        self.state = Report(self.state.status)
+
+
+class Record:
+    """A cell or a map that is running or has ended, with its output.
+
+    Attributes
+    ----------
+    job: the creator of the record sets it.
+    timer: stops a cell with `--timeout`.
+    number: the number of the task of a cell without `--map`, once a kernel has its refs.
+    is_seen: whether a later kernel has asked for its results after its end. Then they are not saved.
+    """
+
+    job: MapJob | RanksJob | EndedMap
+
+    def __init__(self, id: str, loop: asyncio.AbstractEventLoop) -> None:
+        self.id = id
+        self.number: int | None = None
+        self.has_results = True
+        self.is_seen = False
+        self.timer: asyncio.TimerHandle | None = None
+        self.ended = asyncio.Event()
+        self._ended_at: float | None = None
+        self._started = time.time()
+        self._loop = loop
+        self._lock = threading.Lock()
+        self._output = RecentOutput()
+        self._subscribers: list[tuple[OutputChannel, int]] = []
+        """The channel and the number of each call that receives the output."""
+        self._flush_scheduled = False
+
+    def state(self) -> CellState:
+        layout = self.job.layout
+        return CellState(
+            cell=self.id,
+            name=layout.name,
+            status=Status.RUNNING if self._ended_at is None else self.job.state.status,
+            started=self._started,
+            ended=self._ended_at,
+            wanted=layout.outputs[1:],
+            mapped=not layout.is_plain_cell,
+            has_results=self.has_results,
+        )
+
+    def drop_results(self) -> None:
+        self.has_results = False
+        self.job.drop_results()
+
+    def on_end(self) -> None:
+        """Any thread can call this."""
+        self._loop.call_soon_threadsafe(self._end)
+
+    def _end(self) -> None:
+        self._ended_at = time.time()
+        self.ended.set()
+        if self.timer is not None:
+            self.timer.cancel()  # the timer holds a reference to the cell
+
+    def show(self, notice: Notice, _name: str, _task: Task | None) -> None:
+        """Handle output of one of its tasks (see `console.output`). Any thread can call this."""
+        with self._lock:
+            self._output.add(notice)
+            for channel, number in self._subscribers:
+                channel.notify(number, notice)
+            if self._subscribers and not self._flush_scheduled:
+                self._flush_scheduled = True
+                self._loop.call_soon_threadsafe(self._flush)
+
+    def _flush(self) -> None:
+        with self._lock:
+            self._flush_scheduled = False
+            channels = {id(channel): channel for channel, _number in self._subscribers}
+        for channel in channels.values():
+            channel.flush()
+
+    @contextlib.contextmanager
+    def followed(self) -> Iterator[None]:
+        """Send all previous and all new output to the running call, until the end of the block."""
+        call = running.get()
+        assert call is not None
+        with self._lock:
+            for notice in self._output.entries:
+                call.notify(notice)
+            self._subscribers.append((call.channel, call.number))
+        call.channel.flush()
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._subscribers.remove((call.channel, call.number))
+
+    def log(self) -> TaskLog:
+        with self._lock:
+            return self._output.log()

@@ -1,0 +1,338 @@
+"""Finds the variables that the code of a cell reads and assigns.
+
+The compiler's symbol tables show which names are global, also in nested functions, classes and comprehensions. Each
+statement gets its own table. So variables that the cell assigns before their first use are not sent.
+"""
+
+from __future__ import annotations
+
+import ast
+import contextlib
+import copy
+import re
+import symtable
+import sys
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass
+from types import CodeType
+
+from IPython.core.inputtransformer2 import TransformerManager
+
+from rustray._pickling.serialization.global_names import names_in_expression, names_in_text
+
+_LOOKUP = re.compile(r"(?<![\w.])(eval\(|(globals|locals|vars|dir)\(\))")
+"""A call that finds variables by their names as texts."""
+_DEFINITIONS = (ast.Import, ast.ImportFrom, ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
+
+
+@dataclass(frozen=True)
+class CellCode:
+    """The code of a cell, and the names that it uses.
+
+    Attributes
+    ----------
+    reads: global names that it may read before it assigns them, in the order of their use.
+    mentions: other names in its texts, which libraries may use: see `serialization.global_names.names_in_text`.
+    binds: global names that it may assign.
+    imports: for each name that an import assigns, the import statement.
+    made: the functions and classes that it defines. classes: only the classes.
+    only_defines: whether it contains only these definitions and imports.
+    has_value: whether it ends with an expression.
+    may_skip: whether it has a `continue` for the loop of `--map`.
+    """
+
+    source: str
+    reads: tuple[str, ...]
+    mentions: frozenset[str]
+    binds: frozenset[str]
+    imports: dict[str, str]
+    made: tuple[str, ...]
+    classes: tuple[str, ...]
+    only_defines: bool
+    has_value: bool
+    may_skip: bool
+
+
+def read_cell(source: str, file: str, given: Collection[str] = ()) -> CellCode:
+    """Analyse a cell. IPython has already converted its magics to calls of `get_ipython()`.
+
+    `given` are the variables of `--map`, which are assigned before the cell runs. Raises SyntaxError.
+    """
+    tree = ast.parse(source, file)
+    skips = _Skips()
+    _compile(skips.visit(copy.deepcopy(tree)) if given else tree, source, file)
+    reads = dict.fromkeys(_reads(tree.body, set(given)))
+    if _LOOKUP.search(source):  # as in `if "model" not in globals():`
+        reads |= dict.fromkeys(sorted(set().union(*map(names_in_expression, _texts(tree))).difference(given)))
+    binds = set().union(*(names_of(statement)[1] for statement in with_magic_code(tree.body)))
+    made = [s for s in tree.body if isinstance(s, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef)]
+    return CellCode(
+        source,
+        reads=tuple(reads),
+        mentions=frozenset().union(*map(names_in_text, _texts(tree))).difference(reads, binds),
+        binds=frozenset(binds),
+        imports=_imports(tree),
+        made=tuple(dict.fromkeys(one.name for one in made)),
+        classes=tuple(dict.fromkeys(one.name for one in made if isinstance(one, ast.ClassDef))),
+        only_defines=_only_defines(tree),
+        has_value=bool(tree.body)
+        and isinstance(tree.body[-1], ast.Expr)
+        and not source.rstrip().endswith(";"),
+        may_skip=skips.found,
+    )
+
+
+class _Skips(ast.NodeTransformer):
+    """Removes each `continue` that skips an element of `--map`, because the compiler sees no loop around it."""
+
+    found = False
+
+    def visit_Continue(self, node: ast.Continue) -> ast.AST:
+        self.found = True
+        return ast.copy_location(ast.Pass(), node)
+
+    def visit_For(self, node: ast.For | ast.AsyncFor | ast.While) -> ast.AST:
+        node.orelse = [self.visit(statement) for statement in node.orelse]
+        return node
+
+    def visit_FunctionDef(self, node: ast.AST) -> ast.AST:
+        return node
+
+    visit_AsyncFor = visit_While = visit_For
+    visit_AsyncFunctionDef = visit_ClassDef = visit_FunctionDef
+
+
+def _compile(tree: ast.Module, source: str, file: str) -> None:
+    """Raise errors that the parser does not detect, such as `return` outside a function."""
+    try:
+        compile(tree, file, "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True)
+    except SyntaxError as error:
+        if error.text is None and error.lineno is not None:  # the compiler would read it from a file
+            error.text = source.splitlines()[error.lineno - 1]
+        raise
+
+
+def _texts(tree: ast.Module) -> Iterator[str]:
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Constant) and isinstance(node.value, str):
+            yield node.value
+
+
+_MAGIC_OPTIONS = re.compile(r"(-\w+ *[\d.]* +)*")
+_EXPANDED = re.compile(r"\{([^{}]+)\}|\$(\w+)")
+"""An expression in a shell command, such as {x + 1} or $x."""
+
+
+def with_magic_code(statements: Iterable[ast.stmt]) -> Iterator[ast.stmt]:
+    """Yield the code in each statement's magics, such as `x = f(y)` in `%time x = f(y)`, then the statement."""
+    for statement in statements:
+        for call in ast.walk(statement):
+            if isinstance(call, ast.Call) and ast.unparse(call.func).startswith("get_ipython()."):
+                is_magic = ast.unparse(call.func).endswith("_magic")  # its first argument is the magic's name
+                for text in call.args[is_magic:]:
+                    yield from with_magic_code(_magic_code(str(ast.literal_eval(text))))
+        yield statement
+
+
+def _magic_code(text: str) -> list[ast.stmt]:
+    """Parse the text of a magic. If it is not Python, return the expressions that IPython expands in it."""
+    expanded = "\n".join(expression or name for expression, name in _EXPANDED.findall(text))
+    for code in (text, _MAGIC_OPTIONS.sub("", text, count=1), expanded):
+        with contextlib.suppress(SyntaxError):
+            transformed: str = TransformerManager().transform_cell(code)
+            return ast.parse(transformed).body
+    return []
+
+
+def names_of(statement: ast.stmt) -> tuple[list[str], set[str]]:
+    """Return the global names that a statement may read, and the names that it may assign."""
+    module = _ExplicitReads().visit(ast.Module([copy.deepcopy(statement)], []))
+    top = symtable.symtable(ast.unparse(ast.fix_missing_locations(module)), "<cell>", "exec")
+    reads = []
+    binds = set()
+    for symbol in top.get_symbols():
+        if symbol.get_name() == "__conditional_annotations__":  # a variable of the compiler of Python 3.14
+            continue
+        if symbol.is_referenced():
+            reads.append(symbol.get_name())
+        if symbol.is_assigned() or symbol.is_imported():
+            binds.add(symbol.get_name())
+    for table in _inside(top):
+        for symbol in table.get_symbols():
+            # Until Python 3.11, the local names of a function called "top" also count as global.
+            if symbol.is_declared_global() or (symbol.is_global() and not symbol.is_local()):
+                if symbol.is_referenced():
+                    reads.append(symbol.get_name())
+                if symbol.is_assigned():
+                    binds.add(symbol.get_name())
+    return reads, binds
+
+
+def _inside(table: symtable.SymbolTable) -> Iterator[symtable.SymbolTable]:
+    for child in table.get_children():
+        yield child
+        yield from _inside(child)
+
+
+def _reads(statements: Iterable[ast.stmt], bound: set[str]) -> Iterator[str]:
+    """Yield the global names that the statements may read before they assign them.
+
+    `bound` has the names that were assigned before. This function adds the names that the statements certainly assign.
+    """
+    for statement in statements:
+        match statement:
+            case ast.With() | ast.AsyncWith():
+                for item in statement.items:
+                    yield from _reads([ast.Expr(item.context_expr)], bound)
+                    if item.optional_vars is not None:
+                        yield from _reads([_assignment(item.optional_vars)], bound)
+                may_end_early = any("suppress(" in ast.unparse(item) for item in statement.items)
+                yield from _reads(statement.body, bound.copy() if may_end_early else bound)
+            case ast.For() | ast.AsyncFor():
+                yield from _reads([ast.Expr(statement.iter)], bound)
+                yield from _reads([_assignment(statement.target), *statement.body], bound.copy())
+                yield from _reads(statement.orelse, bound.copy())
+            case ast.While():
+                yield from _reads([ast.Expr(statement.test)], bound)
+                yield from _reads(statement.body, bound.copy())
+                yield from _reads(statement.orelse, bound.copy())
+            case ast.If():
+                yield from _reads([ast.Expr(statement.test)], bound)
+                then = bound.copy()
+                otherwise = bound.copy()
+                yield from _reads(statement.body, then)
+                yield from _reads(statement.orelse, otherwise)
+                bound |= then & otherwise
+            case ast.Try():
+                tried = bound.copy()
+                yield from _reads(statement.body, tried)
+                yield from _reads(statement.orelse, tried)
+                for handler in statement.handlers:
+                    if handler.type is not None:
+                        yield from _reads([ast.Expr(handler.type)], bound)
+                    yield from _reads(handler.body, bound | {handler.name or ""})
+                yield from _reads(statement.finalbody, bound)
+            case _:
+                if isinstance(statement, ast.ClassDef):  # `rate = rate` in its body reads the global variable
+                    yield from _reads(statement.body, bound.copy())
+                for simple in with_magic_code([statement]):
+                    yield from (name for name in names_of(simple)[0] if name not in bound)
+                    bound |= _always_bound(simple)
+
+
+def _assignment(target: ast.expr) -> ast.stmt:
+    return ast.Assign([target], ast.Constant(None), lineno=target.lineno)
+
+
+class _ExplicitReads(ast.NodeTransformer):
+    """Rewrites a statement, so that its symbol table shows the names that it reads on every version of Python.
+
+    `x += 1` and `del x` read x. Since Python 3.12, only a generator expression has a table for its own variables, so
+    all comprehensions become generator expressions. Since Python 3.14, `symtable` refuses `await` outside a function.
+    """
+
+    def visit_ListComp(self, node: ast.ListComp | ast.SetComp | ast.DictComp) -> ast.AST:
+        parts = [node.key, node.value] if isinstance(node, ast.DictComp) else [node.elt]
+        # `{**d for d in x}` has only one part.
+        element = ast.Tuple([part for part in parts if part is not None], ast.Load())
+        return self.generic_visit(ast.GeneratorExp(element, node.generators))
+
+    visit_SetComp = visit_DictComp = visit_ListComp
+
+    def visit_Await(self, node: ast.Await) -> ast.AST:
+        return self.generic_visit(ast.UnaryOp(ast.UAdd(), node.value))
+
+    def visit_AsyncFor(self, node: ast.AsyncFor) -> ast.AST:
+        return self.generic_visit(ast.For(node.target, node.iter, node.body, node.orelse))
+
+    def visit_AsyncWith(self, node: ast.AsyncWith) -> ast.AST:
+        return self.generic_visit(ast.With(node.items, node.body))
+
+    def visit_AugAssign(self, node: ast.AugAssign) -> ast.AST:
+        self.generic_visit(node)
+        if isinstance(node.target, ast.Name):
+            old = ast.Name(node.target.id, ast.Load())
+            return ast.copy_location(ast.Assign([node.target], ast.BinOp(old, node.op, node.value)), node)
+        return node
+
+    def visit_Delete(self, node: ast.Delete) -> ast.AST | list[ast.stmt]:
+        names = [target for target in node.targets if isinstance(target, ast.Name)]
+        reads: list[ast.stmt] = [
+            ast.Assign([ast.Name(name.id, ast.Store())], ast.Name(name.id, ast.Load()), lineno=node.lineno)
+            for name in names
+        ]
+        return [node, *reads]
+
+
+def _always_bound(statement: ast.stmt) -> set[str]:
+    """Return the names that are certainly assigned after a statement."""
+    targets: Iterable[ast.expr]
+    match statement:
+        case ast.Assign(targets=targets):
+            return set().union(*map(_targets, targets))
+        case ast.AnnAssign(target=target, value=value) if value is not None:
+            return _targets(target)
+        case ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name) | ast.ClassDef(name=name):
+            return {name}
+        case ast.Import(names=names) | ast.ImportFrom(names=names):
+            return {alias.asname or alias.name.partition(".")[0] for alias in names}
+        case _ if sys.version_info >= (3, 12) and isinstance(statement, ast.TypeAlias):
+            return {statement.name.id}
+        case _:
+            return set()
+
+
+def _targets(target: ast.expr) -> set[str]:
+    match target:
+        case ast.Name(id=name):
+            return {name}
+        case ast.Tuple(elts=parts) | ast.List(elts=parts):
+            return set().union(*map(_targets, parts))
+        case ast.Starred(value=value):
+            return _targets(value)
+        case _:
+            return set()
+
+
+def _imports(tree: ast.Module) -> dict[str, str]:
+    statements = {}
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Import | ast.ImportFrom):
+            for alias in node.names:
+                if isinstance(node, ast.Import):
+                    one: ast.stmt = ast.Import([alias])
+                else:
+                    one = ast.ImportFrom(node.module, [alias], node.level)
+                statements[alias.asname or alias.name.partition(".")[0]] = ast.unparse(one)
+    return statements
+
+
+def _only_defines(tree: ast.Module) -> bool:
+    body = tree.body
+    if body and isinstance(body[0], ast.Expr) and isinstance(body[0].value, ast.Constant):
+        if isinstance(body[0].value.value, str):
+            body = body[1:]  # a docstring
+    return bool(body) and all(isinstance(statement, _DEFINITIONS) for statement in body)
+
+
+def definitions(source: str, file: str) -> CodeType:
+    """Compile a cell of definitions.
+
+    A magic in a function contains code as text, so pickle does not find the global names in it. Therefore, an unused
+    function with these names is added.
+    """
+    tree = _MagicNames().visit(ast.parse(source, file))
+    return compile(ast.fix_missing_locations(tree), file, "exec", dont_inherit=True)
+
+
+class _MagicNames(ast.NodeTransformer):
+    def visit_FunctionDef(self, node: ast.FunctionDef | ast.AsyncFunctionDef) -> ast.AST:
+        own = set(map(id, node.body))
+        code = [statement for statement in with_magic_code(node.body) if id(statement) not in own]
+        if code:
+            names = sorted({name for statement in code for name in names_of(statement)[0]})
+            unused = ast.parse(f"lambda: [{', '.join(names)}]").body[0]
+            node.body.insert(ast.get_docstring(node) is not None, ast.copy_location(unused, node.body[0]))
+        return node
+
+    visit_AsyncFunctionDef = visit_FunctionDef

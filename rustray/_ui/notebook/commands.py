@@ -1,0 +1,320 @@
+"""The commands of `%rustray` that show or cancel something, and the names that completion offers."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Sequence
+from html import escape
+from types import FunctionType
+from typing import Any
+
+from rustray import clusters
+from rustray._base.errors import OptionError, PlacementGroupNotFoundError, RustRayError, UnsupportedError
+from rustray._base.model.ids import is_internal_code, is_internal_name, make_object_id, task_of
+from rustray._base.model.option_checks import type_text, unknown_name
+from rustray._base.text import counted
+from rustray._base.text.table import Table
+from rustray._base.wire.messages.queries import ListActorNames
+from rustray._cluster.deploy.cluster import Cluster
+from rustray._pickling.integrations.ipykernel import kernel_shell
+from rustray._runtime.api import core
+from rustray._runtime.api.actors import ActorClass, ActorHandle
+from rustray._runtime.api.connect import is_initialized
+from rustray._runtime.api.explain import Map
+from rustray._runtime.api.explain import explain as explain_task
+from rustray._runtime.api.explanation import Explanation
+from rustray._runtime.api.functions import RemoteFunction
+from rustray._runtime.api.named_values import alias, list_names
+from rustray._runtime.api.status import TIMELINE_FILE
+from rustray._runtime.api.status import timeline as write_timeline
+from rustray._runtime.client.cancellation import unfinished_tasks
+from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.session import Session, current, current_or_none
+from rustray._runtime.client.streams import ObjectRefGenerator
+from rustray._runtime.console.output import TaskLog
+from rustray._runtime.console.tracebacks import running_shell
+from rustray._runtime.maps.records import Status
+from rustray._runtime.workspaces import workspace
+from rustray._ui import dashboard as live_panels
+from rustray._ui.notebook.cell_client import known_clients
+from rustray._ui.notebook.connect import connected_cluster, has_own_cluster, notebook_path, notebook_session
+from rustray._ui.notebook.named_cells import CELLS
+from rustray.util import state
+
+LOG_LINES = 50
+
+Evaluate = Callable[[str], Any]
+
+
+def dashboard(panels: tuple[str, ...] = ()) -> object:
+    return live_panels.show(*panels)
+
+
+def nodes(all: bool = False) -> Table:
+    return state.list_nodes(filters=() if all else (("state", "=", "ALIVE"),))
+
+
+def tasks(all: bool = False) -> Table:
+    return state.list_tasks(detail=True) if all else state.summarize_tasks()
+
+
+def actors(all: bool = False) -> Table:
+    return state.list_actors(detail=True) if all else state.list_actors(filters=(("state", "!=", "DEAD"),))
+
+
+def jobs(all: bool = False) -> Table:
+    return state.list_jobs(filters=() if all else (("status", "=", "RUNNING"),))
+
+
+class Text(str):
+    """Text that a notebook shows line by line, without quotes."""
+
+    def __repr__(self) -> str:
+        return str(self)
+
+    def _repr_html_(self) -> str:
+        return f"<pre>{escape(self)}</pre>"
+
+
+def logs(source: str = "", lines: int = LOG_LINES) -> Text | TaskLog:
+    """Return the last lines of the cluster's logs, or the output of a cell or task.
+
+    `source` is the name or pid of a head or node, the name of a cell, or a variable that holds a ref.
+    """
+    if source and (session := current_or_none()) is not None:
+        for client in reversed(known_clients(session)):
+            for cell in reversed(client.cells()):
+                if cell.name == source:
+                    return client.log_of_cell(cell.cell)
+        shell = kernel_shell()
+        if shell is not None and isinstance(ref := shell.user_ns.get(source), ObjectRef):
+            return core.logs(ref)
+    cluster = _cluster_with_logs()
+    if source:
+        processes = [name for process in cluster.processes for name in (process.name, str(process.pid))]
+        if source not in processes:
+            raise unknown_name(f"process of the cluster {cluster.name}", source, processes)
+    return Text(cluster.logs(source or None, lines) or "The logs are empty.")
+
+
+def _cluster_with_logs() -> Cluster:
+    cluster = connected_cluster()
+    if cluster is None and is_initialized():
+        raise OptionError(
+            f"%rustray logs: this notebook's cluster has no name. Its logs are in {current().info['folder']}/logs"
+        )
+    return cluster or clusters.find()
+
+
+def close(name: str, namespace: str = "") -> None:
+    try:
+        workspace.close(name, namespace)
+    except PlacementGroupNotFoundError:
+        raise OptionError(
+            f"%rustray close: found no workspace {name!r}. %rustray status lists them."
+        ) from None
+    print(f"Closed the workspace {name!r}.")
+
+
+def timeline(file: str = TIMELINE_FILE) -> None:
+    write_timeline(file)
+    print(f"Wrote {file}. Open it in ui.perfetto.dev or chrome://tracing.")
+
+
+def store(
+    names: Sequence[str] = (), restore: bool = False, list: bool = False, no_durable: bool = False
+) -> Table | None:
+    """Store variables of the notebook as durable values, restore them, or list all names.
+
+    Connects the notebook if necessary, so that one line is enough after a restart of the kernel.
+
+    Parameters
+    ----------
+    names: variables. With `restore`, the default is everything that this notebook has stored.
+    no_durable: keep the values only in the cluster, and not on disk.
+
+    Raises
+    ------
+    RustRayError: some variables could not be restored. The other variables are restored.
+    """
+    if list:
+        notebook_session()
+        return list_names()
+    shell = running_shell()
+    variables: dict[str, object] = shell.user_ns
+    if restore:
+        _restore(variables, names)
+        return None
+    if not names:
+        raise OptionError(
+            "%rustray store needs the names of variables. Use -r to restore variables, or -l to list the names."
+        )
+    for name in names:
+        if name not in variables:
+            own = [key for key in variables if key[0] != "_" and key not in shell.user_ns_hidden]
+            raise unknown_name("variable of this notebook", name, own)
+    session = notebook_session()
+    notebook = session.info["notebook"] = notebook_path()
+    for name in names:
+        core.put(variables[name], name=name, durable=not no_durable)
+    # Other notebooks use the same names, and their versions must not push this one out.
+    if notebook.endswith(".ipynb"):
+        for row in list_names():
+            if row.name in names and notebook in row.origins:
+                alias(row.name, notebook, row.origins[notebook])
+    print(f"Stored: {', '.join(names)}. Other notebooks can read them: rustray.get({names[0]!r})")
+    if no_durable and notebook and notebook != session.info["namespace"] and has_own_cluster(session):
+        print(
+            "These values will not survive a restart of the kernel, because rustray.init() has started this cluster. "
+            "To keep them, store them without --no-durable.",
+            file=sys.stderr,
+        )
+    return None
+
+
+def _restore(variables: dict[str, object], names: Sequence[str]) -> None:
+    """Set variables to the newest values that this notebook has stored.
+
+    If only other notebooks have stored a value for one of `names`, use the newest value and print its origin.
+    """
+    session = notebook_session(resumes=True)
+    notebook = notebook_path() or session.info["namespace"]
+    stored = {row.name: row for row in list_names()}
+    own = {name: row.origins[notebook] for name, row in stored.items() if notebook in row.origins}
+    names = names or [name for name in own if name.isidentifier()]
+    restored = []
+    failed = []
+    for name in names:
+        try:
+            variables[name] = core.get(name, version=own.get(name))
+        except Exception as error:  # also from the user's code that restores the value
+            failed.append(f"{name}: {type(error).__name__}: {error}")
+        else:
+            restored.append(name)
+    if restored or not names:
+        print(f"Restored: {', '.join(restored)}." if names else "This notebook has not stored any variables.")
+    for name in restored:
+        if name not in own and name in stored:
+            print(f"This notebook has not stored {name}. The value is from {stored[name].origin}.")
+    if failed:
+        raise RustRayError("\n".join(["Some variables were not restored.", *failed]))
+
+
+def explain(evaluate: Evaluate, what: str = "") -> Explanation:
+    """Explain a cell or a function by its name, or the value of an expression. By default, explain all tasks."""
+    result = running_shell().user_ns.get(CELLS, {}).get(what) if what else None
+    if isinstance(result, ObjectRef | Map):
+        return explain_task(result)
+    try:
+        value = evaluate(what) if what else ""
+    except (OptionError, SyntaxError) as error:  # the name of a cell need not be valid Python
+        try:
+            return explain_task(what)
+        except OptionError:
+            raise error from None
+    is_code = isinstance(value, RemoteFunction | ActorClass | FunctionType)
+    return explain_task(what if is_code else value)
+
+
+def cancel(evaluate: Evaluate, what: str = "", all: bool = False) -> None:
+    """Cancel tasks and cells, and print the result.
+
+    `what` is the name of a cell, or an expression that gives a ref, a list of refs, or the id of a task.
+    """
+    cells = [(client, cell) for client in known_clients(current()) for cell in client.cells()]
+    running = [(client, cell) for client, cell in cells if cell.status is Status.RUNNING]
+    if all:
+        print(f"rustray: {core.cancel_all()}.")
+    else:
+        running = [(client, cell) for client, cell in running if cell.name == what][-1:]
+    for client, cell in running:
+        print(f"rustray: {cell.name}: {client.stop(cell.cell)}.")
+    if all or running:
+        return
+    try:
+        refs = _refs(evaluate(what), what)
+    except (OptionError, SyntaxError):  # the name of a cell need not be valid Python
+        if not any(cell.name == what for _client, cell in cells):
+            raise
+        print(f"rustray: The cell {what} is not running.")
+        return
+    for ref in refs:
+        try:
+            core.cancel(ref)
+        except ValueError as error:
+            raise OptionError(f"%rustray cancel: {error}") from None
+    print(f"rustray: Cancelled {counted(len(refs), 'task')}. Finished tasks are not affected.")
+
+
+def _refs(value: object, what: str) -> list[ObjectRef | ObjectRefGenerator | str]:
+    refs: list[Any] = list(value) if isinstance(value, list | tuple | set) else [value]
+    for ref in refs:
+        if not isinstance(ref, ObjectRef | ObjectRefGenerator | str):
+            raise OptionError(f"%rustray cancel: {what} is {type_text(ref)}, not a ref.")
+    return refs
+
+
+# -- completion --------------------------------------------------------------------------------------------
+
+CLUSTERS = "clusters"
+PANELS = "panels"
+LOGS = "logs"
+TASKS = "tasks"
+VALUES = "values"
+QUERY_TIMEOUT_S = 0.3
+"""Maximum number of seconds that a query waits for the head."""
+MAX_NAMES = 20
+"""Maximum number of task ids that are offered."""
+
+Space = dict[str, Any]
+
+
+def names(kind: str, space: Space) -> list[str]:
+    """Return the names of a kind (CLUSTERS, PANELS, ...), [] if they are not available."""
+    try:
+        if kind == CLUSTERS:
+            return [cluster.name for cluster in reversed(clusters.list())]
+        if kind == PANELS:
+            return list(live_panels.PANELS)
+        if kind == LOGS:
+            cluster = connected_cluster()
+            processes = [process.name for process in cluster.processes] if cluster else []
+            return [*_variables(space, ObjectRef), *space.get(CELLS, {}), *processes]
+        refs = _variables(space, ObjectRef, ObjectRefGenerator)
+        if kind == TASKS:
+            return [*refs, *space.get(CELLS, {}), *_task_ids()]
+        return [*refs, *space.get(CELLS, {}), *_variables(space, ActorHandle), *_actors(), *_task_ids()]
+    except (RustRayError, OSError):
+        return []  # completion shows no errors
+
+
+def _session() -> Session | None:
+    session = current_or_none()
+    return None if session is None or session.ended is not None else session
+
+
+def _actors() -> list[str]:
+    if (session := _session()) is None:
+        return []
+    try:
+        names = session.requests.query_within(QUERY_TIMEOUT_S, ListActorNames(session.info["namespace"]))
+    except UnsupportedError:
+        return []
+    return sorted(name for _namespace, name in names if not is_internal_name(name))
+
+
+def _variables(space: Space, *types: type) -> list[str]:
+    """Return the variables with a value of these types or a list of such values, without IPython's own (such as _3)."""
+    found = []
+    for name, value in list(space.items()):
+        first = value[0] if isinstance(value, list) and value else value
+        if not name.startswith("_") and isinstance(first, types):
+            found.append(name)
+    return found
+
+
+def _task_ids() -> list[str]:
+    if (session := _session()) is None:
+        return []
+    tasks = [task for task in unfinished_tasks(session) if not is_internal_code(task.target.name)]
+    return [task_of(make_object_id(session.client, task.number, 0)).hex() for task in tasks[:MAX_NAMES]]

@@ -1,0 +1,288 @@
+"""`%rustray init`, `stop` and `shutdown`: connect the notebook to a cluster, or start one."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import time
+from collections.abc import Sequence
+from pathlib import Path, PurePath
+
+from rustray import clusters
+from rustray._base.errors import ClusterStartError, OptionError, RustRayError, VersionMismatchError
+from rustray._base.system import batch_jobs
+from rustray._base.text import counted, short_duration
+from rustray._base.wire.builds import changed_files
+from rustray._cluster.deploy import discovery, registry
+from rustray._cluster.deploy.cluster import Cluster, stop_on_server
+from rustray._cluster.deploy.registry import ADDRESS_VARIABLE, MAX_NAME
+from rustray._pickling.integrations.ipykernel import is_restarting, kernel_shell
+from rustray._runtime.api import core
+from rustray._runtime.api.connect import init as connect_process
+from rustray._runtime.api.connect import init_again, is_initialized
+from rustray._runtime.api.connect import shutdown as disconnect_process
+from rustray._runtime.client.session import Session, auto_init, current, current_or_none, forbid_auto_init
+from rustray._runtime.console import cells
+from rustray._ui.notebook import ssh
+
+GRACE_VARIABLE = "RUSTRAY_KERNEL_GRACE_S"
+GRACE_S = 300.0
+DEFAULT_NAME = "notebook"
+"""The name of the cluster if the name of the notebook is unknown."""
+
+
+def init(
+    address: str = "", name: str = "", new: bool = False, num_cpus: float | None = None, **ssh_options: object
+) -> None:
+    """Connect the notebook to a cluster, or start one, and print the result. See `%rustray init --help`."""
+    if address.startswith(discovery.SSH) and num_cpus is not None:
+        ssh_options["num_cpus"] = num_cpus
+        num_cpus = None
+    address = ssh.with_options(address, ssh_options)
+    has_options = new or num_cpus is not None
+    if is_initialized():  # users run the first cell of a notebook many times
+        print(already_connected(address or name, has_options))
+        return
+    notebook = notebook_path()
+    running = [cluster.name for cluster in clusters.list() if cluster.heads]
+    preferred = os.environ.get(ADDRESS_VARIABLE, "")
+    if registry.is_name(preferred) and preferred not in registry.clusters():
+        if not (address or name or has_options):
+            print(f"The cluster {preferred!r} from {ADDRESS_VARIABLE} is not running.")
+        preferred = ""
+    has_previous = bool(notebook) and discovery.find_remaining_server(notebook) is not None
+    chosen = running_cluster(address, name, new, num_cpus, running, preferred, has_previous)
+    started = time.perf_counter()
+    is_previous = False
+    if not chosen and name:
+        clusters.start(name, num_cpus=num_cpus)
+    try:
+        if chosen or name:
+            _connect(chosen or name, notebook or None)
+        elif not (has_options or has_previous) and batch_jobs.own_machines() > 1:
+            connect_process(namespace=notebook or None)
+        elif notebook:
+            is_previous = init_again(notebook, num_cpus, grace_s(), is_restarting, new)
+        else:
+            connect_process("local", num_cpus=num_cpus)
+    except VersionMismatchError as error:
+        if changed_files("program"):  # a new cluster would refuse this kernel too
+            raise
+        raise VersionMismatchError(
+            f"{error} Or start a cluster for this notebook: %rustray init --new"
+        ) from None
+    if not (chosen or name or is_previous):
+        _name_own_cluster(notebook)
+    if notebook:
+        ssh.remember(notebook, chosen and discovery.ssh_address(chosen))
+    _print_connection(time.perf_counter() - started, connected_cluster() if chosen or name else None)
+    if name and not chosen:
+        print(f"The new cluster runs until you stop it: %rustray stop {name}")
+    if is_previous:
+        print(
+            "This is the cluster of the previous kernel. %rustray attach shows its cells and their results, and "
+            "%rustray store -r restores stored variables."
+        )
+
+
+def running_cluster(
+    address: str,
+    name: str,
+    new: bool,
+    num_cpus: float | None,
+    running: Sequence[str],
+    preferred: str = "",
+    has_previous: bool = False,
+) -> str:
+    """Return the address of the running cluster that `init` connects to, or "" if it starts one.
+
+    Parameters
+    ----------
+    running: names of the running clusters that do not belong to a notebook or program, the newest last.
+    preferred: the address in the environment variable RUSTRAY_ADDRESS.
+    has_previous: whether the cluster of the notebook's previous kernel is still running.
+    """
+    if address and (name or new or num_cpus is not None):
+        raise OptionError(
+            f"%rustray init: the address {address} cannot be combined with --name, --new or --num-cpus. Leave out "
+            "either the address or the options."
+        )
+    if name and name in running and not new:
+        if num_cpus is not None:
+            raise OptionError(
+                f"%rustray init: the cluster {name!r} is running already, so its CPUs cannot be changed. Leave out "
+                "--num-cpus."
+            )
+        return name
+    if address or name or new or num_cpus is not None or has_previous:
+        return address
+    return preferred or (running[-1] if running else "")
+
+
+def _connect(address: str, namespace: str | None) -> None:
+    try:
+        connect_process(address, namespace=namespace)
+    except RustRayError as error:
+        forbid_auto_init(
+            f"%rustray init {address} failed: {error} No other cluster was started instead. Try again, or start a "
+            "cluster for this notebook: %rustray init --new"
+        )
+        raise
+
+
+def _print_connection(duration: float, cluster: Cluster | None) -> None:
+    on_cluster = "" if cluster is None else f" on cluster {cluster.name}"
+    if cluster is not None and cluster.address.startswith(discovery.SSH):
+        on_cluster = f" on {_server_of(cluster.address)}"
+    if any(node["Alive"] for node in core.nodes()):
+        cpus = core.cluster_resources().get("CPU", 0)
+        cores = f"{cpus:g} CPU{'' if cpus == 1 else 's'}"
+        print(f"RustRay is ready with {cores}{on_cluster}, after {short_duration(duration)}.")
+        if not cpus and cluster is not None and cluster.address.startswith(discovery.SSH):
+            print("With --on, nodes start when tasks wait for them.")
+        return
+    option = "" if cluster is None else f" --name {cluster.name}"
+    print(f"RustRay is connected{on_cluster}. The cluster has no nodes yet. Add one: rustray scale 1{option}")
+
+
+def notebook_session(resumes: bool = False) -> Session:
+    """Return the session of this process. If there is none, connect as `%rustray init` does.
+
+    If the caller `resumes` the work of an earlier kernel that has used a server, connect to that server.
+    """
+
+    def open_session() -> Session:
+        init(ssh.remembered(notebook_path()) if resumes else "")
+        return current()
+
+    return auto_init(open_session)
+
+
+def connected_cluster() -> Cluster | None:
+    """Return the named cluster that this process is connected to. None if there is none."""
+    session = current_or_none()
+    if session is None or session.ended is not None:
+        return None
+    name = registry.cluster_of(os.path.dirname(session.info["socket"]))
+    return next((cluster for cluster in clusters.list() if cluster.name == name), None)
+
+
+def already_connected(address: str, has_options: bool = False) -> str:
+    """Return the message of `init` if the notebook is connected already."""
+    socket = current().info["socket"]
+    heads = [socket] if "://" in socket else registry.heads_of(os.path.dirname(socket))
+    cluster = connected_cluster()
+    if cluster is not None:
+        connected = f"the cluster {cluster.name}"
+    else:
+        connected = f"the cluster at {','.join(heads)}" if heads else "its own cluster"
+    message = f"RustRay is already connected to {connected}"
+    own_addresses = {"", "auto", *heads, *([cluster.name, cluster.address] if cluster is not None else ())}
+    if (
+        cluster is not None
+        and address != cluster.address
+        and _server_of(address) == _server_of(cluster.address)
+    ):
+        has_options = "?" in address
+    elif own_addresses.isdisjoint([address, *address.split(",")]):
+        return f"{message}, not to {address}. To change the cluster, run %rustray shutdown first."
+    if has_options:
+        return f"{message}. The options were ignored. To use them, run %rustray shutdown first."
+    return f"{message}."
+
+
+def _server_of(address: str) -> str:
+    return address.partition("?")[0]
+
+
+def stop(name: str = "") -> None:
+    """Stop the cluster with this name, or the notebook's cluster, and print what was stopped."""
+    connected = connected_cluster()
+    cluster = connected
+    if name.startswith(discovery.SSH):
+        if connected is not None and _server_of(connected.address) == _server_of(name):
+            disconnect_process()
+        print(stop_on_server(name))
+        return
+    if name:
+        try:
+            cluster = clusters.find(name)
+        except ClusterStartError as error:
+            raise OptionError(str(error)) from None
+    if cluster is None:
+        if is_initialized():
+            shutdown()
+            return
+        names = ", ".join(cluster.name for cluster in clusters.list())
+        if names:
+            raise OptionError(
+                f"%rustray stop: this notebook is not connected. Give the name of a cluster. Running: {names}."
+            )
+        print("No cluster is running.")
+        return
+    parts = [counted(cluster.heads, "head")] if cluster.heads else []
+    is_remote = cluster.address.startswith(discovery.SSH)
+    parts.append(cluster.address if is_remote else counted(cluster.nodes, "node"))  # before the cluster stops
+    if connected is not None and connected.name == cluster.name:
+        disconnect_process()
+    killed = cluster.stop()
+    by_force = f" Processes that did not stop in time and were killed: {len(killed)}." if killed else ""
+    print(f"Stopped the cluster {cluster.name}: {', '.join(parts)}.{by_force}")
+
+
+def shutdown() -> None:
+    """Disconnect the notebook. A cluster that was started for this notebook stops."""
+    if not is_initialized():
+        print("This notebook is not connected to a cluster.")
+        return
+    is_own = has_own_cluster(current())
+    cluster = None if is_own else connected_cluster()
+    disconnect_process()
+    if is_own:
+        print("Disconnected. This notebook's cluster has stopped.")
+    else:
+        print(f"Disconnected. {f'Cluster {cluster.name!r}' if cluster else 'The cluster'} is still running.")
+
+
+# -- the notebook's own cluster ----------------------------------------------------------------------------
+
+
+def has_own_cluster(session: Session) -> bool:
+    """Return whether the cluster was started only for this notebook or program."""
+    return session.has_own_server and not registry.heads_of(os.path.dirname(session.info["socket"]))
+
+
+def _name_own_cluster(notebook: str) -> None:
+    """Name the cluster after the notebook, so that `rustray list` shows it."""
+    with registry.naming(), contextlib.suppress(OSError):  # it has just ended, or the disk is full
+        folder = os.path.dirname(current().info["socket"])
+        registry.update(folder, cluster=registry.choose_name(base=name_of(notebook)))
+
+
+def name_of(notebook: str) -> str:
+    """Return the name for the cluster of a notebook: "my-data" for "My Data.ipynb"."""
+    path = PurePath(notebook)
+    words = re.sub(r"[^a-z0-9]+", "-", path.stem.lower()) if path.suffix == ".ipynb" else ""
+    return words.strip("-")[: MAX_NAME - 4].strip("-") or DEFAULT_NAME
+
+
+def notebook_path() -> str:
+    """Return the path of the notebook, which is also its namespace.
+
+    If the path is unknown, return a name that stays the same when the kernel restarts. Outside a kernel, return "".
+    """
+    shell = kernel_shell()
+    if shell is None:
+        return ""
+    # Do not read the environment: this kernel may have been started in the environment of another notebook.
+    connection_file = shell.config.get("IPKernelApp", {}).get("connection_file") or os.getpid()
+    return cells.notebook_path() or f"kernel {Path(str(connection_file)).stem}"
+
+
+def grace_s() -> float:
+    """Return how long cells are kept without a kernel, in seconds."""
+    try:
+        return max(1.0, float(os.environ[GRACE_VARIABLE]))
+    except (KeyError, ValueError):
+        return GRACE_S

@@ -1,0 +1,178 @@
+"""`%load_ext rustray` and `%unload_ext rustray`: adds and removes magics, completion and two variables.
+
+The lines of magics are completed in every front end that asks the kernel.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Sequence
+from itertools import pairwise
+from typing import TYPE_CHECKING
+
+import rustray
+from rustray._base.text.command_line import Parser
+from rustray._runtime.api.connect import is_initialized
+from rustray._runtime.console import tracebacks
+from rustray._ui.notebook import commands
+from rustray._ui.notebook.cell_magics import ACTOR, REMOTE, CellMagics, print_hint
+from rustray._ui.notebook.commands import Text
+from rustray._ui.notebook.connect import already_connected
+from rustray._ui.notebook.line_magic import RUSTRAY, ConsoleMagics
+from rustray._ui.notebook.named_cells import named_cells
+
+if TYPE_CHECKING:
+    from IPython.core.completer import CompletionContext
+    from IPython.core.interactiveshell import InteractiveShell
+
+MAGICS = (ConsoleMagics, CellMagics)
+
+
+def load(ipython: InteractiveShell) -> None:
+    """Add the magics to this shell, and the variables `rustray` and `rustray_cells`."""
+    tracebacks.install()
+    ipython.register_magics(*MAGICS)
+    attach_completer(ipython)
+    _unregister(ipython)
+    ipython.input_transformers_cleanup.append(_with_body)
+    ipython.events.register("post_run_cell", print_hint)
+    # Keep existing variables. Unlike IPython's own variables, these two are sent to `%%remote` cells.
+    ipython.user_ns.setdefault("rustray", rustray)
+    named_cells(ipython.user_ns)
+
+
+def unload(ipython: InteractiveShell) -> None:
+    """Remove the magics from this shell. The connection to the cluster stays."""
+    detach_completer(ipython)
+    _unregister(ipython)
+    manager = ipython.magics_manager
+    for magics in MAGICS:
+        if manager.registry.pop(magics.__name__, None) is not None:
+            for kind, functions in magics.magics.items():
+                for name in functions:
+                    manager.magics[kind].pop(name, None)
+
+
+def _unregister(ipython: InteractiveShell) -> None:
+    if print_hint in ipython.events.callbacks["post_run_cell"]:
+        ipython.events.unregister("post_run_cell", print_hint)
+    if _with_body in ipython.input_transformers_cleanup:
+        ipython.input_transformers_cleanup.remove(_with_body)
+
+
+def _with_body(lines: list[str]) -> list[str]:
+    """Add an empty line to a cell such as `%%remote --help`, because IPython rejects a cell magic without a body."""
+    return [*lines, "\n"] if len(lines) == 1 and lines[0].startswith(("%%remote", "%%actor")) else lines
+
+
+def prepare_connection(shell: InteractiveShell, cluster: str) -> Text:
+    """Describe the notebook's connection, or return "" if it has none. JupyterLab's sidebar calls this (`connect.ts`).
+
+    Without a connection, this unloads the extension, because the sidebar then adds a cell with `%load_ext rustray`.
+    IPython prints a warning if an extension is loaded twice.
+    """
+    if is_initialized():
+        return Text(already_connected(cluster))
+    assert shell.extension_manager is not None
+    shell.extension_manager.unload_extension("rustray")
+    return Text()
+
+
+# -- completion ----------------------------------------------------------------------------------------------
+
+Names = Callable[[str], Iterable[str]]
+"""Returns the existing names of a kind, for example of clusters (see `Parser.live_names`)."""
+
+
+def complete(parser: Parser, typed: str, names: Names) -> list[str]:
+    """Return the possible completions of the last word. The line `typed` does not contain the magic itself."""
+    words, last = split(typed)
+    if not parser.commands:
+        return _arguments(parser, words, last, names)
+    if not words:
+        return _starting_with(last, parser.commands)
+    command = parser.commands.get(words[0])
+    return [] if command is None else _arguments(command, words[1:], last, names)
+
+
+def split(typed: str) -> tuple[list[str], str]:
+    """Return the complete words, and the typed part of the word at the cursor."""
+    words = typed.split()
+    last = words.pop() if words and not typed[-1].isspace() else ""
+    return words, last
+
+
+def _arguments(parser: Parser, words: Sequence[str], last: str, names: Names) -> list[str]:
+    options = parser.options
+    previous = options.get(words[-1]) if words else None
+    if previous is not None and previous.nargs != 0:  # the word at the cursor is the value of this option
+        kind = parser.live_names.get(previous.dest)
+        return _starting_with(last, names(kind)) if kind else []
+    used = {options[flag].dest for word in words if (flag := word.partition("=")[0]) in options}
+    completions = _starting_with(last, (flag for flag, action in options.items() if action.dest not in used))
+    if last.startswith("-"):
+        return completions
+    values = [
+        word
+        for before, word in pairwise(("", *words))
+        if not word.startswith("-") and not (before in options and options[before].nargs != 0)
+    ]
+    for argument in parser.positionals:
+        kind = parser.live_names.get(argument.dest)
+        if kind and (argument.nargs == "*" or not values):
+            completions += [name for name in _starting_with(last, names(kind)) if name not in values]
+    return completions
+
+
+def _starting_with(typed: str, names: Iterable[str]) -> list[str]:
+    return [name for name in dict.fromkeys(names) if name.startswith(typed)]
+
+
+# -- in a shell --------------------------------------------------------------------------------------------
+
+_LINE_MAGIC = re.compile(r"\s*(?:[A-Za-z_][\w, ]*=\s*)?%rustray\s+(.*)")
+_CELL_MAGIC = re.compile(r"%%(remote|actor)\s+(.*)")
+_PRIORITY = 1000
+"""Higher than IPython's own matchers, which do not know these magics."""
+
+
+def attach_completer(shell: InteractiveShell) -> None:
+    """Add completion to this shell. IPython before 8.6 cannot complete the lines of magics."""
+    try:
+        from IPython.core.completer import SimpleCompletion, context_matcher
+    except ImportError:
+        return
+
+    @context_matcher(identifier=__name__, priority=_PRIORITY)  # type: ignore[untyped-decorator]
+    def match(context: CompletionContext) -> dict[str, object]:
+        text = context.text_until_cursor
+        magic = magic_at(text, context.cursor_line)
+        if magic is None:
+            return {"completions": [], "suppress": False}
+        candidates = complete(*magic, lambda kind: commands.names(kind, shell.user_ns))
+        return {
+            "completions": [SimpleCompletion(text=name, type="keyword") for name in candidates],
+            "matched_fragment": split(text)[1],
+            "ordered": True,
+            "suppress": True,
+        }
+
+    detach_completer(shell)
+    shell.Completer.custom_matchers.append(match)
+
+
+def detach_completer(shell: InteractiveShell) -> None:
+    matchers = getattr(shell.Completer, "custom_matchers", [])
+    matchers[:] = [one for one in matchers if getattr(one, "matcher_identifier", "") != __name__]
+
+
+def magic_at(text: str, line: int) -> tuple[Parser, str] | None:
+    """Return the parser of the magic on a line, and the text after the magic. None for any other line.
+
+    `line` is the number of the line in the cell. Cell magics are on line 0.
+    """
+    if line == 0 and (match := _CELL_MAGIC.fullmatch(text)):
+        return REMOTE if match[1] == "remote" else ACTOR, match[2]
+    if match := _LINE_MAGIC.fullmatch(text):
+        return RUSTRAY, match[1]
+    return None

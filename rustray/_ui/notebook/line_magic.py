@@ -1,0 +1,328 @@
+"""The line magic `%rustray`: its commands, how their lines are parsed, and how errors are shown."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import functools
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, TypeVar
+
+from IPython.core.error import UsageError
+from IPython.core.magic import Magics, line_magic, magics_class
+
+from rustray._base.errors import MapError, OptionError, RustRayError, TaskError
+from rustray._base.model import ids
+from rustray._base.model.option_checks import suggestion
+from rustray._base.text.command_line import Parser, parse_line
+from rustray._runtime.api import core
+from rustray._runtime.api.actors import ActorHandle
+from rustray._runtime.api.connect import is_initialized
+from rustray._runtime.api.status import TIMELINE_FILE, status
+from rustray._runtime.cache import results
+from rustray._runtime.console.tracebacks import format_frames, name_cell, render_called, running_shell
+from rustray._ui.notebook import commands, connect
+from rustray._ui.notebook.attach import attach
+from rustray._ui.notebook.commands import CLUSTERS, LOGS, PANELS, TASKS, VALUES
+from rustray.util import state
+
+if TYPE_CHECKING:
+    from IPython.core.interactiveshell import InteractiveShell
+
+RUSTRAY = Parser(
+    "%rustray",
+    argument_default=argparse.SUPPRESS,
+    description="Manage the notebook's cluster.",
+    epilog="Help for one command: %rustray COMMAND --help. The cell magics: %%remote --help and %%actor --help",
+)
+
+init = RUSTRAY.add_command(
+    "init",
+    connect.init,
+    "Connect to a cluster, or start one.",
+    "Without arguments it connects to the newest cluster on this machine. If none is running, it starts one for this "
+    "notebook.\n\nssh://HOST installs RustRay and this notebook's packages on a server, and starts a cluster there. "
+    "With --on, arguments after '--' are options of sbatch: %rustray init ssh://login --on slurm -- --partition=gpu",
+    python="rustray.init()",
+    live_names={"address": CLUSTERS, "name": CLUSTERS},
+)
+init.add_argument(
+    "address",
+    nargs="?",
+    metavar="ADDRESS",
+    help="a cluster's name, HOST:PORT of its heads, 'auto', or ssh://[USER@]HOST[:PORT]",
+)
+init.add_argument(
+    "--name", metavar="NAME", help="use the cluster with this name; start it if it is not running"
+)
+init.add_argument("--num-cpus", type=int, metavar="N", help="start a cluster with this many CPUs")
+init.add_argument("--new", action="store_true", help="start a new cluster even if others are running")
+init.add_argument("--python", metavar="PATH", help="with ssh://: use this environment of the server")
+init.add_argument(
+    "--on", metavar="WHERE", help="with ssh://: slurm, or a section of the server's launchers.toml"
+)
+init.add_argument(
+    "--max", type=int, metavar="N", help="with --on: start up to N nodes while tasks wait (default 1)"
+)
+init.add_argument(
+    "--idle", metavar="TIME", help="with ssh://: stop the cluster after this idle time, such as 2h"
+)
+init.rest = "argument"
+
+RUSTRAY.add_command(
+    "attach",
+    attach,
+    "Show the background and unfinished cells of this notebook's earlier kernels, and get their results.",
+    python="rustray._ui.notebook.attach.attach()",
+)
+RUSTRAY.add_command("status", status, "Show nodes, resources and tasks.", python="rustray.status()")
+
+close = RUSTRAY.add_command(
+    "close",
+    commands.close,
+    "Close a workspace, and free its resources.",
+    python="rustray.Workspace(NAME).close()",
+)
+close.add_argument("name", metavar="NAME", help="the name after -w")
+close.add_argument(
+    "--namespace", metavar="NAMESPACE", help="for the workspace of another notebook or program"
+)
+
+stop = RUSTRAY.add_command(
+    "stop",
+    connect.stop,
+    "Stop a cluster.",
+    python="rustray.clusters.find(NAME).stop()",
+    live_names={"name": CLUSTERS},
+)
+stop.add_argument(
+    "name", nargs="?", metavar="NAME", help="a name or ssh://HOST; default: the cluster of this notebook"
+)
+
+dashboard = RUSTRAY.add_command(
+    "dashboard",
+    commands.dashboard,
+    "Show a live dashboard.",
+    python="rustray.dashboard(PANEL, ...)",
+    live_names={"panels": PANELS},
+)
+dashboard.add_argument("panels", nargs="*", metavar="PANEL", help="default: an overview")
+
+nodes = RUSTRAY.add_command(
+    "nodes", commands.nodes, "List the nodes.", python='state.list_nodes(filters=[("state", "=", "ALIVE")])'
+)
+nodes.add_argument("--all", action="store_true", help="include nodes that left recently")
+
+tasks = RUSTRAY.add_command(
+    "tasks", commands.tasks, "Count the tasks of each function.", python="state.summarize_tasks()"
+)
+tasks.add_argument("--all", action="store_true", help="list every task, including internal ones")
+
+actors = RUSTRAY.add_command(
+    "actors",
+    commands.actors,
+    "List the actors.",
+    python='state.list_actors(filters=[("state", "!=", "DEAD")])',
+)
+actors.add_argument(
+    "--all", action="store_true", help="include dead and internal actors, and show all columns"
+)
+
+RUSTRAY.add_command(
+    "files", state.list_files, "List the files that were sent to other machines.", python="state.list_files()"
+)
+RUSTRAY.add_command("objects", state.list_objects, "List the largest objects.", python="state.list_objects()")
+
+store = RUSTRAY.add_command(
+    "store",
+    commands.store,
+    "Store variables on disk, or get them back. They outlive the kernel and the cluster.",
+    python="rustray.put(X, name='x', durable=True), rustray.get('x')",
+    live_names={"names": VALUES},
+)
+store.add_argument(
+    "names", nargs="*", metavar="VARIABLE", help="default with -r: all stored variables of this notebook"
+)
+action = store.add_mutually_exclusive_group()
+action.add_argument("-r", "--restore", action="store_true", help="set the variables to their stored values")
+action.add_argument("-l", "--list", action="store_true", help="list the names in the cluster")
+action.add_argument("--no-durable", action="store_true", help="keep the values only until the cluster ends")
+
+results.add_command(RUSTRAY, results.command)
+
+jobs = RUSTRAY.add_command(
+    "jobs",
+    commands.jobs,
+    "List the programs and notebooks that use the cluster.",
+    python='state.list_jobs(filters=[("status", "=", "RUNNING")])',
+)
+jobs.add_argument("--all", action="store_true", help="include finished jobs")
+
+logs = RUSTRAY.add_command(
+    "logs",
+    commands.logs,
+    "Show the logs of heads and nodes, or the output of a cell or task.",
+    python="rustray.logs(REF), rustray.clusters.find().logs(PROCESS, LINES)",
+    live_names={"source": LOGS},
+)
+logs.add_argument(
+    "source",
+    nargs="?",
+    metavar="PROCESS|CELL|REF",
+    help="a head or node, the name of a %%%%remote cell, or a variable with a ref; default: all heads and nodes",
+)
+logs.add_argument("--lines", type=int, metavar="N", help=f"lines of each log (default {commands.LOG_LINES})")
+
+cancel = RUSTRAY.add_command(
+    "cancel", commands.cancel, "Cancel tasks.", python="rustray.cancel(REF)", live_names={"what": TASKS}
+)
+cancel.takes_expression = True
+chosen = cancel.add_mutually_exclusive_group(required=True)
+chosen.add_argument(
+    "what",
+    nargs="?",
+    metavar="REF|TASK|CELL",
+    help="a ref or a list of refs, the id of a task, or the name of a %%%%remote cell",
+)
+chosen.add_argument("--all", action="store_true", help="cancel all tasks and cells of this notebook")
+
+explain = RUSTRAY.add_command(
+    "explain",
+    commands.explain,
+    "Show what a task, an actor, a map or a cell is doing, or why it is waiting.",
+    python="rustray.explain(REF)",
+    live_names={"what": VALUES},
+)
+explain.takes_expression = True
+explain.add_argument(
+    "what",
+    nargs="?",
+    metavar="REF|ACTOR|NAME",
+    help="refs, a map, an actor, an id, or the name of a cell or function; default: the longest running tasks",
+)
+
+timeline = RUSTRAY.add_command(
+    "timeline",
+    commands.timeline,
+    "Write a trace of recent tasks for ui.perfetto.dev.",
+    python="rustray.timeline(FILE)",
+)
+timeline.add_argument("file", nargs="?", metavar="FILE", help=f"default: {TIMELINE_FILE}")
+
+RUSTRAY.add_command(
+    "shutdown",
+    connect.shutdown,
+    "Disconnect from the cluster.",
+    "This also stops the cluster if it was started for this notebook.",
+    python="rustray.shutdown()",
+)
+RUSTRAY.add_command("help", RUSTRAY.print_help, "List the commands.", python="help(rustray)")
+
+WITHOUT_CLUSTER = ("init", "attach", "stop", "store", "cache", "logs", "shutdown", "help")
+"""Commands that also work if the notebook is not connected."""
+
+
+Magic = TypeVar("Magic", bound=Callable[..., object])
+
+
+def documented(parser: Parser) -> Callable[[Magic], Magic]:
+    """Use the parser's help as the docstring of a magic, which IPython shows for `%%remote?`."""
+
+    def document(magic: Magic) -> Magic:
+        magic.__doc__ = parser.format_help()
+        return magic
+
+    return document
+
+
+@magics_class
+class ConsoleMagics(Magics):
+    shell: InteractiveShell
+
+    @line_magic
+    @documented(RUSTRAY)
+    def rustray(self, line: str) -> object:
+        with short_errors():
+            arguments = parse_line(RUSTRAY, line)
+            if arguments is None:
+                return None
+            name = arguments.pop("command")
+            run = arguments.pop("run")
+            if name not in WITHOUT_CLUSTER and not is_initialized():
+                raise OptionError(
+                    f"%rustray {name}: this notebook is not connected to a cluster. Run %rustray init first."
+                )
+            command = RUSTRAY.commands[name]
+            return run(evaluator(self.shell), **arguments) if command.takes_expression else run(**arguments)
+
+
+def evaluator(shell: InteractiveShell) -> commands.Evaluate:
+    """Return a function that evaluates Python code in the notebook.
+
+    It returns an id unchanged. For the name of an actor, it returns the handle. For an unknown name, it raises
+    OptionError with the closest variable.
+    """
+
+    def evaluate(text: str) -> object:
+        if ids.is_id(text):
+            return text
+        try:
+            return shell.ev(text)
+        except NameError as error:
+            handle = _named_actor(text)
+            if handle is not None:
+                return handle
+            name = str(error.name or text)
+            variables = [variable for variable in shell.user_ns if not variable.startswith("_")]
+            raise OptionError(
+                f"This notebook has no variable {name!r}.{suggestion(name, variables)}"
+            ) from None
+
+    return evaluate
+
+
+def _named_actor(name: str) -> ActorHandle | None:
+    if not is_initialized():  # `get_actor` would start a cluster
+        return None
+    try:
+        return core.get_actor(name)
+    except RustRayError:
+        return None
+
+
+@contextlib.contextmanager
+def short_errors() -> Iterator[None]:
+    """Show errors of a magic without frames of RustRay, and wrong options as one line."""
+    try:
+        yield
+    except (TaskError, MapError):  # an error of the user's code, even if it is also an OptionError
+        raise  # `console.tracebacks` shows only the user's frames
+    except OptionError as error:
+        raise UsageError(str(error)) from None
+    except RustRayError as error:
+        text = "\n".join([f"{type(error).__name__}: {error}", *getattr(error, "__notes__", ())])
+        error._render_traceback_ = text.splitlines  # type: ignore[attr-defined]
+        raise
+    except KeyboardInterrupt as error:
+        stopped = "\n".join(getattr(error, "__notes__", ())) or "the cell was stopped"
+        error._render_traceback_ = f"KeyboardInterrupt: {stopped}".splitlines  # type: ignore[attr-defined]
+        raise
+    except SyntaxError as error:
+        raise _like_in_a_cell(error) from None
+    except UsageError:
+        raise
+    except Exception as error:  # from an expression on the magic's line, or from a cell of definitions
+        error._render_traceback_ = functools.partial(render_called, error)  # type: ignore[attr-defined]
+        raise
+
+
+def _like_in_a_cell(error: SyntaxError) -> Exception:
+    """Return an exception that IPython shows like a SyntaxError in a cell: the line and a caret.
+
+    A real SyntaxError that is raised while a cell runs would be shown with the frames of the magic.
+    """
+    shell = running_shell()
+    name_cell(error.filename or "", shell)
+    methods = {"_render_traceback_": lambda _self: format_frames(shell, type(error), error, [])}
+    shown: Exception = type(type(error).__name__, (Exception,), methods)(str(error))
+    return shown

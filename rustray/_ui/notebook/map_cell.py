@@ -1,0 +1,264 @@
+"""`%%remote --map`: runs a cell as the elements of a map."""
+
+from __future__ import annotations
+
+import ast
+import functools
+import itertools
+from argparse import ArgumentTypeError
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
+
+from rustray._base.errors import OptionError
+from rustray._base.model import option_checks as check
+from rustray._base.model.options import TaskOptions
+from rustray._base.text.command_line import Parser
+from rustray._pickling.integrations.settings.cell_settings import read_settings
+from rustray._runtime.cache.fingerprints import Subject
+from rustray._runtime.client.scheduling_classes import key_of
+from rustray._runtime.client.session import Session
+from rustray._runtime.maps.inputs import Inputs, combinations
+from rustray._runtime.maps.records import Layout
+from rustray._runtime.maps.results import MapResults
+from rustray._runtime.maps.run import MapRun, Work
+from rustray._ui.notebook.cell_source import CellCode, read_cell
+from rustray._ui.notebook.map_owner import start_in_server, uploader
+from rustray._ui.notebook.named_cells import named_cells
+from rustray._ui.notebook.worker_cell import GLOBALS_NAME, MappedCell, cell_tree, compiled
+
+if TYPE_CHECKING:
+    from IPython.core.interactiveshell import InteractiveShell
+
+MAP_OPTIONS = {
+    "cache": "--cache",
+    "resume": "--resume",
+    "keeps_errors": "--keep-errors",
+    "seed": "--seed",
+    "max_concurrency": "--concurrency",
+}
+"""The options that need `--map`."""
+
+
+def add_map_options(parser: Parser) -> None:
+    parser.add_argument(
+        "--map",
+        dest="loops",
+        type=map_clause,
+        action="append",
+        metavar="'x in xs'",
+        help="run the cell for each x in parallel; a second --map runs it for all combinations",
+    )
+    parser.add_argument(
+        "--cache", action="store_true", help="compute only the elements that are not saved on disk"
+    )
+    parser.add_argument("--resume", action="store_true", help="keep the values of failed or stopped runs")
+    parser.add_argument(
+        "--keep-errors", dest="keeps_errors", action="store_true", help="raise no error if elements fail"
+    )
+    parser.add_argument(
+        "--seed", type=int, metavar="N", help="seed the global random generators for each element"
+    )
+    parser.add_argument(
+        "--concurrency",
+        dest="max_concurrency",
+        type=int,
+        metavar="N",
+        help="how many elements run at the same time",
+    )
+
+
+class CellOptions(TypedDict, total=False):
+    """The options that the line of a cell magic has given. All other keys are options of tasks or actors."""
+
+    variable: str
+    arguments: str
+    name: str
+    wanted: list[list[str]]
+    background: bool
+    timeout: float
+    loops: list[MapClause]
+    resume: bool
+    keeps_errors: bool
+    seed: int
+    profile: bool
+    workspace: str
+    ranks: int
+    only: tuple[object, ...]  # not an option of the line: the input of a map that runs again for a debugger
+    cache: bool
+
+
+@dataclass(frozen=True)
+class MapClause:
+    """The loop of `--map`. `names` are the variables that the target binds."""
+
+    target: str
+    names: tuple[str, ...]
+    iterable: str
+
+
+def map_clause(text: str) -> MapClause:
+    """Parse "x in xs" or "a, b in pairs". Raises ArgumentTypeError for any other text."""
+    refused = ArgumentTypeError(f"{text!r} is not a loop. Write a loop in quotes, such as --map 'x in xs'")
+    try:
+        tree = ast.parse(f"[0 for {text}\n]", mode="eval").body
+    except SyntaxError:
+        raise refused from None
+    if not isinstance(tree, ast.ListComp) or len(tree.generators) != 1:
+        raise refused
+    loop = tree.generators[0]
+    bound = [node for node in ast.walk(loop.target) if isinstance(node, ast.Name)]
+    is_plain = all(
+        isinstance(node, ast.Name | ast.Tuple | ast.List | ast.Starred | ast.Store)
+        for node in ast.walk(loop.target)
+    )
+    if loop.ifs or loop.is_async or not is_plain:
+        raise refused
+    return MapClause(ast.unparse(loop.target), tuple(name.id for name in bound), ast.unparse(loop.iter))
+
+
+class Cell(NamedTuple):
+    """A cell with the `variables` that it reads. `file` is its name in tracebacks. `wanted` is the option `-o`."""
+
+    code: CellCode
+    file: str
+    wanted: tuple[str, ...]
+    name: str
+    variables: dict[str, object]
+
+    def work(
+        self,
+        identity: str,
+        kind: Callable[..., Any],
+        *arguments: object,
+        target: str = "",
+        seed: int | None = None,
+    ) -> Work:
+        """`kind` is the class in `worker_cell` that runs it, with its own `arguments`. `target` is that of `--map`."""
+        source = self.code.source
+        subject = Subject(
+            name=identity or f"a cell with --map {target}",
+            is_resumable=bool(identity),
+            # Only a cell with `--map` is saved.
+            code=target and ast.unparse(cell_tree(source, self.file, target)),
+            variables={name: value for name, value in self.variables.items() if name != GLOBALS_NAME},
+            values={"-o": self.wanted, "the seed": seed},
+            settings=read_settings(),
+        )
+        return Work(
+            subject=subject,
+            shared=self.variables,
+            build=functools.partial(kind, source, self.file, self.wanted, *arguments),
+            content=content_hash(source, self.wanted, target),
+            cell=compiled(source, self.file, target),
+        )
+
+
+def content_hash(source: str, wanted: tuple[str, ...], target: str = "") -> bytes:
+    """Return a hash of the code, independent of the cell's number. It identifies the expected run times."""
+    content = repr((source.strip(), wanted, target))
+    return key_of(content.encode(errors="surrogateescape"))
+
+
+def _check_independent(loops: list[MapClause]) -> None:
+    """A later loop would read the notebook's variable, and not the variable of an earlier loop."""
+    for outer, inner in itertools.combinations(loops, 2):
+        if used := [name for name in read_cell(inner.iterable, "--map").reads if name in outer.names]:
+            raise OptionError(
+                f"%%remote: a second --map cannot use `{used[0]}` of an earlier --map. Make a list of all pairs, and "
+                f"write --map '{outer.target}, {inner.target} in pairs'."
+            )
+
+
+def _cell_id(shell: Any) -> str:
+    """Return a name for the running cell, or "" if the frontend does not tell its id."""
+    id = shell.get_parent().get("metadata", {}).get("cellId") if hasattr(shell, "get_parent") else None
+    return f"cell {id}" if id else ""
+
+
+def run_map(
+    shell: InteractiveShell,
+    session: Session,
+    cell: Cell,
+    given: CellOptions,
+    own: frozenset[str],
+    repeat: Callable[[Any], object],
+) -> object:
+    """Run the map, assign the variables of `-o`, and return the value of the cell.
+
+    `own`: see `MappedCell`. `repeat` runs one input again for a debugger.
+    """
+    options = given.copy()
+    wanted = cell.wanted
+    name = cell.name
+    loops = options.pop("loops")
+    block = not options.pop("background", False)
+    resume = options.pop("resume", False)
+    seed = options.pop("seed", None)
+    keeps_errors = options.pop("keeps_errors", False)
+    only = options.pop("only", ())
+    if seed is not None:
+        check.count(least=0)("--seed", seed)
+    task_options = TaskOptions.build(options)
+    _check_independent(loops)
+    iterables: list[Iterable[object]] = [only] if only else [shell.ev(loop.iterable) for loop in loops]
+    inputs = Inputs(iterables[0] if len(iterables) == 1 else combinations(iterables))
+    target = ", ".join(loop.target for loop in loops)
+    columns = [loop.target for loop in loops] if len(loops) > 1 else loops[0].names
+    outputs = wanted[0] if wanted and wanted[0] not in cell.code.binds else "value", *wanted
+    layout = Layout(
+        name,
+        inputs.total,
+        inputs=tuple(columns),
+        outputs=outputs,
+        may_skip=cell.code.may_skip,
+        keeps_errors=keeps_errors,
+        expected=inputs.expected,
+    )
+    # The number of a cell changes with each run.
+    identity = name if "name" in given or wanted else _cell_id(shell)
+    if not identity and resume:
+        raise OptionError("%%remote: --resume needs --name or -o here, to find the earlier run of this cell.")
+    work = cell.work(identity, MappedCell, target, own, target=target, seed=seed)
+    named_cells(shell.user_ns).pop(name, None)
+    run = MapRun(
+        session,
+        start_in_server,
+        work,
+        inputs,
+        layout,
+        task_options,
+        resume=resume,
+        seed=seed,
+        block=block,
+        keep=uploader(session),
+    )
+    has_value = cell.code.has_value
+    # The traceback of a failed cell keeps this frame.
+    cell.variables.clear()
+    del work, inputs, iterables
+    state = run.state
+
+    def results_of(column: int) -> MapResults[Any]:
+        results = MapResults[Any](state, column)
+        return results._as_list() if block else results
+
+    state.repeat = repeat
+    try:
+        run.run()
+    finally:
+        results = results_of(0)
+        if "name" in given or not (block and state.is_success):
+            named_cells(shell.user_ns)[name] = results
+        # A run without any value does not replace the results of an earlier run.
+        for column, variable in enumerate(
+            wanted if state.done or state.is_success or keeps_errors or not block else (), 1
+        ):
+            shell.user_ns[variable] = results_of(column)
+    if block:
+        results.wait()
+    is_shown = block and has_value and (not results or any(value is not None for value in results))
+    if not is_shown:  # the card is enough
+        results = results_of(0)
+        vars(results)["_ipython_display_"] = lambda: None
+    return results

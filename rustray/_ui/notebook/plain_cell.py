@@ -1,0 +1,311 @@
+"""`%%remote` without `--map`: a map with one element. Only this differs from other maps:
+
+1. The value and the variables of `-o` are results of the task itself. So `-b` can return their refs, a failed cell
+   still has some of them, and the error is the user's own.
+2. One call of the cell server starts the cell and returns its results, because most cells are quick.
+3. The card has no counts, and a cell that is quick or prints has no card.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import math
+import time
+import uuid
+from html import escape
+from typing import TYPE_CHECKING
+
+from rustray._base.errors import GetTimeoutError, RustRayError, TaskCancelledError
+from rustray._base.errors.error_packing import read_summary
+from rustray._base.model.options import TaskOptions
+from rustray._base.text import clock, short_duration, time_left
+from rustray._runtime.api import core
+from rustray._runtime.client.cancellation import Stopped
+from rustray._runtime.client.losses import error_line
+from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.session import Session
+from rustray._runtime.console.bars import laid_out
+from rustray._runtime.console.cells import CellOutput
+from rustray._runtime.maps.card import MapCard
+from rustray._runtime.maps.inputs import Inputs
+from rustray._runtime.maps.records import Chunk, Layout, MapRequest, Report, Status, decode
+from rustray._runtime.maps.run import MapRun
+from rustray._runtime.maps.state import MapState
+from rustray._runtime.workspaces.job import Ranks
+from rustray._ui.notebook import map_owner
+from rustray._ui.notebook.cell_client import cell_client, result_of
+from rustray._ui.notebook.cell_server import CellEnd
+from rustray._ui.notebook.map_cell import Cell, CellOptions
+from rustray._ui.notebook.named_cells import named_cells
+from rustray._ui.notebook.worker_cell import PlainCell, WorkspaceCell
+
+if TYPE_CHECKING:
+    from IPython.core.interactiveshell import InteractiveShell
+
+CARD_S = 2.0
+"""A cell without output for this many seconds gets a card. A card would disturb the output of other cells."""
+LONG_CELL_S = 10.0
+"""The card of a cell shows its running line after this many seconds."""
+CELL_END_S = 0.3
+"""How long the end of a notebook cell waits for the last report of a background cell whose value is ready."""
+MAX_ERROR = 80
+"""The maximum length of an error message on a card."""
+LARGE_BYTES = 50 << 20
+"""If the variables of a cell are larger, a card shows that they are being sent."""
+_LIBRARIES = frozenset({"anndata", "numpy", "pandas", "polars", "pyarrow", "torch", "xarray"})
+"""The libraries whose values can be large. For other classes, reading the size may run the user's code."""
+
+
+def run_cell(
+    shell: InteractiveShell, session: Session, cell: Cell, options: CellOptions, ranks: Ranks | None
+) -> object:
+    """Run the cell, assign the variables of `-o`, and return its value. With `-b`, all of these are refs."""
+    name = cell.name
+    wanted = cell.wanted
+    block = not options.pop("background", False)
+    timeout = options.pop("timeout", None)
+    task_options = TaskOptions.build({**options, "name": name})
+    state = MapState(Layout(name, 1, (), ("value", *wanted), expected=1, is_plain_cell=True), time.time())
+    card = CellCard(state, uuid.uuid4().hex)
+    if block and sum(map(_size, cell.variables.values())) < LARGE_BYTES:
+        card.quiet_since = time.monotonic()
+    owner = _Owner(session, card, timeout, block, ranks)
+    try:
+        card.is_sending = True
+        card.display()
+        run = MapRun(
+            session,
+            owner.start,
+            cell.work(f"the cell {name}", PlainCell if ranks is None else WorkspaceCell, block),
+            Inputs([None]),
+            state.layout,
+            task_options,
+            resume=False,
+            seed=None,
+            block=block,
+            keep=map_owner.uploader(session),
+            card=card,
+        )
+        # If this run fails, the value of an earlier run must not remain under this name.
+        named_cells(shell.user_ns).pop(name, None)
+        run.run()
+    except BaseException as error:
+        if isinstance(error, Exception):
+            state.problem = error
+        card.close(Status.STOPPED)
+        _assign(shell, wanted, owner.load()[0], error)
+        raise
+    finally:
+        cell.variables.clear()  # the traceback of a failed cell keeps this frame
+    if not block:
+        named_cells(shell.user_ns)[name] = owner.refs[0]
+        shell.user_ns.update(zip(wanted, owner.refs[1:], strict=True))
+        return owner.refs[0]
+    values, failure = owner.load()
+    if state.report.status is Status.TIMED_OUT:
+        failure = GetTimeoutError(f"%%remote --timeout: {name} was stopped after {timeout:g} s.")
+    elif failure is None and not values:
+        failure = TaskCancelledError(" ".join([f"{name} was stopped.", *state.sentences()]))
+    _assign(shell, wanted, values, failure)
+    if failure is not None:
+        del values
+        raise failure
+    return values[0]
+
+
+def _assign(
+    shell: InteractiveShell, wanted: tuple[str, ...], values: dict[int, object], error: BaseException | None
+) -> None:
+    """Assign the variables of `-o`. As after a local cell, these include what a failed cell has assigned."""
+    variables = {name: values[position] for position, name in enumerate(wanted, 1) if position in values}
+    shell.user_ns.update(variables)
+    if error is not None and variables:
+        error.add_note(f"The notebook has the last values of these variables: {', '.join(variables)}.")
+
+
+def _size(value: object) -> int:
+    """Estimate the size of an array or table in bytes. `sys.getsizeof` takes seconds for a large DataFrame."""
+    if type(value).__module__.partition(".")[0] not in _LIBRARIES:
+        return 0
+    size = getattr(value, "nbytes", None)
+    count = getattr(value, "size", None)
+    if isinstance(size, int):
+        return size
+    if isinstance(count, int):
+        return 16 * count
+    return 0
+
+
+class _Owner(map_owner.ServerOwner):
+    """Starts the cell together with its only input.
+
+    Attributes
+    ----------
+    refs: the results of a background cell.
+    """
+
+    def __init__(
+        self, session: Session, card: CellCard, timeout: float | None, block: bool, ranks: Ranks | None
+    ) -> None:
+        super().__init__(cell_client(session), card.id, card.state)
+        self._card = card
+        self._timeout = timeout
+        self._block = block
+        self._ranks = ranks
+        self._results: list[object] = []
+        self._query: ObjectRef[Report] | None = None
+        self._progress = Report()
+        self.refs: list[ObjectRef] = []
+        self._client.cards.add(card)
+
+    def start(self, _session: Session, request: MapRequest, _state: MapState) -> _Owner:
+        self._request = dataclasses.replace(request, ranks=self._ranks)
+        self._card.is_sending = False
+        return self
+
+    def add(self, chunk: Chunk) -> None:
+        client = self._client
+        request = self._request
+        assert request is not None
+        self._request = None  # it has the variables
+        if self._block:
+            self._output = [client.run(request, chunk, self._timeout, self._card.note_output)]
+        else:
+            self.refs = client.submit(request, chunk, self._timeout)
+            self._card.value = self.refs[0]
+            self._output = [client.follow(self._id, request.layout.name, None)]
+
+    def report(self, received: int, timeout: float) -> Report:
+        if not self._output:  # the cell was not sent
+            return Report()
+        if not self._block:
+            return super().report(received, timeout)
+        if not core.wait(self._output, timeout=timeout)[0]:
+            return self._poll() if timeout else self._progress
+        end: CellEnd = result_of(self._output[0])
+        CellOutput.show_due(math.inf)  # report suppressed output above the value
+        self._results = end.results
+        return dataclasses.replace(end.report, pieces=end.report.pieces[received:])
+
+    def _poll(self) -> Report:
+        """Return the last known state of the running cell. This does not wait, because the server may be starting."""
+        if self._query is None or core.wait([self._query], timeout=0)[0]:
+            # The query fails if it has overtaken a large cell.
+            with contextlib.suppress(RustRayError):
+                if self._query is not None and (report := core.get(self._query)).status is Status.RUNNING:
+                    self._progress = dataclasses.replace(report, pieces=())
+            self._query = self._client.server.report.remote(self._id, 0, 0.0)
+        return self._progress
+
+    def stop(self) -> Stopped:
+        stopped = super().stop()
+        core.wait(self._output, timeout=map_owner.OUTPUT_S)
+        return stopped
+
+    def load(self) -> tuple[dict[int, object], RustRayError | None]:
+        """Return the results of a blocking cell by their positions, and the error of the first missing one."""
+        results = self._results
+        self._results = []
+        self._output = []  # a traceback keeps this object
+        state = self._card.state
+        firsts = state.values[0] if state.done else range(len(results))
+        values: dict[int, object] = {}
+        failure = None
+        for position, (first, result) in enumerate(zip(firsts, results, strict=False)):
+            try:
+                if first in values:
+                    values[position] = values[first]
+                else:
+                    values[position] = core.get(result) if type(result) is ObjectRef else decode(result)
+            except RustRayError as error:
+                failure = failure or error
+        return values, failure
+
+
+class CellCard(MapCard):
+    """The card of a cell. For a cell of an earlier kernel, it also shows its start and its variables.
+
+    Attributes
+    ----------
+    quiet_since: the monotonic time of the start or of the last output, or None if the card appears at once.
+    is_sending: whether the kernel is sending the variables.
+    value: the ref of a background cell.
+    """
+
+    def __init__(self, state: MapState, id: str, label: str = "") -> None:
+        super().__init__(state, id, label)
+        self.quiet_since: float | None = None
+        self.is_sending = False
+        self.value: ObjectRef | None = None
+
+    def note_output(self) -> None:
+        if self.quiet_since is not None:
+            self.quiet_since = time.monotonic()
+
+    def display(self) -> None:
+        is_due = self.quiet_since is None or time.monotonic() - self.quiet_since >= CARD_S
+        if is_due and not (self._shown or self.quiet_since and self.state.has_ended):
+            super().display()
+
+    def update(self) -> None:
+        if self.quiet_since is not None:
+            self.display()
+        super().update()
+
+    def _on_cell_end(self, *result: object) -> None:
+        # A notebook may end with a cell that has waited for the value.
+        with contextlib.suppress(RustRayError, KeyboardInterrupt):
+            if self.value is not None and not self.state.has_ended and core.wait([self.value], timeout=0)[0]:
+                with self.state.changed:
+                    self.state.changed.wait_for(lambda: self.state.has_ended, CELL_END_S)
+        super()._on_cell_end(*result)
+
+    def _line(self) -> str:
+        state = self.state
+        if self._last_line:
+            return self._last_line
+        if state.has_ended:
+            line = self._ending()
+        elif self.is_sending:
+            line = "sending variables to the cluster"
+        else:
+            line = f"{self._progress()} (as of {clock(time.time())})"
+        if self._is_attached:
+            line += f"; started {clock(state.started)}"
+            if wanted := state.layout.outputs[1:]:
+                line += f"; variables: {', '.join(wanted)}"
+        return line
+
+    def _progress(self) -> str:
+        report = self.state.report
+        duration = short_duration(self.state.elapsed_s)
+        if not report.running:
+            return f"waiting for a worker for {duration}"
+        _element, seconds, line = report.running[0]
+        parts = [f"running for {duration}"]
+        if report.expected_s is not None:
+            parts.append(time_left(report.expected_s - seconds))
+        if line and seconds > LONG_CELL_S:
+            parts.append(f"at {line}")
+        return ", ".join(filter(None, parts))
+
+    def _ending(self) -> str:
+        state = self.state
+        status = state.report.status
+        after = f"after {short_duration(state.elapsed_s)}"
+        if status is Status.LEFT:
+            return f"{status.value} {after}, %rustray attach shows it"
+        if state.problem is not None:
+            error = f"{type(state.problem).__name__}: {state.problem}"
+        elif state.errors and status is Status.DONE:
+            error = error_line(read_summary(state.errors[0]))
+        else:
+            return f"{status.value} {after}"
+        return f"failed {after}: {error if len(error) <= MAX_ERROR else error[: MAX_ERROR - 1] + '…'}"
+
+    def __repr__(self) -> str:
+        return "\n".join([f"{self._label}: {self._line()}", *self._starting()])
+
+    def _repr_html_(self) -> str:
+        return laid_out(self._title(), *(f"<small>{escape(line)}</small>" for line in self._starting()))

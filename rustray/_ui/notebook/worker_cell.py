@@ -1,0 +1,289 @@
+"""Runs the code of a cell in a worker. Workers import this module, so it does not import IPython."""
+
+from __future__ import annotations
+
+import ast
+import builtins
+import dis
+import functools
+import inspect
+import linecache
+import sys
+import traceback
+from collections.abc import Mapping, Sequence
+from types import CodeType, ModuleType
+from typing import Any
+
+from rustray._base.errors import OptionError
+from rustray._base.errors.frames import ENDED_GLOBALS
+from rustray._base.system.modules import imported
+from rustray._pickling.serialization.bindings import Bindings
+from rustray._pickling.serialization.changes import has_changed, hash_variables
+from rustray._pickling.serialization.snapshot import lasting
+from rustray._runtime.client.inputs import input_text
+from rustray._runtime.maps.records import encode
+from rustray._runtime.worker.channel import running
+from rustray._runtime.worker.process_state import after_task
+from rustray._runtime.workspaces import rank
+
+VALUE_NAME = "__cell_value__"
+ELEMENTS_NAME = "__cell_elements__"
+FINISHED_NAME = "__cell_finished__"
+GLOBALS_NAME = "__cell_globals__"
+"""The variable with a function. The cell uses the global variables of this function."""
+CARRIED = (
+    "The cell reads `{0}` before it assigns it, but elements run in parallel and cannot pass a variable on. Make each "
+    "element's part the value of the cell, and combine the parts afterwards, for example with sum(). For a value of "
+    "one element, assign `{0}` first or use another name. To load it once in each worker, write `if {0} is None:`."
+)
+CHANGED = (
+    "rustray: This cell has changed its copy of the notebook's `{0}`. The next cell gets a new copy, without the "
+    "change. To keep a variable in the workspace, assign it there first, as in `x = x`."
+)
+
+
+class PlainCell:
+    """The `maps.shared.Build` of a cell without `--map`.
+
+    If a notebook has `waited_for` the cell, its value does not contain parts of figures, see `show_figures`.
+
+    Attributes
+    ----------
+    results: the value and the `wanted` variables, by their positions among the results of the task.
+    """
+
+    def __init__(
+        self, source: str, file: str, wanted: Sequence[str], waited_for: bool, variables: dict[str, Any]
+    ) -> None:
+        self._source = source
+        self._file = file
+        self._wanted = wanted
+        self._waited_for = waited_for
+        self._variables = variables
+        self.results: dict[int, object] = {}
+
+    def __call__(self, _element: object) -> tuple[int, ...]:
+        """Run the cell. Return, for each result, the first result that is the same object. The kernel loads it once."""
+        variables = self._variables
+        if (task := running.get()) is not None:
+            task.input = input_text(
+                (), {name: value for name, value in variables.items() if _is_data(name, value)}
+            )
+        space = getattr(variables.get(GLOBALS_NAME), "__globals__", {})
+        # Classes of the notebook stay in this process, and their methods use `space`. Later tasks must not see what the
+        # cell assigns. Functions in the result need the assigned values until the result is pickled.
+        before = space.copy()
+        after_task.append(lambda: space.update(before))
+        own = space.keys() | _names_in_functions(compiled(self._source, self._file))
+        space.update(variables)
+        space.pop(GLOBALS_NAME, None)
+        value = None
+
+        def drop_others() -> None:
+            # Functions keep `space` until the next garbage collection, and these values may be large.
+            for name in space.keys() - own:
+                del space[name]
+
+        try:
+            value, variables = run(self._source, self._file, self._wanted, space)
+        except BaseException:
+            after_task.append(drop_others)  # after the worker has read the variables of the failure
+            # As in a local cell, the notebook gets what the cell has assigned before the error.
+            self.results = {at: space[name] for at, name in enumerate(self._wanted, 2) if name in space}
+            raise
+        finally:
+            is_drawing = show_figures(value)
+        drop_others()
+        results = [
+            None if self._waited_for and is_drawing else value,
+            *(variables[name] for name in self._wanted),
+        ]
+        self.results = dict(enumerate(results, 1))
+        ids = list(map(id, results))
+        return tuple(map(ids.index, ids))
+
+
+class WorkspaceCell:
+    """The `maps.shared.Build` of a cell with `-w`. `PlainCell` describes the parameters and `results`."""
+
+    def __init__(
+        self, source: str, file: str, wanted: Sequence[str], waited_for: bool, variables: dict[str, Any]
+    ) -> None:
+        rank.borrow(variables)
+        _prepare(source, file, lasting)
+        self._code = compiled(source, file)
+        self._wanted = wanted
+        self._waited_for = waited_for
+        self.results: dict[int, object] = {}
+
+    def __call__(self, _element: object) -> None:
+        bindings = Bindings()
+        bindings.hide(lasting, lasting)  # `borrowed` has those that belong to the notebook
+        bindings.add_cell(self._code, rank.borrowed)
+        hashes = hash_variables(bindings)
+        # Ordinary variables are faster, and are enough if the cell assigns no name of the notebook.
+        stores = {one.argval for one in dis.get_instructions(self._code) if one.opname == "STORE_NAME"}
+        local = lasting if stores.isdisjoint(rank.borrowed) else rank.Assignments()
+        try:
+            rank.without_exit(_execute, self._code, lasting, local)
+            variables = _wanted(self._wanted, lasting)
+        except BaseException:
+            self.results = {at: lasting[name] for at, name in enumerate(self._wanted, 2) if name in lasting}
+            raise
+        finally:
+            value = lasting.pop(VALUE_NAME, None)
+            is_drawing = show_figures(value)
+        results = [None if self._waited_for and is_drawing else value, *map(variables.get, self._wanted)]
+        self.results = dict(enumerate(results, 1))
+        own = rank.own_names()
+        for variable, digest in hashes:
+            if variable.name not in own and has_changed(variable, digest):
+                print(CHANGED.format(variable.name), file=sys.stderr)
+
+
+def _is_data(name: str, value: object) -> bool:
+    return not (name.startswith("__") or callable(value) or type(value) is ModuleType)
+
+
+class MappedCell:
+    """The `maps.shared.Build` of a cell with `--map`. The elements of a worker share the notebook's variables.
+
+    Each element begins without the variables in `own`, so none can read the value of another (`carried_variables`).
+    """
+
+    def __init__(
+        self,
+        source: str,
+        file: str,
+        wanted: Sequence[str],
+        target: str,
+        own: frozenset[str],
+        variables: dict[str, Any],
+    ) -> None:
+        self._file = file
+        self._wanted = wanted
+        self._code = compiled(source, file, target)
+        self._space: dict[str, object] = variables[GLOBALS_NAME].__globals__
+        self._space |= variables
+        del self._space[GLOBALS_NAME]
+        _prepare(source, file, self._space)
+        self._own = own | {VALUE_NAME, ELEMENTS_NAME, FINISHED_NAME}
+        self._drop_own()  # functions of the notebook bring the global variables that they read
+
+    def _drop_own(self) -> None:
+        for name in self._own:
+            self._space.pop(name, None)
+
+    def __call__(self, element: object) -> object:
+        """Return the encoded tuple of the value and the wanted variables, or () after `continue`."""
+        space = self._space
+        space[ELEMENTS_NAME] = (element,)
+        try:
+            _execute(self._code, space)
+            if FINISHED_NAME not in space:
+                return ()
+            value = space.get(VALUE_NAME)
+            show_figures(value)
+            # Encoded here, because functions in the result need the variables that the cell has assigned.
+            row = [value]
+            for name in self._wanted:  # a loop is faster than `_wanted`
+                row.append(space[name] if name in space else _wanted(self._wanted, space)[name])
+            return encode(tuple(row), "the result of the cell")
+        except Exception as error:
+            if type(error) is NameError and error.name in self._own:
+                error.args = (f"{error}. {CARRIED.format(error.name)}",)
+            vars(error)[ENDED_GLOBALS] = space, space.copy()
+            raise
+        finally:
+            self._drop_own()
+
+
+def _names_in_functions(code: CodeType) -> set[str]:
+    """Return the names that the functions and classes in this code use."""
+    inner = [constant for constant in code.co_consts if isinstance(constant, CodeType)]
+    return {name for each in inner for name in (*each.co_names, *_names_in_functions(each))}
+
+
+def run(
+    source: str, file: str, wanted: Sequence[str], names: dict[str, object]
+) -> tuple[object, dict[str, object]]:
+    """Execute `source` with these variables. `file` is the file name in tracebacks.
+
+    Return the value of the last expression (None if the cell does not end with an expression), and {wanted: value}.
+    """
+    code = compiled(source, file)
+    _prepare(source, file, names)
+    _execute(code, names)
+    return names.get(VALUE_NAME), _wanted(wanted, names)
+
+
+def _prepare(source: str, file: str, space: dict[str, object]) -> None:
+    # Tracebacks are converted to text on the worker, and need the source lines there.
+    linecache.cache[file] = (len(source), None, source.splitlines(keepends=True), file)
+    space |= {"__name__": "__main__", "__builtins__": builtins}
+    if "get_ipython()" in source:
+        import IPython  # noqa: F401  # here, because it takes a second. The worker then imports its file for IPython
+
+        from rustray._pickling.integrations.ipython import CellShell
+
+        space["get_ipython"] = CellShell(space).get_ipython
+
+
+def _execute(code: CodeType, space: dict[str, object], local: Mapping[str, object] | None = None) -> None:
+    pending = eval(code, space, local)
+    if code.co_flags & inspect.CO_COROUTINE:
+        import asyncio  # here: it takes 40 ms
+
+        asyncio.run(pending)
+
+
+def _wanted(wanted: Sequence[str], space: dict[str, object]) -> dict[str, object]:
+    """Return the variables of `-o`. A variable that does not exist gets the value of the cell."""
+    if VALUE_NAME not in space and (missing := [name for name in wanted if name not in space]):
+        raise OptionError(
+            f"%%remote -o {' '.join(missing)}: the cell has not assigned {' and '.join(missing)}."
+        )
+    return {name: space[name if name in space else VALUE_NAME] for name in wanted}
+
+
+def show_figures(value: object) -> bool:
+    """Show the figures in the value. Also show and close all open figures, so that the kernel does not repeat them.
+
+    Return whether the value contains only parts of figures.
+    """
+    if not imported("matplotlib.figure"):
+        return False
+    from rustray._pickling.integrations import matplotlib_backend
+
+    try:
+        try:
+            matplotlib_backend.show_closed(value)
+        finally:
+            matplotlib_backend.show_open(running.get())
+    except Exception:  # an error in matplotlib or in the user's artists: print it where the figure would be
+        traceback.print_exc()
+    return matplotlib_backend.is_drawing(value)
+
+
+def cell_tree(source: str, file: str, target: str = "") -> ast.Module:
+    """Parse the cell, so that it keeps the value of its last expression, unless a ";" follows.
+
+    With the `target` of `--map`, the cell becomes the body of a loop over one element. So `continue` works in it.
+    """
+    tree = ast.parse(source, file)
+    if not source.rstrip().endswith(";") and tree.body and isinstance(last := tree.body[-1], ast.Expr):
+        assignment = ast.Assign([ast.Name(VALUE_NAME, ast.Store())], last.value)
+        tree.body[-1] = ast.fix_missing_locations(ast.copy_location(assignment, last))
+    if target:
+        loop = ast.parse(f"for {target} in {ELEMENTS_NAME}: {FINISHED_NAME} = True").body[0]
+        assert isinstance(loop, ast.For)
+        loop.body[:0], tree.body = tree.body, [loop]
+    return tree
+
+
+@functools.lru_cache(maxsize=8)
+def compiled(source: str, file: str, target: str = "") -> CodeType:
+    # As in a notebook, `await` is allowed outside functions.
+    flags = ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
+    code: CodeType = compile(cell_tree(source, file, target), file, "exec", flags, dont_inherit=True)
+    return code

@@ -1,0 +1,60 @@
+"""The answers for the dashboard of a cluster without heads of RustRay."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+from rustray._base.metrics.task_events import FAILED, OK, Event
+from rustray._base.wire.messages import queries
+from rustray._runtime.api.status import cluster_status
+from rustray._runtime.engines.activity import Activity
+from rustray._ui.dashboard.feed import Feed
+from rustray.util.state import FUNCTIONS
+
+NODE = {"name": "node", "resources": {"CPU": 4.0}, "available": {"CPU": 1.0}, "labels": {}}
+
+
+def activity() -> Activity:
+    usage: dict[str, Any] = {"node": {"cpu": 75.0, "cpus": 4.0, "busy": 3.0, "workers": 4.0}}
+    functions: Any = [SimpleNamespace(name="load", is_counted=True, waiting=2, begun={3: 0.0})]
+    found = Activity(lambda: usage, lambda: functions, lambda: 1000.0)
+    found.add(Event(990.0, 2.0, "host", 7, "load", OK, ""), is_counted=True)
+    found.add(Event(992.0, 4.0, "host", 7, "load", FAILED, ""), is_counted=True)
+    found.add(Event(996.0, 1.0, "host", 7, "batch", OK, ""), is_counted=False)
+    return found
+
+
+def test_the_panels_show_tasks_nodes_and_resources() -> None:
+    answer = activity().answer
+    feed = Feed(lambda: 1000.0)
+    tables = feed.fetch(
+        lambda query: [NODE] if isinstance(query, queries.ListNodes) else answer(query),
+        ("resources", "tasks", "progress", "nodes"),
+    )
+    assert tables["nodes"]["tiles"]["workers"] == ["3 of 4 workers busy"]
+    assert tables["resources"]["values"]["text"][0] == "75 %"
+    assert tables["tasks"]["bars"]["function"].count("load") == 3  # finished, failed and running
+    assert len(tables["tasks"]["failures"]["lane"]) == 1
+
+
+def test_the_progress_of_a_function() -> None:
+    (row,) = activity().answer(queries.ListFunctionMetrics())
+    assert FUNCTIONS.keys() <= row.keys()  # `%rustray tasks` shows these columns
+    assert (row["finished"], row["failed"], row["running"], row["waiting"], row["mean_s"]) == (
+        1,
+        1,
+        1,
+        2,
+        3.0,
+    )
+
+
+def test_the_status_of_the_cluster() -> None:
+    answers = map(
+        activity().answer,
+        (queries.ListWorkers(), queries.StoreStats(), queries.ClusterSamples(), queries.ListEstimates()),
+    )
+    status = cluster_status([NODE], *answers)
+    assert (status.busy, status.workers, status.tasks_per_s) == (3.0, 4.0, 0.2)
+    assert status.nodes[0].resources == {"CPU": (3.0, 4.0)}

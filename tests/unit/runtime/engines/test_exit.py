@@ -1,0 +1,34 @@
+"""The end of a program that does not call `rustray.shutdown`."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+from tests.support import ROOT
+
+PROGRAM = """
+import atexit
+import rustray
+from rustray._runtime.engines import connect
+from rustray._base.runtime_env.versions import installed
+
+class Engine:
+    name, lend = "Test", None
+    versions = staticmethod(installed)
+
+    def __init__(self, address, options):
+        atexit.register(print, "the library ends")
+
+    def listen(self, take): ...
+    def close(self):
+        print("the session ends")
+
+connect.open_engine = Engine
+rustray.init("ray")
+"""
+
+
+def test_the_session_ends_before_the_library_of_the_engine() -> None:
+    ended = subprocess.run([sys.executable, "-c", PROGRAM], cwd=ROOT, capture_output=True, text=True)
+    assert ended.stdout.splitlines() == ["the session ends", "the library ends"], ended.stderr

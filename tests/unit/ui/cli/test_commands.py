@@ -1,0 +1,105 @@
+"""The command `rustray`: its command lines, how it names clusters, and which nodes `rustray status` shows."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+
+from rustray._cluster.head.commands import NODE_LEFT
+from rustray._ui.cli import main, shell_parser, status
+from rustray.errors import OptionError
+from tests.support.registry import register
+
+pytestmark = pytest.mark.usefixtures("runtime_folder")
+
+
+def test_stop_lists_the_clusters_if_there_are_several() -> None:
+    register("head", heads=["127.0.0.1:1"], cluster="work")
+    register("head", heads=["10.0.0.1:1"])
+    register("embedded", cluster="notes")
+    options = shell_parser().parse_args(["stop"])
+    with pytest.raises(OptionError, match=r"Several clusters are running: 10\.0\.0\.1:1; work\. Give a name"):
+        options.run(options)
+
+
+@pytest.mark.parametrize(
+    "arguments", [["status"], ["explain", "train"], ["metrics"], ["timeline"], ["timeline", "trace.json"]]
+)
+@pytest.mark.parametrize("option", ["--name", "--address"])
+def test_queries_accept_a_cluster(arguments: list[str], option: str) -> None:
+    assert shell_parser().parse_args([*arguments, option, "work"]).address == "work"
+
+
+@pytest.mark.parametrize("command", ["logs", "stop"])
+def test_a_name_with_or_without_its_option(command: str) -> None:
+    parser = shell_parser()
+    assert parser.parse_args([command]).name is None
+    assert parser.parse_args([command, "work"]).name == "work"
+    assert parser.parse_args([command, "--name", "work"]).name == "work"
+
+
+def test_status_shows_the_pids_of_heads_on_this_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+    head = register("head", address="127.0.0.1:1")
+    register(address="h:9")
+    monkeypatch.setattr(status, "reachable", lambda addresses: dict.fromkeys(addresses, True))
+    heads = status._heads(["127.0.0.1:1", "h:9"], "127.0.0.1:1")
+    assert [row["pid"] for row in heads] == [head.pid, None]
+    assert [status._head(row) for row in heads] == [f"127.0.0.1:1 (leader, pid {head.pid})", "h:9 (follower)"]
+
+
+def test_status_shows_stopped_nodes_for_a_minute_and_dead_ones_longer() -> None:
+    rows = [
+        {"name": name, "removed": 1000.0 - age, "cause": cause}
+        for name, age, cause in (
+            ("left long ago", 61.0, NODE_LEFT),
+            ("left", 59.0, NODE_LEFT),
+            ("died", 369.0, "it was silent for 3 s"),
+            ("died long ago", 901.0, "it was silent for 3 s"),
+        )
+    ]
+    assert [row["name"] for row in status.recently_gone(rows, 1000.0)] == ["left", "died"]
+
+
+@pytest.mark.skipif(not sys.platform.startswith("linux"), reason="only Linux has names of processes")
+def test_the_name_of_a_process() -> None:
+    program = r"""
+import os
+from rustray._base.system.processes import set_process_title
+read = lambda name: open(f"/proc/self/{name}", "rb").read()
+variables = read("environ")
+set_process_title("rustray-node")
+assert read("comm") == b"rustray-node\n" and "SPT_NOENV" not in os.environ
+os.environ.clear()
+set_process_title("rustray::a\0b\udcff")
+assert read("cmdline").rstrip(b"\0") == b"rustray::a b?" and read("environ") == variables
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (["sttaus"], "rustray: unknown command 'sttaus'. Did you mean 'status'? See: rustray --help"),
+        (["start", "--hed"], "rustray start: unknown option '--hed'. Did you mean '--head'?"),
+        (["start", "--head", "--bogus"], "rustray start: unknown option '--bogus'."),
+        (
+            ["start", "--head", "--num-cpus", "two"],
+            "rustray start: argument --num-cpus: invalid float value: 'two'.",
+        ),
+        (["logs", "work", "more"], "rustray logs: unexpected argument 'more'."),
+        (["scale", "3.5"], "rustray scale: argument NODES: invalid int value: '3.5'."),
+    ],
+)
+def test_a_wrong_command_line_prints_one_line(
+    arguments: list[str], message: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(arguments) == 2
+    printed = capsys.readouterr().err
+    assert printed.startswith(message) and printed.count("\n") == 1
+
+
+def test_help_without_a_command(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main([]) == 2
+    assert "Start a cluster" in capsys.readouterr().err

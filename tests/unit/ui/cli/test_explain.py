@@ -1,0 +1,63 @@
+"""The text of `rustray explain NAME`, and of waiting tasks in `rustray status`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from rustray._base.wire.messages.client_node import AddClass
+from rustray._base.wire.messages.queries import ListCodeNames
+from rustray._ui.cli.status import describe, not_waiting, waiting_lines
+from tests.support.explained_facts import KEY, SPEC
+from tests.support.head import DRIVER, Bench, ask_head
+
+ROW: dict[str, Any] = {"class": "f", "job": 1, "state": "waiting", "held": 0, "wanted": 2, "promised": 0}
+
+
+@pytest.mark.parametrize(
+    ("facts", "text"),
+    [
+        ({"missing": {"CPU": 1.0}}, "f (job 1) has 0 of 2 requested workers. It is waiting for 1 CPU."),
+        (
+            {"tasks": 3, "missing": {}, "ahead": 1, "first_ahead": [{"class": "g"}]},
+            "f (job 1) has 3 waiting tasks and 0 of 2 requested workers. It is waiting for a free "
+            "worker. Requests ahead of it: 1 (g).",
+        ),
+        (
+            {"state": "infeasible", "missing": {"GPU": 1.0}, "reason": "on nodes with zone=a"},
+            "f (job 1) has 0 of 2 requested workers, because it asks for 1 GPU on nodes with zone=a, and the "
+            "closest node has 0 GPU. It starts when a suitable node joins the cluster.",
+        ),
+    ],
+)
+def test_the_text_of_a_request(facts: dict[str, Any], text: str) -> None:
+    assert describe({**ROW, **facts}) == text
+
+
+def test_a_finished_function_differs_from_an_unknown_name() -> None:
+    bench = Bench()
+    bench.alive()
+    bench.send(AddClass(KEY, SPEC, 1, DRIVER))
+    (answer,) = ask_head(bench.head, ListCodeNames())
+    names = answer.value
+    assert names == ["Counter", "f"]
+    assert not_waiting("f", names).startswith("No task of 'f' is waiting")
+    assert not_waiting("g", names).startswith("No running job has a function or an actor named 'g'")
+    assert not_waiting("trian", ["train", "test"]).endswith("Did you mean 'train'?")
+
+
+def test_waiting_tasks_in_status() -> None:
+    slots = [{"class": "f", "job": 3, "held": 2, "wanted": 60, "infeasible": False}]
+    tasks = [
+        {"function": "f", "state": "waiting", "node": "", "count": 58},
+        {"function": "f", "state": "running", "node": "n", "count": 2},
+        {"function": "g", "state": "waiting", "node": "", "count": 1},
+    ]
+    assert waiting_lines(slots, tasks) == [
+        "Waiting: 58 tasks of f; job 3: 2 of 60 slots",
+        "Waiting: 1 task of g",
+    ]
+    assert waiting_lines(slots, tasks[1:2]) == []
+    never = {**slots[0], "class": "h", "infeasible": True}
+    assert waiting_lines([never], []) == ["Waiting: h; job 3: no node has the resources"]

@@ -1,0 +1,313 @@
+"""The tables of all panels, and the plots that show them."""
+
+from __future__ import annotations
+
+import io
+import json
+from typing import Any
+
+import pytest
+
+from rustray import dashboard
+from rustray._base.text.colours import FAILED, FUNCTIONS, GREEN
+from rustray._ui.cli.top import SHOWN, render
+from rustray._ui.dashboard.cluster_tables import (
+    BUSY,
+    CONNECTIONS,
+    LOST,
+    NEARLY_FULL,
+    SILENT,
+    STOPPED,
+    STORES_SHOWN,
+)
+from rustray._ui.dashboard.columns import BYTES, COUNTS, NODE_LINES, axis, number, short_function, short_node
+from rustray._ui.dashboard.feed import PANELS, Feed, empty_table
+from rustray._ui.dashboard.task_tables import FUNCTIONS_SHOWN, RUNNING_ALPHA
+from rustray.errors import OptionError
+from tests.support.dashboard_rows import ANSWERS, GIB, NOW, function, node_sample, sample
+from tests.support.queries import name_of
+
+
+def tables(*panels: str, **answers: Any) -> dict[str, dict[str, Any]]:
+    """Return the tables made from ANSWERS and these changes."""
+    changed = {**ANSWERS, **answers}
+    return Feed(lambda: NOW).fetch(lambda query: changed[name_of(query)], panels)
+
+
+TABLES = tables(*PANELS)
+
+
+def value(table: dict[str, Any], key: str) -> tuple[str, str, float | None]:
+    """Return (text, details, number) of a value above a panel."""
+    values = table["values"]
+    row = values["key"].index(key)
+    return values["text"][row], values["details"][row], values["number"][row]
+
+
+@pytest.mark.parametrize("panel", PANELS)
+def test_columns_have_one_length_and_constant_names(panel: str) -> None:
+    empty = empty_table(panel)
+    assert TABLES[panel].keys() == empty.keys()
+    for source, columns in TABLES[panel].items():
+        if source != "set":
+            assert columns.keys() == empty[source].keys()
+            assert len({len(column) for column in columns.values()}) == 1, source
+    json.dumps(TABLES[panel], allow_nan=False)
+
+
+@pytest.mark.parametrize("panel", PANELS)
+def test_only_empty_panels_have_a_note(panel: str) -> None:
+    assert len(empty_table(panel)["note"]["text"]) == 1
+    assert TABLES[panel]["note"]["text"] == []
+
+
+@pytest.mark.parametrize("panel", PANELS)
+@pytest.mark.slow
+def test_plots_have_all_models_that_the_table_sets(panel: str) -> None:
+    embed = pytest.importorskip("bokeh.embed")
+    from rustray._ui.dashboard.plots import PLOTS, sources
+
+    for table in (empty_table(panel), TABLES[panel]):
+        text = json.dumps(embed.json_item(PLOTS[panel](sources(table))))
+        for name in (*sources(table), *table.get("set", ())):
+            assert f'"name": "{name}"' in text
+        assert "CustomJS" not in text, "pages allow only their own scripts"
+
+
+def test_resources() -> None:
+    table = TABLES["resources"]
+    assert table["samples"]["time"] == [999_500, 1_000_500]
+    assert table["samples"]["ago"] == [-1.0, 0.0]
+    assert table["nodes"]["name"] == ["node-1", "node-2"]
+    assert value(table, "cpu") == ("62 %", "of 16 cores, whole machine 90 %", 62.5)
+    assert value(table, "memory")[:2] == ("2.0 GiB", "of 8.0 GiB")
+    assert value(table, "tasks")[:2] == ("12.3k/s", "")
+    assert value(empty_table("resources"), "cpu") == ("–", "", None)
+
+
+def test_single_node_has_no_line_of_its_own() -> None:
+    table = tables("resources", node_metrics={"node-1": [node_sample()]})["resources"]
+    assert table["nodes"]["name"] == []
+
+
+def test_tasks_are_bars_by_worker_and_failures_are_marked() -> None:
+    table = TABLES["tasks"]
+    bars = table["bars"]
+    assert table["set"]["lanes"]["factors"] == ["3 13", "2 12", "1 11"]
+    assert list(zip(bars["function"], bars["took"], bars["outcome"], strict=True)) == [
+        ("long", "1 min 40 s so far", "running"),
+        ("slow", "4 s", "ok"),
+        ("slow", "1 s", "failed"),
+        ("quick", "50 tasks, 10 ms each", "ok"),
+        ("slow", "2 s so far", "running"),
+    ]
+    assert (bars["left"][1], bars["right"][1]) == (-9.0, -5.0)
+    assert (bars["right"][0], bars["right"][4]) == (0.0, 0.0)
+    assert bars["alpha"] == [RUNNING_ALPHA, 1.0, 1.0, 1.0, RUNNING_ALPHA]
+    assert table["failures"] == {"lane": ["1 11"], "ago": [-3.9]}
+    assert value(table, "failed")[2] == 1
+    assert value(table, "waiting")[2] == value(TABLES["progress"], "waiting")[2] == 3
+
+
+def test_progress_has_a_bar_per_function() -> None:
+    table = TABLES["progress"]
+    assert table["rows"]["name"] == ["slow", "quick"]
+    assert table["rows"]["details"] == ["6/14 · 1 failed · 2 cancelled · 10 s left", "50/50"]
+    parts = table["parts"]
+    assert parts["state"][:5] == ["done", "failed", "cancelled", "running", "waiting"]
+    assert (parts["left"][0], parts["right"][4]) == (0.0, pytest.approx(1.0))
+
+
+def test_queues_have_a_row_per_level() -> None:
+    table = TABLES["queues"]
+    assert table["samples"]["level0"] == [4, 4]
+    assert table["rows"]["name"] == [
+        "Level 0: tasks up to 20 ms",
+        "Level 1: tasks up to 200 ms",
+        "Level 2: tasks up to 2 s",
+        "Level 3: longer tasks",
+    ]
+    assert table["rows"]["details"][3] == "3 in use · 1 suspended · 1 requested"
+    assert value(table, "waiting")[2] == 10
+
+
+def test_nodes_have_a_tile_each() -> None:
+    table = TABLES["nodes"]
+    states = dict(zip(table["tiles"]["name"], table["tiles"]["state"], strict=True))
+    assert states == {"node-0": LOST, "node-1": BUSY, "node-2": NEARLY_FULL, "node-y": STOPPED}
+    assert value(table, "nodes")[2] == 2
+    assert value(table, "lost")[2] == 1, "a stopped node is not lost"
+
+
+def test_a_node_with_a_slow_clock_is_not_silent() -> None:
+    """The head measures the silence with its own clock. Samples have the time of the node's clock."""
+    rows = [
+        {"name": "slow-clock", "resources": {"CPU": 8.0}, "silent_s": 0.4},
+        {"name": "hangs", "resources": {"CPU": 8.0}, "silent_s": 8.0},
+    ]
+    samples = {"slow-clock": [node_sample(time=NOW - 60.0)], "hangs": [node_sample()]}
+    tiles = tables("nodes", nodes=rows, node_metrics=samples, gone_nodes=[])["nodes"]["tiles"]
+    assert dict(zip(tiles["name"], tiles["state"], strict=True)) == {"slow-clock": BUSY, "hangs": SILENT}
+
+
+def test_store_shows_the_largest_objects_first() -> None:
+    table = TABLES["store"]
+    assert table["object_rows"]["details"] == ["300 B · node-1", "100 B · node-1"]
+    assert table["node_parts"]["state"] == ["in memory", "spilled to disk", "free"]
+    assert table["node_rows"]["details"] == ["300 of 1000 B · 100 B spilled"]
+    assert value(table, "used")[:2] == ("300 B", "of 1000 B")
+
+
+def test_store_shows_how_many_nodes_have_a_copy_of_an_object() -> None:
+    (row,) = ANSWERS["objects"]
+    largest = row["objects"][1]
+    copy = {
+        **largest,
+        "origin": "",
+        "place": "disk",
+        "holders": ["worker 5"],
+    }  # only one node knows the origin
+    table = tables("store", objects=[{**row, "node": "node-0", "objects": [copy]}, row])["store"]
+    assert table["object_rows"]["details"] == ["300 B · 2 nodes", "100 B · node-1"]
+    assert [table["object_parts"][name][0] for name in ("nodes", "place", "origin", "holders")] == [
+        "node-0, node-1",
+        "memory",
+        "load()",
+        "worker 5, program 12",
+    ]
+
+
+def test_cluster_shows_heads_and_how_much_of_the_log_they_have() -> None:
+    table = TABLES["cluster"]
+    assert table["head_rows"]["details"] == [
+        "leader",
+        "follower · 1 behind",
+        "unreachable",
+    ]
+    parts = table["head_parts"]
+    assert (parts["color"][0], parts["right"][0]) == (GREEN, 1.0)
+    assert parts["right"][1] == pytest.approx(1203 / 1204)
+    assert FAILED not in parts["color"], "a head that does not respond has an empty bar"
+    assert value(table, "leader")[0] == "h:1"
+    assert value(table, "heads")[2] == 3
+
+
+def test_cluster_shows_the_slowest_connections() -> None:
+    table = TABLES["cluster"]
+    assert table["slowest_rows"]["name"] == ["node-1 → node-2", "h:1 → node-1"]
+    assert table["slowest_rows"]["details"] == ["20 ms", "300 µs"]
+    assert value(table, "slowest")[2] == 20.0
+    assert value(table, "sent")[2] == 3e6
+
+
+def test_numbers_and_names_are_shortened() -> None:
+    numbers = (0, 3, 2.99, 3.14, 9.97, 950, 12_345, 1_200_000)
+    assert [*map(number, numbers)] == ["0", "3", "3", "3.1", "10", "950", "12.3k", "1.2M"]
+    assert short_function("package.subpackage.module.Actor.method") == "module.Actor.method"
+    assert short_function("a" * 30 + "z") == "…" + "a" * 26 + "z"
+    assert short_node("worker-17.rack.example", 12) == "worker-17"
+    assert short_node("some-long-name-17", 10) == "…g-name-17"
+
+
+@pytest.mark.parametrize(
+    ("values", "ends", "top"),
+    [
+        ([], COUNTS, 2),
+        ([0.0, 0.4], COUNTS, 2),
+        ([7], COUNTS, 8),
+        ([101, 3], COUNTS, 120),
+        ([29_500], COUNTS, 40_000),
+        ([], BYTES, 2**20),
+        ([5 * 2**20], BYTES, 6 * 2**20),
+        ([1000 * 2**20], BYTES, GIB),
+        ([33 * GIB], BYTES, 48 * GIB),
+        ([31.2 * GIB], (), 31.2 * GIB),
+        ([], (), 1),
+    ],
+)
+def test_axes_end_at_round_numbers_above_all_values(values: list[float], ends: Any, top: float) -> None:
+    entries = axis("a", values, ends)
+    assert entries["a_ticks"]["ticks"] == [0, top / 2, top]
+    assert top < entries["a_y"]["end"] < 1.1 * top
+
+
+@pytest.mark.parametrize("count", [len(FUNCTIONS), len(FUNCTIONS) + 1, 40])
+def test_nodes_share_one_colour_if_there_are_too_many(count: int) -> None:
+    nodes = {f"node-{index}": [node_sample()] for index in range(count)}
+    table = tables("resources", node_metrics=nodes)["resources"]
+    has_own_colours = count <= len(FUNCTIONS)
+    assert len(table["nodes"]["name"]) == min(count, NODE_LINES)
+    assert len(set(table["nodes"]["color"])) == (count if has_own_colours else 1)
+    assert ("node-0" in table["legend"]["label"]) == has_own_colours
+
+
+def test_legend_of_tasks_has_each_colour_once() -> None:
+    events = [(NOW - 9.0, 4.0, "node-1", pid, f"function_{pid}", "ok", "aa") for pid in range(30)]
+    answer = {"next": 1, "events": events, "skipped": 0, "running": []}
+    colours = tables("tasks", task_events=answer)["tasks"]["legend"]["color"]
+    assert len(colours) == len(set(colours)) > 3
+
+
+def test_panels_show_how_many_rows_they_leave_out() -> None:
+    shown = tables(
+        "store",
+        "progress",
+        "cluster",
+        objects=[{**ANSWERS["objects"][0], "node": f"node-{index}"} for index in range(40)],
+        function_metrics=[function(f"f{index}", running=1) for index in range(60)],
+        network=[
+            {"from": "h:1", "to": f"n{index}", "rtt_s": 0.001, "bytes_per_s": None} for index in range(40)
+        ],
+    )
+    assert value(shown["store"], "nodes")[:2] == ("40", f"{STORES_SHOWN} shown")
+    assert value(shown["progress"], "functions")[:2] == ("60", f"{FUNCTIONS_SHOWN} shown")
+    assert len(shown["cluster"]["slowest_rows"]["name"]) == CONNECTIONS
+
+
+def test_unknown_panels_raise_an_error_with_the_nearest_name() -> None:
+    with pytest.raises(OptionError, match="Did you mean 'tasks'"):
+        dashboard("task")  # type: ignore[operator]
+    with pytest.raises(OptionError, match="as strings"):
+        dashboard.show(["tasks"])  # type: ignore[arg-type]
+
+
+def test_errors_are_grouped_and_can_be_clicked() -> None:
+    rows = TABLES["errors"]["rows"]
+    assert rows["name"] == ["load: KeyError: 'x', at a.py:3 in read()"]
+    assert rows["details"] == ["3 × · 5.0 s ago"]
+    assert rows["target"] == [ANSWERS["errors"][0].key]
+
+
+def test_the_largest_worker_and_the_function_with_most_memory_come_first() -> None:
+    table = TABLES["workers"]
+    assert table["rows"]["name"] == ["idle", "slow for 9.0 s"]
+    assert table["rows"]["details"] == ["900 MiB · – % CPU · pid 12", "40 MiB · 98 % CPU · pid 11"]
+    assert table["rows"]["target"] == ["", "ab" * 14]
+    assert (table["peak_rows"]["name"], table["peak_rows"]["details"]) == (["quick"], ["1.0 GiB"])
+
+
+def test_profile_and_gpus_show_shares() -> None:
+    assert TABLES["profile"]["boxes"]["right"] == [1.0, 0.75]
+    assert TABLES["profile"]["rows"]["details"] == ["75% · 3 s"]
+    assert TABLES["gpus"]["parts"]["right"] == [0.8, 1.0, 0.75, 1.0]
+
+
+def test_a_steady_slow_rate_is_a_flat_line() -> None:
+    counts = [int(1.4 * step / 2) for step in range(61)]
+    samples = [
+        sample(time=NOW - 30 + step / 2, tasks_per_s=2.0 * (counts[step] - counts[step - 1]))
+        for step in range(1, 61)
+    ]
+    assert {one["tasks_per_s"] for one in samples} == {0.0, 2.0}
+    rates = tables("resources", metrics=samples)["resources"]["samples"]["tasks_per_s"]
+    assert rates[20:] == pytest.approx([1.4] * 40, abs=0.1)
+
+
+def test_top_shows_the_same_tables() -> None:
+    from rich.console import Console
+
+    console = Console(width=120, record=True, file=io.StringIO())
+    console.print(render(tables(*SHOWN)))
+    text = console.export_text()
+    for expected in ("CPU 62 %", "80 % busy", "6/14", "slow for 9.0 s", "KeyError: 'x'", "━" * 20):
+        assert expected in text

@@ -1,0 +1,175 @@
+"""The thread that updates widgets: errors never stop it, and the widgets show them."""
+
+from __future__ import annotations
+
+import gc
+import logging
+import weakref
+from collections.abc import Callable, Iterator
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from rustray.errors import NotCommittedError, UnsupportedError
+from tests.support import eventually
+from tests.support.clocks import ManualClock
+from tests.support.dashboard_rows import ANSWERS
+from tests.support.queries import name_of
+
+pytest.importorskip("anywidget")
+
+from rustray._cluster.deploy import registry
+from rustray._ui.dashboard import widget
+
+
+class Session:
+    """The parts of a session that the updater uses. Queries raise `error` if it is set: all, or only `failing`."""
+
+    def __init__(self) -> None:
+        self.error: Exception | None = None
+        self.failing = ""
+        self.queries = 0
+        self.ended: Exception | None = None
+        self.closed = False
+        self.has_own_server = False
+        self.info: dict[str, Any] = {"folder": "/a/folder"}
+        self.on_end: list[Callable[[], None]] = []
+        self.requests = SimpleNamespace(query=self.query)
+
+    def query(self, query: object) -> Any:
+        name = name_of(query)
+        self.queries += 1
+        if self.error is not None and self.failing in ("", name):
+            raise self.error
+        if name == "levels":  # a new value each time, so that the widgets change
+            return [{**row, "waiting": self.queries} for row in ANSWERS[name]]
+        return ANSWERS[name]
+
+
+@pytest.fixture
+def session(monkeypatch: pytest.MonkeyPatch) -> Iterator[Session]:
+    monkeypatch.setattr(widget, "UPDATE_S", 0.01)
+    monkeypatch.setattr(widget, "time", ManualClock())
+    session = Session()
+    yield session
+    for end in session.on_end:
+        end()
+
+
+def new_updater(session: Session) -> widget._Updater:
+    return widget._Updater(session)  # type: ignore[arg-type]
+
+
+def hide(dashboard: widget.Dashboard) -> None:
+    """Let the dashboard count as hidden."""
+    dashboard.seen = -widget.VISIBLE_S
+
+
+@pytest.mark.parametrize("error", [NotCommittedError("no leader"), ValueError("a bug\nin a panel")])
+def test_widget_shows_errors_and_updates_continue(
+    session: Session, error: Exception, caplog: pytest.LogCaptureFixture
+) -> None:
+    shown = new_updater(session).add(["queues"]).widget
+    session.error = error
+    eventually(lambda: str(error).partition("\n")[0] in shown.problem)
+    assert "\n" not in shown.problem
+    queries = session.queries
+    eventually(lambda: session.queries > queries + 3)
+    errors = [record for record in caplog.records if record.levelno >= logging.ERROR]
+    assert len(errors) == isinstance(error, ValueError), "a bug is logged once"
+    session.error = None
+    eventually(lambda: shown.problem == "")
+    assert shown.ended == ""
+
+
+@pytest.mark.parametrize("error", [UnsupportedError("no such data"), ValueError("a bug")])
+@pytest.mark.slow
+def test_panels_without_data_do_not_stop_the_updates_of_others(session: Session, error: Exception) -> None:
+    updater = new_updater(session)
+    other, mixed = updater.add(["tasks"]).widget, updater.add(["queues", "tasks"]).widget
+    session.failing, session.error = "levels", error
+    eventually(lambda: str(error) in mixed.problem)
+    other.tables = {}
+    mixed.tables = {"queues": mixed.tables["queues"]}
+    eventually(lambda: "tasks" in other.tables and "tasks" in mixed.tables)
+    assert other.problem == "" and "queues" in mixed.tables
+
+
+def test_broken_page_does_not_affect_other_dashboards(session: Session) -> None:
+    updater = new_updater(session)
+    broken, other = updater.add(["queues"]), updater.add(["queues"])
+    broken.widget.observe(lambda _change: 1 / 0, "tables")
+    updates: list[int] = []
+    other.widget.observe(lambda _change: updates.append(1), "tables")
+    eventually(lambda: len(updates) > 2 and broken not in updater._dashboards)
+
+
+@pytest.mark.slow
+def test_widgets_are_updated_during_a_long_cell(session: Session) -> None:
+    updater = new_updater(session)
+    visible, hidden = updater.add(["queues"]), updater.add(["queues"])
+    updater._cell_began = 100.0
+    visible.seen, hidden.seen = 99.0, 0.0
+    eventually(lambda: updater._dashboards == {visible})
+    updater._on_cell_end(None)
+    assert visible.seen > 100.0 and updater._update()
+
+
+def test_widgets_are_updated_during_a_long_cell_of_marimo(session: Session) -> None:
+    updater = new_updater(session)
+    visible, replaced = updater.add(["queues"]), updater.add(["queues"])
+    assert visible._display_() is visible.widget and replaced._display_() is replaced.widget
+    replaced.seen, visible.seen = -200.0, -100.0
+    assert updater._update() and updater._dashboards == {visible}
+
+
+def test_visible_and_reappearing_widgets_show_that_the_session_ended(session: Session) -> None:
+    updater = new_updater(session)
+    visible, hidden = updater.add(["queues"]), updater.add(["queues"])
+    hide(hidden)
+    updater._wake.set()
+    eventually(lambda: hidden not in updater._dashboards)
+    session.on_end.pop()()
+    eventually(lambda: visible.widget.ended != "")
+    assert hidden.widget.ended == ""
+    updater.on_visible(hidden)
+    assert hidden.widget.ended == visible.widget.ended
+
+
+@pytest.mark.parametrize(
+    ("closed", "is_own", "text"),
+    [
+        (False, False, "Connection lost: the cluster has stopped or cannot be reached."),
+        (True, True, "Disconnected. This notebook's cluster has stopped."),
+        (True, False, "Disconnected. Cluster 'work' is still running."),
+    ],
+)
+@pytest.mark.slow
+def test_end_message_has_the_state_of_the_cluster(
+    session: Session, monkeypatch: pytest.MonkeyPatch, closed: bool, is_own: bool, text: str
+) -> None:
+    monkeypatch.setattr(registry, "cluster_of", lambda _folder: "work")
+    session.closed = closed
+    session.has_own_server = is_own
+    shown = new_updater(session).add(["queues"]).widget
+    session.on_end.pop()()
+    eventually(lambda: shown.ended == text)
+
+
+def test_hidden_dashboards_are_not_kept_in_memory(session: Session) -> None:
+    updater = new_updater(session)
+    dashboard = updater.add(["queues"])
+    reference = weakref.ref(dashboard)
+    hide(dashboard)
+    eventually(lambda: not updater._dashboards)
+    queries = session.queries
+    dashboard.widget.close()
+    del dashboard
+
+    def is_freed() -> bool:
+        gc.collect()
+        return reference() is None
+
+    eventually(is_freed)
+    assert session.queries <= queries + 1

@@ -1,0 +1,265 @@
+"""`%%remote` without a kernel: options, loops, cards and errors."""
+
+from __future__ import annotations
+
+import sys
+from argparse import ArgumentTypeError
+from typing import Any
+
+import pytest
+
+from rustray._base.errors.error_packing import pack_error
+from rustray._base.text import clock
+from rustray._base.text.command_line import parse_line
+from rustray._runtime.client.cancellation import Stopped
+from rustray._runtime.client.losses import grouped_failures
+from rustray._runtime.maps.records import Layout, Report, RunningElement, Status
+from rustray._runtime.maps.state import MapState
+from rustray._ui.notebook import worker_cell
+from rustray._ui.notebook.attach import labels
+from rustray._ui.notebook.carried_variables import element_variables
+from rustray._ui.notebook.cell_magics import REMOTE
+from rustray._ui.notebook.cell_source import read_cell
+from rustray._ui.notebook.map_cell import content_hash, map_clause
+from rustray._ui.notebook.plain_cell import CellCard
+from rustray.errors import OptionError
+
+
+@pytest.mark.parametrize(
+    ("text", "clause"),
+    [
+        ("x in xs", ("x", ("x",), "xs")),
+        ("a, (b, *c) in zip(us, vs)", ("(a, (b, *c))", ("a", "b", "c"), "zip(us, vs)")),
+        ("path in sorted(p for p in paths if p)", ("path", ("path",), "sorted((p for p in paths if p))")),
+    ],
+)
+def test_a_loop_is_read(text: str, clause: tuple[Any, ...]) -> None:
+    read = map_clause(text)
+    assert (read.target, read.names, read.iterable) == clause
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["xs", "x in", "x in xs if x", "x in xs for y in ys", "d['k'] in xs", "o.a in xs", "x in xs] + [0"],
+)
+def test_other_text_than_a_loop_is_refused(text: str) -> None:
+    with pytest.raises(ArgumentTypeError):
+        map_clause(text)
+
+
+def test_the_loop_variable_is_not_sent() -> None:
+    assert read_cell("x * k", "c", ("x",)).reads == ("k",)
+
+
+@pytest.mark.parametrize(
+    ("minor", "source", "reads", "binds"),
+    [
+        (11, "y = [f for f in xs]", "xs", "y"),
+        (11, "y = {f: g for f in xs for g in {h for h in f}}", "xs", "y"),
+        (11, "y = [f for f in f]", "f", "y"),
+        (11, "y = [f for f in xs], f", "f xs", "y"),
+        (11, "[(last := f) for f in xs]", "xs", "last"),
+        (11, "def g():\n    return [f for f in xs], f", "f xs", "g"),
+        (11, "y = await job", "job", "y"),
+        (11, "y = [await f async for f in xs]", "xs", "y"),
+        (11, "async with a as b:\n    async for c in b:\n        await c", "a", "b c"),
+        (11, "def g(x: Unit): ...", "Unit", "g"),
+        (12, "type A[T] = dict[T, Unit]\nA", "Unit dict", "A"),
+        (12, "def g[T: Unit](x: T): ...", "Unit", "g"),
+        (14, "y = t'{a:{b}}'", "a b", "y"),
+        (15, "y = [*f for f in xs], {**f for f in ds}", "ds xs", "y"),
+        (15, "lazy import wave\nwave", "", "wave"),
+    ],
+)
+def test_names_of_a_cell_on_each_python(minor: int, source: str, reads: str, binds: str) -> None:
+    if sys.version_info < (3, minor):
+        pytest.skip(f"needs Python 3.{minor}")
+    code = read_cell(source, "c")
+    assert (sorted(code.reads), sorted(code.binds)) == (reads.split(), binds.split())
+
+
+def test_options_of_a_cell() -> None:
+    line = "-b --resources disk=1,licence=0.5 --timeout 3 --retries 0 --priority -2"
+    assert parse_line(REMOTE, line) == {
+        "background": True,
+        "resources": {"disk": 1.0, "licence": 0.5},
+        "timeout": 3.0,
+        "max_retries": 0,
+        "priority": -2,
+    }
+    assert parse_line(REMOTE, "--no-block") == {"background": True}
+
+
+@pytest.mark.parametrize(
+    "line", ["-b=1", "--resources disk", "--timeout 0", "--timeout soon", "-o 1a", "--map xs"]
+)
+def test_invalid_values_are_refused(line: str) -> None:
+    with pytest.raises(OptionError, match=f"^%%remote: .*{line.partition('=')[0].split()[0]}"):
+        parse_line(REMOTE, line)
+
+
+def mapped(
+    source: str, target: str = "x", wanted: tuple[str, ...] = (), **variables: object
+) -> worker_cell.MappedCell:
+    own = element_variables(source, set(map_clause(f"{target} in xs").names))
+    variables[worker_cell.GLOBALS_NAME] = eval("lambda: 0", {})
+    return worker_cell.MappedCell(source, "c", wanted, target, own, variables)
+
+
+def test_an_element_gives_its_value_and_its_variables() -> None:
+    cell = mapped("if not a: continue\nm = k * (a + b + c)\n-m", "a, (b, c)", ("m",), k=2)
+    assert [cell(element) for element in [(1, [2, 3]), (0, [1, 1]), (1, [0, 0])]] == [(-12, 12), (), (-2, 2)]
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "v += x",
+        "step = x - v\nv = x",
+        "if x > v:\n    v = x",
+        "v = v[x]",
+        "for i in x:\n    v += i",
+        "with open(x) as file:\n    v = v + [file.read()]",
+        "if v is None:\n    v = x",
+        "y = 2 * x\nif v is None:\n    v = load(y)",
+        "if v is None:\n    v = 0\nv += x",
+        "if 'v' not in globals():\n    v = 0\nv += x",
+        "get_ipython().run_line_magic('time', 'v += x')",
+    ],
+)
+def test_a_cell_that_carries_a_variable_is_refused(source: str) -> None:
+    with pytest.raises(OptionError, match="reads `v` before it assigns it"):
+        element_variables(source, {"x"})
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "x += 1\nv = 0\nv += x",
+        "for i in range(x):\n    v = i\nv",
+        "for i in range(x):\n    if i: print(v)\n    v = i",
+        "try:\n    v = f(x)\nexcept ValueError as error:\n    v = str(error)\nv",
+        "if x: v = 1\nelif y: v = 2\nv",
+        "if (v := f(x)) and v.ok: print(v)",
+        "def g(): return v\nh = lambda: v\nv = x\ng()",
+        "w = [v for v in x]\nv = 1",
+        "match x:\n    case [v, *rest] if v: print(v, rest)",
+        "with open(x) as v:\n    v.read()",
+        "np.sum(x)\nimport numpy as np\nv = 1",
+    ],
+)
+def test_a_cell_may_use_the_variables_of_its_element(source: str) -> None:
+    assert "v" in element_variables(source, {"x"})
+
+
+def test_an_element_never_reads_the_variable_of_another() -> None:
+    cell = mapped("if x: last = x\nlast", last=7)
+    assert cell(1) == (1,)
+    with pytest.raises(NameError, match="reads `last` before it assigns it"):
+        cell(0)
+
+
+@pytest.mark.parametrize("test", ["model is None", "'scale' not in globals()"])
+def test_what_a_cell_loads_stays_for_later_elements(test: str) -> None:
+    source = f"if {test}:\n    model = next(loads)\n    scale = 10\nmodel * scale + x"
+    cell = mapped(source, model=None, loads=iter([1, 2]))
+    assert [cell(1), cell(2)] == [(11,), (12,)]
+
+
+def test_a_semicolon_suppresses_the_value() -> None:
+    assert worker_cell.run("a = 1\na;\n", "c", ("a",), {}) == (None, {"a": 1})
+
+
+def test_equal_errors_are_grouped() -> None:
+    failures = [(0, "ValueError: no"), (3, "ValueError: no"), (4, "KeyError: 'a'")]
+    assert grouped_failures(9, failures, "element") == (
+        "3 of 9 elements failed: 2 x ValueError: no (element 0, 3); 1 x KeyError: 'a' (element 4)"
+    )
+    many = [(at, f"ValueError: {at % 5}") for at in range(50)]
+    text = grouped_failures(50, many, "element")
+    assert text.endswith("; 20 others") and "(element 0, 5, 10, ...)" in text
+
+
+@pytest.mark.parametrize(
+    ("stopped", "expected"),
+    [
+        (Stopped(), "no tasks were running"),
+        (Stopped(interrupted=1), "1 task stopped (1 interrupted)"),
+        (Stopped(3, 2, 1), "6 tasks stopped: 3 not started, 2 interrupted, 1 killed"),
+        (Stopped(2000), "2,000 tasks stopped (2,000 not started)"),
+        (Stopped(left=1), "1 still running (only rustray.kill ends a running call of an actor)"),
+    ],
+)
+def test_text_of_stopped_tasks(stopped: Stopped, expected: str) -> None:
+    assert str(stopped) == expected
+
+
+def card(status: Status = Status.RUNNING, error: str = "", label: str = "", **report: Any) -> CellCard:
+    state = MapState(Layout("<fit>", 1, (), ("value", "model"), is_plain_cell=True), 100.0, 112.0)
+    state.report = Report(status, **report)
+    if error:
+        state.errors[0] = pack_error(ValueError(error), "fit", pid=1)
+    if status is not Status.RUNNING:
+        state.end()
+    return CellCard(state, "id", label)
+
+
+RUNS = [RunningElement(0, 5.0, "fit.py:3")]
+
+
+@pytest.mark.parametrize(
+    ("shown", "expected"),
+    [
+        (card(running=RUNS), "running for 12 s"),
+        (card(), "waiting for a worker for 12 s"),
+        (card(running=RUNS, expected_s=17.3), "running for 12 s, about 12 s left"),
+        (card(running=RUNS, expected_s=4.0), "running for 12 s"),
+        (card(running=RUNS, expected_s=5.04), "running for 12 s"),
+        (card(running=[RunningElement(0, 11.0, "fit.py:3")]), "running for 12 s, at fit.py:3"),
+        (card(Status.DONE), "done after 12 s"),
+        (card(Status.DONE, "no"), "failed after 12 s: ValueError: no"),
+        (card(Status.DONE, 99 * "x"), f"failed after 12 s: ValueError: {67 * 'x'}…"),
+        (card(Status.TIMED_OUT), "timed out after 12 s"),
+        (card(Status.LEFT), "left running after 12 s, %rustray attach shows it"),
+    ],
+)
+def test_text_of_a_card(shown: CellCard, expected: str) -> None:
+    assert repr(shown).partition(" (as of")[0] == f"<fit>: {expected}"
+
+
+def test_only_the_card_of_a_running_cell_has_a_time() -> None:
+    running = card()
+    done = card(Status.DONE)
+    assert "(as of " in repr(running) and "(as of " in running._repr_html_()
+    assert repr(done) == "<fit>: done after 12 s"
+    assert "&lt;fit&gt;" in done._repr_html_() and "(as of " not in done._repr_html_()
+
+
+def test_a_closed_card_keeps_its_last_state() -> None:
+    closed = card()
+    closed.close(Status.STOPPED)
+    closed.state.problem = OptionError("the session has ended")
+    assert repr(closed) == "<fit>: stopped after 12 s"
+
+
+def test_cells_with_the_same_source_share_their_run_times() -> None:
+    first = content_hash("\nfit(data)", ())
+    assert first == content_hash("\n\nfit(data)\n", ())
+    assert first not in (content_hash("\nfit(data, 2)", ()), content_hash("\nfit(data)", (), "data"))
+
+
+def test_the_card_of_an_earlier_kernel_shows_its_start_and_its_variables() -> None:
+    assert (
+        repr(card(Status.DONE, label="fit#1"))
+        == f"fit#1: done after 12 s; started {clock(100.0)}; variables: model"
+    )
+
+
+def test_cells_with_the_same_name_get_numbers() -> None:
+    assert labels(["fit", "plot", "fit", "fit"]) == ["fit#1", "plot", "fit#2", "fit"]
+
+
+def test_a_cell_reads_the_variables_that_it_looks_up_by_name() -> None:
+    assert "model" in read_cell("if 'model' not in globals():\n    model = 1", "cell").reads
+    assert "rate" in read_cell("eval('2 * rate')", "cell").reads
+    assert "model" not in read_cell("print('model', vars(options))", "cell").reads

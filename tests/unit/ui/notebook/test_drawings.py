@@ -1,0 +1,103 @@
+"""Matplotlib objects in the values of cells."""
+
+from __future__ import annotations
+
+import collections
+import dataclasses
+from typing import Any
+
+import numpy as np
+import pytest
+
+from rustray._pickling import serialization
+from rustray._pickling.integrations.matplotlib_backend import is_drawing
+from rustray._ui.notebook import worker_cell
+
+pytest.importorskip("matplotlib")
+from matplotlib.figure import Figure
+
+Fit = collections.namedtuple("Fit", "figure score")
+
+
+@dataclasses.dataclass
+class Report:
+    axes: Any
+    parts: list[Any]
+
+
+def value_of(source: str, waited_for: bool = True, **names: object) -> Any:
+    cell = worker_cell.PlainCell(source, "c", (), waited_for, names)
+    cell(None)
+    return cell.results[1]
+
+
+def received(value: object) -> Any:
+    """Return the value as the kernel receives it."""
+    packed = serialization.serialize(value)
+    return serialization.deserialize(packed.pickle, packed.buffers)
+
+
+def test_values_that_contain_only_parts_of_a_figure() -> None:
+    figure = Figure()
+    axes = figure.subplots(2, 2)
+    (line,) = axes[0, 0].plot([1, 2])
+    bars = axes[0, 1].bar([1, 2], [3, 4])
+    for value in (figure, line, [line], bars, axes, (figure, axes), (figure, list(axes.flat))):
+        assert is_drawing(value)
+    knot: list[object] = []
+    knot.append(knot)
+    for mixed in ([], (), 1, [1, line], [line, 1], (figure, 42), ([line], {"a": 1}), np.arange(3), knot):
+        assert not is_drawing(mixed)
+
+
+def test_other_values_are_returned() -> None:
+    figure = Figure()
+    axes = figure.subplots()
+    (line,) = axes.plot([1.0, 2.0])
+    given, number = received(value_of("figure, 42", figure=figure))
+    assert isinstance(given, Figure) and number == 42
+    got_line, got_axes, more = received(value_of("[line, axes, {'score': 1}]", line=line, axes=axes))
+    assert got_line.axes is got_axes and more == {"score": 1}
+    got_line.get_xdata()[0] = 7
+    assert value_of("[line]", line=line) is None and value_of("figure", figure=figure) is None
+    knot = value_of("a = []\na.append(a)\na")
+    assert knot[0] is knot
+
+
+def test_figures_are_returned_at_any_depth() -> None:
+    figure = Figure()
+    axes = figure.subplots()
+    (line,) = axes.plot(np.arange(3.0))
+    bars = axes.bar([1, 2], [3, 4])
+    given = received(
+        value_of(
+            "{'fit': Fit(figure, 0.5), 'report': Report(axes, [[[line]], {'bars': bars}])}",
+            Fit=Fit,
+            Report=Report,
+            figure=figure,
+            axes=axes,
+            line=line,
+            bars=bars,
+        )
+    )
+    report = given["report"]
+    (((got,),),), got_bars = report.parts[:1], report.parts[1]["bars"]
+    assert type(given["fit"]) is Fit and given["fit"].score == 0.5
+    assert report.axes.figure is given["fit"].figure and got.axes is report.axes and got in report.axes.lines
+    assert report.axes.containers == [got_bars] and got_bars[0] in report.axes.patches
+    got.get_xdata()[0] = 7
+    given["fit"].figure.canvas.draw()
+
+
+def test_returned_variables_contain_their_figures() -> None:
+    (line,) = Figure().subplots().plot(np.arange(3.0))
+    cell = worker_cell.PlainCell("lines = {'a': line}\n1", "c", ("lines",), True, {"line": line})
+    cell(None)
+    given = cell.results[2]
+    received(given)["a"].get_xdata()[0] = 7
+
+
+def test_loops_and_background_cells_return_figures() -> None:
+    (line,) = Figure().subplots().plot([1, 2])
+    assert received(value_of("[line, x]", x=3, waited_for=False, line=line))[1] == 3
+    assert type(received(value_of("line", waited_for=False, line=line))) is type(line)

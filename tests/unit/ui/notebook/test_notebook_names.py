@@ -1,0 +1,65 @@
+"""The variables that RustRay adds to a notebook, and hints about variables that exist only on a worker."""
+
+from __future__ import annotations
+
+import pytest
+from IPython.core.interactiveshell import InteractiveShell
+
+import rustray
+from rustray._base.errors.task_error import TaskError
+from rustray._ui.notebook import cell_magics, extension
+from rustray._ui.notebook.named_cells import MAX_NAMED_CELLS, NamedCells, named_cells
+
+
+def test_loading_keeps_existing_variables() -> None:
+    for variables, found in (({}, rustray), ({"rustray": "mine"}, "mine")):
+        shell = InteractiveShell(user_ns=variables)
+        extension.load(shell)
+        assert shell.user_ns["rustray"] is found
+        cells = shell.user_ns["rustray_cells"]
+        extension.load(shell)
+        assert shell.user_ns["rustray_cells"] is cells
+        assert shell.events.callbacks["post_run_cell"].count(cell_magics.print_hint) == 1
+        extension.unload(shell)
+        assert cell_magics.print_hint not in shell.events.callbacks["post_run_cell"]
+
+
+def test_the_oldest_results_are_removed_first() -> None:
+    space = {"rustray_cells": "the user's own"}
+    cells = named_cells(space)
+    assert named_cells(space) is cells and isinstance(space["rustray_cells"], NamedCells)
+    cells.update({f"cell_{number}": number for number in range(MAX_NAMED_CELLS)})
+    cells["cell_0"] = "again"
+    cells["one more"] = 1
+    assert "cell_1" not in cells and cells["cell_0"] == "again" and len(cells) == MAX_NAMED_CELLS
+
+
+def test_the_error_for_a_missing_result_names_the_cell() -> None:
+    with pytest.raises(KeyError, match="cell named 'fit'"):
+        NamedCells()["fit"]
+    assert NamedCells().get("fit") is None
+
+
+@pytest.mark.parametrize(
+    ("error", "expected"),
+    [
+        (NameError("name 'model' is not defined"), "model exists only on the worker of the cell fit"),
+        (TaskError("f", "", NameError("name 'model' is not defined")), "%%remote -o model"),
+        (NameError("name 'plt' is not defined"), "run: import matplotlib.pyplot as plt"),
+        (NameError("name 'other' is not defined"), ""),
+        (KeyError("model"), ""),
+        (None, ""),
+    ],
+)
+def test_hint_for_a_name_that_exists_only_on_a_worker(error: BaseException | None, expected: str) -> None:
+    cell_magics.note_unreturned("fit", ["model", "plt"], {"plt": "import matplotlib.pyplot as plt"})
+    text = cell_magics.unreturned_hint(error)
+    assert expected in text and bool(text) == bool(expected)
+
+
+def test_the_oldest_names_are_forgotten_first() -> None:
+    cell_magics.note_unreturned(
+        "fit", ["model", *(f"x{number}" for number in range(cell_magics.MAX_HINTS))], {}
+    )
+    assert not cell_magics.unreturned_hint(NameError("name 'model' is not defined"))
+    assert cell_magics.unreturned_hint(NameError("name 'x0' is not defined"))
